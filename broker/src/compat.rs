@@ -7,7 +7,8 @@ pub use kelda_coordinator as coordinator;
 pub use kelda_tools::bench;
 
 pub use crate::coordination::host as groups;
-pub use crate::log_dirs::{cleaner, space};
+pub use crate::log_dirs::space;
+pub use crate::maintenance::cleaner;
 pub use crate::net::nodes;
 pub use crate::partition::{append_queue, moves, topic};
 pub use crate::replication::{alter_partition as in_sync, follow, handover};
@@ -22,6 +23,8 @@ pub mod config {
 
 pub mod directories {
     pub use crate::log_dirs::*;
+    pub use crate::maintenance::checkpoints::checkpoint_regularly;
+    pub use crate::maintenance::cleaner;
 }
 
 pub mod metadata {
@@ -30,6 +33,7 @@ pub mod metadata {
 
     pub use crate::cluster::*;
     pub use crate::fetch::assemble::name_fetch_leaders;
+    pub use crate::health::suspects;
     pub use crate::net::addresses;
     pub use crate::net::leaders::name_leaders;
     pub use crate::partition::place;

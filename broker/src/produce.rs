@@ -13,21 +13,21 @@ use protocol_compat::batch::BatchError;
 use protocol_compat::batch::message_set::is_message_set;
 use protocol_compat::batch::produce::{CheckedBatch, ProduceRules, check_framing};
 use protocol_compat::ids::PartitionIndex;
-use protocol_compat::system_topics::LowSpace;
 use storage::log::Appended;
 
 use crate::coordination::transactions::{Entry, verification};
 use crate::core::Core;
 use crate::net::pending_produce::ProduceError;
+use crate::partition::origin::AppendOrigin::Client;
+use crate::partition::origin::{admit, append_admitted};
 use crate::partition::outcome::{
-    AppendTarget, expect_retry, place_error, refuse, refuse_for_space, reject, reject_records,
+    AppendTarget, expect_retry, place_error, refuse, reject, reject_records,
 };
 use crate::partition::{self, Incoming, Partition, Place, Topic};
 use crate::quota::limit::Limit;
 use crate::replica::Acks;
 use crate::replication::alter_partition;
 use crate::replication::handover::Kept;
-use crate::runtime::stats::counters::Flow;
 
 /// What this broker writes itself is of this version.
 const NEWEST: i16 = 13;
@@ -109,16 +109,14 @@ pub(crate) fn append_at(
 fn append_part(
     core: &Rc<Core>,
     partition: &Rc<Partition>,
-    Sent { records, transactional_id, is_brought, acks }: Sent<'_>,
+    Sent { mut records, transactional_id, is_brought, acks }: Sent<'_>,
     rules: &ProduceRules,
     target: AppendTarget,
 ) {
     let topic = &partition.topic;
-    core.count(topic, Flow::ProduceRequests, 1);
-    if acks == Acks::All && partition.isr_count.get() < partition.min_isr() {
-        expect_retry(core, partition, &records, ErrorCode::NotEnoughReplicas);
-        reject(core, partition, target, ErrorCode::NotEnoughReplicas.into());
-        return;
+    if let Err(code) = admit(core, partition, Client, acks) {
+        expect_retry(core, partition, &records, code);
+        return reject(core, partition, target, code.into());
     }
     if acks == Acks::All && alter_partition::is_doubtful(core, partition) {
         // It could not be committed now, and would be here a second time once the producer has tried again.
@@ -128,15 +126,23 @@ fn append_part(
     }
     let version = rules.api_version;
     if is_message_set(&records, version) {
-        return take(core, partition, Incoming::Messages { records, rules: *rules }, acks, target);
+        return append_admitted(
+            core,
+            partition,
+            (Client, Incoming::Messages { records, rules: *rules }),
+            acks,
+            target,
+        );
     }
-    let records = match partition::conditional::admit(core, partition, records) {
-        Ok(records) => records,
-        Err(code) => return target.finish(core, Err(code.into())),
-    };
+    if Client.checks(topic.rules).may_be_conditional {
+        records = match partition::conditional::admit(core, partition, records) {
+            Ok(records) => records,
+            Err(code) => return target.finish(core, Err(code.into())),
+        };
+    }
     match topic.schema_ids.check(core, records.clone(), rules) {
         Ok(batch) if !batch.header.attributes.is_transactional() => {
-            take(core, partition, Incoming::Batch(batch), acks, target);
+            append_admitted(core, partition, (Client, Incoming::Batch(batch)), acks, target);
         }
         checked => {
             let sent = Sent { records, transactional_id, is_brought, acks };
@@ -165,7 +171,9 @@ fn verify_transaction(
     };
     // As in Kafka, an invalid batch also adds its partition to the transaction.
     let append = move |core: &Rc<Core>, partition: &Rc<Partition>, target| match checked {
-        Ok(batch) => take(core, partition, Incoming::Batch(batch), acks, target),
+        Ok(batch) => {
+            append_admitted(core, partition, (Client, Incoming::Batch(batch)), acks, target)
+        }
         Err(error) => reject_records(core, partition, target, size, error),
     };
     if !header.attributes.is_transactional() {
@@ -248,21 +256,4 @@ fn not_admitted(version: i16, code: ErrorCode) -> ProduceError {
         ),
         code => code.into(),
     }
-}
-
-fn take(
-    core: &Rc<Core>,
-    partition: &Rc<Partition>,
-    incoming: Incoming,
-    acks: Acks,
-    target: AppendTarget,
-) {
-    if partition.space.take(incoming.size_bytes())
-        || partition.topic.rules.low_space == LowSpace::RefusesNothing
-    {
-        partition::append(core, partition, incoming, acks, target);
-        return;
-    }
-    let batch: &[u8] = if let Incoming::Batch(batch) = &incoming { &batch.bytes } else { &[] };
-    refuse_for_space(core, partition, batch, target);
 }

@@ -76,8 +76,8 @@ fn crates_depend_downwards_only() {
 }
 
 /// The top-level modules of `broker`. A module may import only those after it, and `core`.
-const MODULES: &str = "cli server api schema_registry authorization metrics cluster share produce coordination fetch replication \
-    remote_log internal_topic partition replica health log_dirs kraft telemetry net security quota runtime";
+const MODULES: &str = "cli server api metrics schema_registry authorization cluster share produce coordination fetch replication \
+    remote_log maintenance partition_client partition replica health log_dirs kraft telemetry net security quota runtime";
 /// The composition root, the crate roots and the released paths may import any module.
 const ROOTS: [&str; 5] = ["core", "lib", "main", "memory", "compat"];
 
@@ -162,6 +162,119 @@ fn upward_imports(name: &str, order: &str, roots: &[&str]) -> BTreeSet<String> {
     wrong
 }
 
+/// The fields of `Core` and `Shared`. A new field must be listed.
+const FIELDS: [(&str, &str, &str); 2] = [
+    (
+        "core",
+        "Core",
+        "id shared partitions coordinators share_coordinators txn_coordinators entrances departed \
+         shares sessions remote polls following nodes handover in_sync moves updates producer_ids \
+         accepting connections programs partials closed_lines limit_lines change_lines \
+         shortage_lines unpacker in_flight turn counters api_versions listeners journals alarms \
+         remote_logs memory acls image engine connection_numbers clock wall released",
+    ),
+    (
+        "shared",
+        "Shared",
+        "config cluster_id placement mailboxes pool controller fs directories unsynced_topics \
+         cleaner connections sockets quotas throttles telemetry applied listening state contact \
+         suspects refused metrics incarnation broker_epoch deleted authorizer owners assignments \
+         security replicas progress history clock memory costs remote_storage schemas",
+    ),
+];
+/// The uses of those fields that go against `MODULES`. This list may only shrink.
+const UPWARD_FIELDS: [&str; 5] = [
+    "health>shared.remote_storage",
+    "net>core.handover",
+    "net>shared.controller",
+    "partition>shared.remote_storage",
+    "partition>shared.schemas",
+];
+
+fn words(code: &str) -> impl Iterator<Item = &str> {
+    code.split(|c: char| !c.is_alphanumeric() && c != '_').filter(|it| !it.is_empty())
+}
+
+/// Each field of a struct, with the top-level modules from which its file imports the field's types.
+fn fields_of(file: &str, name: &str) -> Vec<(String, BTreeSet<String>)> {
+    let text = read(&repository().join("broker/src/core").join(file));
+    let imports =
+        text.split("use crate::").skip(1).filter_map(|it| it.split(';').next()?.split_once("::"));
+    let imports = Vec::from_iter(imports);
+    let body = text.split(&format!("pub struct {name} {{")).nth(1).expect("the struct");
+    let lines = body.lines().take_while(|line| *line != "}").filter_map(|it| it.split("//").next());
+    let fields = lines.filter_map(|line| line.split_once(':')).map(|(name, kind)| {
+        let is_used = |names: &str| {
+            words(kind).any(|it| it.starts_with(char::is_uppercase) && has_word(names, it))
+        };
+        let mut modules = imported(kind, 9);
+        modules.extend(imports.iter().filter(|it| is_used(it.1)).map(|it| it.0.to_owned()));
+        (words(name).last().expect("a name").to_owned(), modules)
+    });
+    fields.collect()
+}
+
+#[test]
+fn a_field_of_core_or_shared_counts_as_an_import_of_its_type() {
+    let (modules, mut upward) = (modules_of("broker"), BTreeSet::new());
+    for ((owner, name, listed), file) in FIELDS.into_iter().zip(["mod.rs", "shared.rs"]) {
+        let fields = fields_of(file, name);
+        let names = Vec::from_iter(fields.iter().map(|it| &*it.0));
+        assert_eq!(names, Vec::from_iter(listed.split_whitespace()), "the fields of {name}");
+        for (path, code) in modules.iter().filter(|it| !ROOTS.contains(&&*it.0[0])) {
+            let above = Vec::from_iter(MODULES.split(' ').take_while(|it| *it != path[0]));
+            let (code, start) = (code.replace(' ', ""), format!("{owner}."));
+            let uses = code.split(&start).skip(1).filter_map(|rest| words(rest).next());
+            let uses = BTreeSet::from_iter(uses);
+            for (field, modules) in fields.iter().filter(|it| uses.contains(&*it.0)) {
+                let is_upward = modules.iter().any(|it| above.contains(&&**it));
+                upward.extend(is_upward.then(|| format!("{}>{owner}.{field}", path[0])));
+            }
+        }
+    }
+    assert_eq!(Vec::from_iter(upward), UPWARD_FIELDS);
+}
+
+/// The files of `broker` that contain one of the texts.
+fn users_of(texts: &[&str]) -> Vec<String> {
+    let modules = modules_of("broker").into_iter();
+    let users = modules.filter(|(_, code)| texts.iter().any(|it| code.contains(it)));
+    Vec::from_iter(BTreeSet::from_iter(users.map(|(path, _)| path.join("::"))))
+}
+
+#[test]
+fn one_module_builds_the_requests_for_a_leader() {
+    let requests = ["Produce", "Fetch", "ListOffsets", "OffsetForLeaderEpoch"];
+    // The first character keeps `ShareFetchRequest` out.
+    let starts = requests
+        .iter()
+        .flat_map(|it| [" ", "(", "&", ":"].map(|c| format!("{c}{it}Request::default")));
+    let texts = Vec::from_iter(starts.chain(["FollowerFetch {".to_owned()]));
+    let texts = Vec::from_iter(texts.iter().map(String::as_str));
+    assert_eq!(users_of(&texts), ["api::relay", "net::peer::requests"]);
+}
+
+#[test]
+fn one_tail_follows_the_system_topics() {
+    assert_eq!(users_of(&["Fetched::StartsAt"]), ["partition_client", "partition_client::tail"]);
+    assert_eq!(
+        users_of(&["TailEvent::Gap"]),
+        ["partition_client::tail", "remote_log::metadata", "schema_registry::reader"]
+    );
+}
+
+#[test]
+fn only_a_partition_appends_to_a_leaders_log() {
+    let calls = [
+        "replica.append(",
+        "borrow_mut().append(",
+        ".append_own(",
+        "partition::append(",
+        "crate::partition::append",
+    ];
+    assert_eq!(users_of(&calls), ["partition::append", "partition::origin"]);
+}
+
 #[test]
 fn the_writer_and_the_readers_of_a_segment_do_not_know_the_log() {
     let parts = ["write", "pieces", "read_ahead", "segment_reader"];
@@ -178,14 +291,11 @@ fn the_writer_and_the_readers_of_a_segment_do_not_know_the_log() {
 #[test]
 fn only_the_transport_opens_and_splits_sockets() {
     let calls = ["TcpStream::connect", ".into_split()", "host::send("];
-    let users = modules_of("broker")
-        .into_iter()
-        .filter(|(_, code)| calls.iter().any(|it| code.contains(it)));
-    assert_eq!(users.map(|(path, _)| path.join("::")).collect::<Vec<_>>(), ["net::transport"]);
+    assert_eq!(users_of(&calls), ["net::transport"]);
 }
 
 fn has_word(code: &str, word: &str) -> bool {
-    code.split(|c: char| !c.is_alphanumeric() && c != '_').any(|it| it == word)
+    words(code).any(|it| it == word)
 }
 
 #[test]

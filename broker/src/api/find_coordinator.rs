@@ -12,8 +12,8 @@ use protocol_compat::ErrorCode;
 use protocol_compat::hashing::coordinator_partition;
 use protocol_compat::ids::PartitionIndex;
 
-use crate::cluster::suspects::replaced;
 use crate::core::Core;
+use crate::health::suspects::replaced;
 use crate::net::addresses;
 use crate::net::context::Context;
 

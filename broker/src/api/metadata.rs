@@ -19,8 +19,8 @@ use protocol_compat::mentions::distinct;
 
 use super::{CLUSTER_OPERATIONS, OPERATIONS_NOT_ASKED, TOPIC_OPERATIONS};
 use crate::authorization::Origin;
-use crate::cluster::suspects::replaced;
 use crate::core::Core;
+use crate::health::suspects::replaced;
 use crate::kraft::auto_create::create_for;
 #[doc(hidden)]
 pub use crate::kraft::auto_create::{create, create_dead_letter_topic, create_own};

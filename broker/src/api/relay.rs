@@ -41,7 +41,7 @@ use crate::core::Core;
 use crate::core::shared::Shared;
 use crate::fetch::assemble::trim;
 use crate::fetch::long_poll::read_enough;
-use crate::fetch::read::{ReadRules, bytes_of};
+use crate::fetch::read::ReadRules;
 use crate::fetch::session::Planned;
 use crate::kraft::codes::Codes;
 use crate::net::connection::{CloseReason, Peer};
@@ -51,6 +51,7 @@ use crate::net::link::{self, FRAME_BYTES_MAX};
 use crate::net::outbound::Outbound;
 use crate::net::principal::Principal;
 use crate::net::transport;
+use crate::partition::reader::bytes_of;
 use crate::quota::ClientLimits;
 use crate::security::ADMIN;
 

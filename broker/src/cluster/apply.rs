@@ -3,8 +3,7 @@
 //! Every core gets every change, in order, and applies it by itself. What it has applied, logs opened, it tells in
 //! [`Shared::applied`](crate::core::shared::Shared): requests that change topics wait for it.
 
-use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -16,13 +15,14 @@ use protocol_compat::ids::{TopicId, TopicPartition};
 use storage::log::Log;
 use storage::mutation::{Protection, Safeguard};
 use storage::set_aside::Reason;
-use tokio::sync::{Mutex, MutexGuard, Notify};
 use tokio::task::JoinSet;
 
 use super::topic_configs::TopicConfigs;
 use crate::coordination::host;
 use crate::core::Core;
 use crate::core::mailbox::Mailbox;
+#[doc(hidden)]
+pub use crate::kraft::updates::Updates;
 use crate::log_dirs;
 #[doc(hidden)]
 pub use crate::log_dirs::replicas::{assigned, directory_of, is_known};
@@ -32,22 +32,6 @@ use crate::partition::{Place, Topic};
 use crate::replication::alter_partition;
 use crate::runtime::clock::monotonic;
 use crate::runtime::placement::CoreId;
-
-/// Changes that a core has not applied yet.
-#[derive(Debug, Default)]
-pub struct Updates {
-    queue: RefCell<VecDeque<(Arc<MetadataImage>, Arc<MetadataDelta>)>>,
-    notify: Notify,
-    /// Held while a change is applied, and while a partition changes its place.
-    busy: Mutex<()>,
-}
-
-impl Updates {
-    /// No change is applied until the guard goes.
-    pub async fn hold(&self) -> MutexGuard<'_, ()> {
-        self.busy.lock().await
-    }
-}
 
 /// What the controller calls with each change: hands it to all cores.
 pub fn publisher(

@@ -4,6 +4,5 @@ pub mod apply;
 pub(crate) mod clocks;
 pub mod departed;
 pub mod register;
-pub mod suspects;
 mod topic_configs;
 mod unsynced;

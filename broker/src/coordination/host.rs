@@ -32,10 +32,10 @@ use tokio::sync::oneshot;
 use super::transactions::{Entry, admit, markers};
 use crate::core::Core;
 use crate::core::alarms::Alarm;
+use crate::partition::origin::append_for_coordinator;
 use crate::partition::read_error::report_io;
 use crate::partition::reader;
-use crate::partition::{Partition, Place, trusted_batch};
-use crate::runtime::stats::counters::Flow;
+use crate::partition::{Partition, Place};
 use crate::runtime::stats::recent::Recent;
 
 /// Of a log that is loaded: about a millisecond's work, so that others that need the pool do not wait long.
@@ -625,20 +625,10 @@ fn append_records(
     let Place::Online(partition) = topic.place(index) else {
         return Err(ErrorCode::NotLeaderOrFollower);
     };
-    let mut replica = partition.replica.borrow_mut();
-    if replica.leader_epoch() != leader_epoch {
+    if partition.replica.borrow().leader_epoch() != leader_epoch {
         return Err(ErrorCode::NotLeaderOrFollower);
     }
-    let batch = trusted_batch(batch).map_err(|error| error.code())?;
-    let (size, count) = (batch.bytes.len() as u64, batch.header.records_count);
-    let appended = replica.append_own(batch, core.wall_clock()).map_err(|error| error.code())?;
-    drop(replica);
-    // As Kafka counts what its coordinators write.
-    core.count(&topic, Flow::ProduceRequests, 1);
-    core.count(&topic, Flow::MessagesIn, u64::try_from(count).unwrap_or(0));
-    core.count(&topic, Flow::BytesIn, size);
-    core.partitions.mark_dirty(core, &partition);
-    Ok(appended.last_offset)
+    append_for_coordinator(core, &partition, batch)
 }
 
 /// The pause before a load retries a read that found no free file descriptor.
@@ -669,9 +659,7 @@ async fn load<S: Kind>(
             }
             Ok((Some(slice), _)) => {
                 let replay = move || {
-                    let mut bytes = vec![0; slice.len as usize];
-                    let size = slice.file.read_at(&mut bytes, slice.pos);
-                    let next = size.map(|size| loading.replay(&Bytes::from(bytes).slice(..size)));
+                    let next = reader::bytes_of(&slice).map(|bytes| loading.replay(&bytes));
                     (loading, next)
                 };
                 let Ok(replayed) = core.shared.pool.call(replay).await else {
@@ -729,7 +717,7 @@ mod tests {
         let mut builder = BatchBuilder::new(BatchOptions::default());
         builder.push(NewRecord::default()).expect("added");
         let bytes = builder.build().expect("built");
-        let batch = trusted_batch(bytes.clone()).expect("valid");
+        let batch = crate::partition::trusted_batch(bytes.clone()).expect("valid");
         replica.log_mut().stage_replicated(batch, Timestamp(1)).expect("staged");
         assert_eq!(step(replica.log_mut(), 0), Some(0));
 

@@ -2,6 +2,8 @@
 
 use std::rc::Rc;
 
+use protocol_compat::ids::BrokerId;
+
 use super::Core;
 use crate::partition::Partition;
 
@@ -11,6 +13,10 @@ pub(crate) enum PartitionEvent {
     BecameLeader,
     /// The replica has led, and follows now.
     BecameFollower,
+    /// The replica follows this leader, or waits for one.
+    Follows(Option<BrokerId>),
+    /// A later log start offset has become durable.
+    LogStartMoved,
     /// The replica is being closed, or has gone offline.
     Closed,
     HighWatermarkMoved,
@@ -29,6 +35,8 @@ impl Core {
                 self.each_coordinator(|it| it.partition_online(self, partition));
             }
             PartitionEvent::BecameFollower => self.leadership_ended(partition),
+            PartitionEvent::Follows(leader) => self.following.follow(self, key, leader),
+            PartitionEvent::LogStartMoved => self.following.touch(key),
             PartitionEvent::Closed => {
                 partition.replica.borrow_mut().wake_all();
                 self.following.leave(key);

@@ -15,7 +15,7 @@ pub use crate::runtime::{placement, pool};
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, HashMap};
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -34,15 +34,16 @@ use tokio::sync::{Notify, oneshot};
 use tokio::task::AbortHandle;
 
 use crate::api::api_versions;
-use crate::cluster::apply::Updates;
 use crate::cluster::departed::Departed;
 use crate::coordination::host::{Coordinators, Host};
 use crate::coordination::transactions::verification::Entrances;
 use crate::fetch::session::Sessions;
 use crate::kraft::producer_ids::ProducerIdBlock;
+use crate::kraft::updates::Updates;
 use crate::net::listener::OpenListeners;
 use crate::net::nodes::Nodes;
 use crate::net::partial::Partials;
+use crate::net::pending_produce::PendingProduce;
 use crate::net::software::Programs;
 use crate::net::{CloseReason, Connection};
 use crate::partition::journals::Journals;
@@ -223,6 +224,14 @@ impl Core {
         frame: Bytes,
     ) -> impl Future<Output = Result<(), CloseReason>> + 'a {
         crate::api::handle(self, connection, frame)
+    }
+
+    /// Tells the other cores that nobody waits for these Produce requests any more.
+    pub(crate) fn abandon_requests(
+        &self,
+        requests: impl IntoIterator<Item = Weak<PendingProduce>>,
+    ) {
+        self.remote.abandon(requests);
     }
 
     /// Releases the state that handlers keep for a connection.

@@ -15,13 +15,13 @@ use tokio::sync::watch;
 
 use super::mailbox::Mailbox;
 use crate::authorization::Authorizer;
-use crate::cluster::suspects::Suspects;
 use crate::health::replicas::Replicas;
+use crate::health::suspects::Suspects;
 use crate::health::watchdog::Progress;
 use crate::kraft::ActiveController;
 use crate::kraft::assignments::Assignments;
 use crate::log_dirs::Directories;
-use crate::log_dirs::cleaner::Cleaner;
+use crate::maintenance::cleaner::Cleaner;
 use crate::metrics::history::History;
 use crate::net::OpenSockets;
 use crate::net::cost::Costs;

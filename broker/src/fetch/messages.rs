@@ -12,10 +12,11 @@ use tokio::time::Instant;
 
 use super::assemble::trim;
 use super::long_poll::read_enough;
-use super::read::{Read, ReadRules, bytes_of, read};
+use super::read::{Read, ReadRules, read};
 use super::session::Planned;
 use crate::core::Core;
 use crate::partition::read_error::report_io_to_owner;
+use crate::partition::reader::bytes_of;
 use crate::runtime::stats::counters::Flow;
 
 /// The first version of Fetch whose consumers read batches.

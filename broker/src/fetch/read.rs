@@ -184,11 +184,3 @@ pub(crate) fn remove_watches<'a>(
         });
     }
 }
-
-/// The bytes of a slice; fewer if the log was truncated meanwhile. Blocks.
-pub(crate) fn bytes_of(slice: &LogSlice) -> std::io::Result<Bytes> {
-    let mut bytes = vec![0; slice.len as usize];
-    let count = slice.file.read_at(&mut bytes, slice.pos)?;
-    bytes.truncate(count);
-    Ok(bytes.into())
-}

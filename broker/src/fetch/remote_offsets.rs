@@ -11,7 +11,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::{ListOffsetsRequest, ListOffsetsResponse, TopicName};
-use kafka_protocol::protocol::Request;
 use kelda_client::client::text;
 use protocol_compat::batch::{BatchHeader, TimestampType};
 use protocol_compat::ids::{BrokerId, Offset, PartitionIndex, TopicId};
@@ -20,6 +19,8 @@ use storage::log::LogSlice;
 use super::offsets::LATEST;
 use crate::core::Core;
 use crate::net::nodes;
+use crate::net::peer::CONSUMER;
+use crate::partition::read_error::report_io;
 use crate::partition::{Partition, reader};
 use crate::remote_log::read::offsets::RemoteOffsets;
 
@@ -30,12 +31,10 @@ pub(crate) type Position = (Arc<str>, PartitionIndex, Offset);
 pub(crate) const POSITIONS_MAX: usize = 4096;
 /// Far above the tags that Kafka assigns, which start at 0.
 const TIMESTAMPS_TAG: i32 = 10_000;
-/// The first ListOffsets version with tagged fields.
-const VERSION: i16 = 6;
 /// Positions looked up before other tasks of the core run.
 const POSITIONS_A_STEP: usize = 32;
 /// Bytes of a batch's header.
-const HEADER_BYTES: usize = 61;
+const HEADER_BYTES: u32 = 61;
 
 /// The high watermarks that another broker reports for the partitions of the sorted `positions`.
 pub(crate) async fn high_watermarks(
@@ -129,9 +128,7 @@ async fn list_offsets(
             .with_name(TopicName(text(&topic[0].0)))
             .with_partitions(partitions.collect())
     });
-    let request =
-        ListOffsetsRequest::default().with_replica_id((-1).into()).with_topics(topics.collect());
-    nodes::ask(core, leader, (ListOffsetsRequest::KEY, VERSION), &request).await.unwrap_or_default()
+    nodes::peer(core, leader).list_offsets(CONSUMER, topics.collect()).await.unwrap_or_default()
 }
 
 /// One timestamp for each position; -1 if this broker has no committed batch there.
@@ -149,7 +146,7 @@ async fn local_timestamps(core: &Rc<Core>, positions: Arc<[Position]>) -> Vec<i6
 
 /// The timestamps at the positions that this core owns, by index into `positions`.
 async fn owned_timestamps(core: Rc<Core>, positions: Arc<[Position]>) -> Vec<(usize, i64)> {
-    let (mut slices, mut times) = (Vec::new(), Vec::new());
+    let (mut slices, mut sources, mut times) = (Vec::new(), Vec::new(), Vec::new());
     for (index, (topic, partition, offset)) in positions.iter().enumerate() {
         if index % POSITIONS_A_STEP == POSITIONS_A_STEP - 1 {
             tokio::task::yield_now().await;
@@ -161,10 +158,21 @@ async fn owned_timestamps(core: Rc<Core>, positions: Arc<[Position]>) -> Vec<(us
             times.push((index, time));
             continue;
         }
-        slices.extend(slice(&core, partition, *offset).await.map(|slice| (index, slice)));
+        if let Some(slice) = slice(&core, partition, *offset).await {
+            slices.push(LogSlice { len: HEADER_BYTES, ..slice });
+            sources.push((index, Rc::downgrade(partition)));
+        }
     }
-    let read = core.shared.pool.call_long(move || slices.into_iter().filter_map(time_of).collect());
-    [times, read.await.unwrap_or_default()].concat()
+    let read =
+        core.shared.pool.call_long(move || Vec::from_iter(slices.iter().map(reader::bytes_of)));
+    for ((index, partition), header) in sources.into_iter().zip(read.await.unwrap_or_default()) {
+        match (header, partition.upgrade()) {
+            (Ok(header), _) => times.extend(time_of(&header).map(|time| (index, time))),
+            (Err(cause), Some(partition)) => drop(report_io(&core, &partition, cause)),
+            (Err(_), None) => {}
+        }
+    }
+    times
 }
 
 /// For an offset that is only in remote storage, the largest timestamp of its segment. A scrape must
@@ -186,17 +194,15 @@ async fn slice(core: &Rc<Core>, partition: &Rc<Partition>, offset: Offset) -> Op
         log.read(offset.max(log.log_start_offset()), 1, log.high_watermark(), true)
     };
     let slice = reader::read(core, &Rc::downgrade(partition), first_batch).await.ok()?;
-    (slice.len as usize >= HEADER_BYTES).then_some(slice)
+    (slice.len >= HEADER_BYTES).then_some(slice)
 }
 
-/// The time of the first record in the batch at the front of a slice. Blocks.
-fn time_of((index, slice): (usize, LogSlice)) -> Option<(usize, i64)> {
-    let mut bytes = [0; HEADER_BYTES];
-    let read = slice.file.read_at(&mut bytes, slice.pos).ok()?;
-    let header = BatchHeader::parse(bytes.get(..read)?).ok()?;
+/// The time of the first record of a batch.
+fn time_of(header: &[u8]) -> Option<i64> {
+    let header = BatchHeader::parse(header).ok()?;
     // Where the broker stamped the records, or compaction took the place of the first time for a note of its own.
     let is_elsewhere = header.attributes.timestamp_type() == TimestampType::LogAppendTime
         || header.attributes.has_delete_horizon();
     let time = if is_elsewhere { header.max_timestamp } else { header.base_timestamp };
-    Some((index, time.0))
+    Some(time.0)
 }

@@ -5,6 +5,7 @@ pub(crate) mod peers;
 pub(crate) mod replicas;
 pub(crate) mod report;
 pub(crate) mod stall;
+pub mod suspects;
 pub(crate) mod watchdog;
 
 use kelda_client::clock::wall_clock;

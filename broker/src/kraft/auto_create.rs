@@ -37,7 +37,9 @@ pub(crate) async fn create_for(
             Some(Owner::GroupCoordinator) => offsets_topic(core),
             Some(Owner::ShareCoordinator) => share_state_topic(core),
             Some(Owner::TransactionCoordinator) => transaction_topic(core),
-            Some(Owner::SchemaRegistry) if core.shared.schemas.is_some() => schemas_topic(core),
+            Some(Owner::SchemaRegistry) if core.config().schema_registry_listener().is_some() => {
+                schemas_topic(core)
+            }
             _ => topic_of_defaults(core, name.clone()),
         })
         .collect();

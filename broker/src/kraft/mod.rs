@@ -14,6 +14,7 @@ pub(crate) mod failure_detector;
 pub(crate) mod histories;
 pub(crate) mod membership;
 pub(crate) mod producer_ids;
+pub(crate) mod updates;
 
 use std::collections::BTreeMap;
 use std::io;

@@ -8,30 +8,18 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
-use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
-use kafka_protocol::messages::offset_for_leader_epoch_request::{
-    OffsetForLeaderPartition, OffsetForLeaderTopic,
-};
-use kafka_protocol::messages::{
-    FetchRequest, ListOffsetsRequest, ListOffsetsResponse, OffsetForLeaderEpochRequest,
-    OffsetForLeaderEpochResponse, TopicName,
-};
-use kafka_protocol::protocol::Request;
-use kelda_client::client::text;
 use kelda_config::TopicConfig;
+use protocol_compat::ErrorCode;
 use protocol_compat::batch::{self, BatchHeader, BatchIter};
-use protocol_compat::hot::replication::{FollowerAnswer, Place as Key, VERSION};
+use protocol_compat::hot::replication::Place as Key;
 use protocol_compat::ids::{BrokerId, LeaderEpoch, Offset};
-use protocol_compat::{ErrorCode, codec};
 use storage::format::loss_record;
 
 use crate::core::Core;
+use crate::net::link::PeerError;
 use crate::net::nodes;
-
-const FETCH_BYTES: i32 = 1 << 20;
-const EPOCH_REQUEST_VERSION: i16 = 4;
-const OFFSETS_REQUEST_VERSION: i16 = 7;
+use crate::net::peer::CONSUMER;
+use crate::net::peer::requests::EARLIEST;
 
 /// The leader's response to [`fetch`].
 pub(crate) enum Fetched {
@@ -40,26 +28,14 @@ pub(crate) enum Fetched {
     Denied,
 }
 
-/// Fetches as a consumer, because a follower's request would vouch for this broker's log.
 /// `None` after a retriable error.
 pub(crate) async fn fetch(core: &Rc<Core>, (topic, index): Key, offset: Offset) -> Option<Fetched> {
-    let metadata = core.image();
-    let image = metadata.topics().partition(topic, index)?;
-    let partition = FetchPartition::default()
-        .with_partition(index.0)
-        .with_current_leader_epoch(image.leader_epoch.0)
-        .with_fetch_offset(offset.0)
-        .with_partition_max_bytes(FETCH_BYTES);
-    let topic = FetchTopic::default().with_topic_id(topic.0).with_partitions(vec![partition]);
-    let request = FetchRequest::default().with_max_bytes(FETCH_BYTES).with_topics(vec![topic]);
-    let body = codec::encode_request(VERSION, &request).ok()?;
-    let body = nodes::send(core, image.leader?, (FetchRequest::KEY, VERSION), body).await?;
-    let found = FollowerAnswer::parse(body).ok()?.partitions.pop()?;
-    match found.error_code {
-        ErrorCode::None => Some(Fetched::Records(found.records)),
-        ErrorCode::OffsetOutOfRange => Some(Fetched::OutOfRange),
-        ErrorCode::TopicAuthorizationFailed => Some(Fetched::Denied),
-        _ => None,
+    let (leader, partition) = nodes::leader_of(core.image().topics().by_id(topic), index).ok()?;
+    match nodes::peer(core, leader).fetch(&partition, offset, None).await.map_err(ErrorCode::from) {
+        Ok(found) => Some(Fetched::Records(found.records)),
+        Err(ErrorCode::OffsetOutOfRange) => Some(Fetched::OutOfRange),
+        Err(ErrorCode::TopicAuthorizationFailed) => Some(Fetched::Denied),
+        Err(_) => None,
     }
 }
 
@@ -99,8 +75,16 @@ impl Confirmation {
             return Some(image.topics().deleted().any(|id| id == key.0));
         };
         let leader_now = || core.image().topics().partition(key.0, key.1)?.leader;
-        let leader = leader_now().filter(|leader| !budget.silent.contains(leader))?;
-        if !has_same_history(core, key, leader, (epoch, end), budget).await? {
+        let (leader, partition) = nodes::leader_of(Some(topic), key.1)
+            .ok()
+            .filter(|it| !budget.silent.contains(&it.0))?;
+        let peer = nodes::peer(core, leader);
+        let epoch_end = peer.end_of_epoch(core.shared.node_id(), &partition, epoch).await;
+        let is_silent = epoch_end.is_err_and(|it| !matches!(it, PeerError::Rejected(_)));
+        budget.silent.extend(is_silent.then_some(leader));
+        // The request names the topic, and another topic may have taken the name meanwhile.
+        core.image().topics().by_id(key.0)?;
+        if epoch_end.ok()? < Some(end) {
             return Some(false);
         }
         let config = TopicConfig::effective(core.config(), image.configs(), topic.name());
@@ -112,7 +96,9 @@ impl Confirmation {
             let fetched = fetch(core, key, next).await?;
             let after = match fetched {
                 Fetched::Denied => return Some(false),
-                Fetched::OutOfRange => log_start(core, key, leader).await?,
+                Fetched::OutOfRange => {
+                    peer.list_offset(CONSUMER, &partition, EARLIEST).await.ok()?
+                }
                 Fetched::Records(records) => {
                     budget.bytes = budget.bytes.saturating_sub(records.len());
                     match intact_end(&records, next..end, config.log.cleanup_policy.compact) {
@@ -163,52 +149,6 @@ fn holds_loss_record(bytes: &[u8]) -> bool {
     let records = batch::records(&Bytes::copy_from_slice(bytes), bytes.len());
     let first = records.ok().and_then(|mut records| records.next()?.ok());
     first.is_some_and(|record| record.key.as_deref() == Some(loss_record::KEY))
-}
-
-async fn log_start(core: &Rc<Core>, (topic, index): Key, leader: BrokerId) -> Option<Offset> {
-    const EARLIEST: i64 = -2;
-    let name = TopicName(text(core.image().topics().by_id(topic)?.name()));
-    let asked = ListOffsetsPartition::default()
-        .with_partition_index(index.0)
-        .with_current_leader_epoch(-1)
-        .with_timestamp(EARLIEST);
-    let asked = ListOffsetsTopic::default().with_name(name).with_partitions(vec![asked]);
-    let request =
-        ListOffsetsRequest::default().with_replica_id((-1).into()).with_topics(vec![asked]);
-    let api = (ListOffsetsRequest::KEY, OFFSETS_REQUEST_VERSION);
-    let mut response: ListOffsetsResponse = nodes::ask(core, leader, api, &request).await?;
-    let found = response.topics.pop()?.partitions.pop().filter(|it| it.error_code == 0)?;
-    Some(Offset(found.offset))
-}
-
-/// Whether the leader's log agrees with one that ends at this offset in this leader epoch.
-async fn has_same_history(
-    core: &Rc<Core>,
-    (topic_id, index): Key,
-    leader: BrokerId,
-    (epoch, end): (LeaderEpoch, Offset),
-    budget: &mut Budget,
-) -> Option<bool> {
-    let image = core.image();
-    let topic = image.topics().by_id(topic_id)?;
-    let asked = OffsetForLeaderPartition::default()
-        .with_partition(index.0)
-        .with_current_leader_epoch(topic.partition(index)?.leader_epoch.0)
-        .with_leader_epoch(epoch.0);
-    let asked = OffsetForLeaderTopic::default()
-        .with_topic(TopicName(text(topic.name())))
-        .with_partitions(vec![asked]);
-    let request = OffsetForLeaderEpochRequest::default()
-        .with_replica_id(core.shared.node_id().0.into())
-        .with_topics(vec![asked]);
-    let api = (OffsetForLeaderEpochRequest::KEY, EPOCH_REQUEST_VERSION);
-    let response: Option<OffsetForLeaderEpochResponse> =
-        nodes::ask(core, leader, api, &request).await;
-    budget.silent.extend(response.is_none().then_some(leader));
-    let found = response?.topics.pop()?.partitions.pop().filter(|it| it.error_code == 0)?;
-    // The request names the topic, and another topic may have taken the name meanwhile.
-    core.image().topics().by_id(topic_id)?;
-    Some(found.leader_epoch == epoch.0 && found.end_offset >= end.0)
 }
 
 #[cfg(test)]

@@ -2,11 +2,10 @@
 //!
 //! Everything here that touches files blocks and is for the pool; the rules of one directory are in [`storage::dirs`].
 
-pub mod cleaner;
 pub(crate) mod confirm;
 mod cordon;
 pub(crate) mod descriptors;
-mod maintenance;
+pub(crate) mod maintenance;
 pub(crate) mod replicas;
 pub(crate) mod set_aside;
 pub mod space;
@@ -38,8 +37,6 @@ use crate::runtime::host::disk_space;
 #[doc(hidden)]
 pub use crate::runtime::disks::engine;
 
-pub use maintenance::checkpoint_regularly;
-
 /// The topic of the metadata log.
 const METADATA_TOPIC: &str = "__cluster_metadata";
 
@@ -65,7 +62,7 @@ pub struct Directories {
 /// A log directory.
 #[derive(Debug)]
 pub struct Directory {
-    log_dir: LogDir,
+    pub(crate) log_dir: LogDir,
     space: Arc<Space>,
     /// Partitions opened here, for placing new ones.
     partitions: AtomicUsize,
@@ -266,7 +263,7 @@ impl Directories {
         self.get(id).map(|directory| Arc::clone(&directory.space)).unwrap_or_default()
     }
 
-    fn get(&self, id: DirectoryId) -> Option<&Directory> {
+    pub(crate) fn get(&self, id: DirectoryId) -> Option<&Directory> {
         self.list.iter().find(|directory| directory.id() == id)
     }
 
@@ -650,7 +647,7 @@ impl Directories {
     }
 
     /// Writes the checkpoint files; the directories where that failed.
-    fn write_checkpoints(&self) -> Vec<(DirectoryId, DirectoryFailed)> {
+    pub(crate) fn write_checkpoints(&self) -> Vec<(DirectoryId, DirectoryFailed)> {
         let online = self.list.iter().filter(|directory| !directory.is_offline());
         let write = |directory: &Directory| {
             directory.log_dir.checkpoints().write_due().err().map(|error| (directory.id(), error))

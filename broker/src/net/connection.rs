@@ -192,7 +192,7 @@ impl Drop for Served {
     fn drop(&mut self) {
         self.connection.shut();
         self.connection.memory.clear();
-        self.core.remote.abandon(self.connection.sending.borrow_mut().abandoned.drain(..));
+        self.core.abandon_requests(self.connection.sending.borrow_mut().abandoned.drain(..));
         self.connection.admitted.take();
         self.core.shared.sockets.remove(self.core.id, self.connection.number);
         self.core.connections.borrow_mut().remove(&self.connection.number);

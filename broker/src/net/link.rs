@@ -10,7 +10,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kafka_protocol::protocol::{Decodable, Encodable};
 use kelda_config::BrokerConfig;
 use protocol_compat::api_table::{self, API_VERSIONS};
-use protocol_compat::codec;
+use protocol_compat::{ErrorCode, codec};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
@@ -65,8 +65,52 @@ pub type Address = Box<dyn Fn() -> Option<String> + Send>;
 /// The node and its current address, if that is known.
 pub(crate) type Locate = Box<dyn Fn() -> Option<Destination> + Send>;
 
+/// Why a request to another node failed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub(crate) enum PeerError {
+    #[error("a timeout")]
+    TimedOut,
+    #[error("a rejected login")]
+    LoginRejected,
+    #[error("an API version that the peer lacks")]
+    UnsupportedVersion,
+    #[error("a network error ({0})")]
+    Network(io::ErrorKind),
+    #[error("a malformed message")]
+    Malformed,
+    #[error("{}", .0.name())]
+    Rejected(ErrorCode),
+}
+
+impl From<io::ErrorKind> for PeerError {
+    fn from(kind: io::ErrorKind) -> Self {
+        match kind {
+            io::ErrorKind::TimedOut => Self::TimedOut,
+            io::ErrorKind::PermissionDenied => Self::LoginRejected,
+            io::ErrorKind::NotFound | io::ErrorKind::Unsupported => Self::UnsupportedVersion,
+            kind => Self::Network(kind),
+        }
+    }
+}
+
+impl From<ErrorCode> for PeerError {
+    fn from(code: ErrorCode) -> Self {
+        Self::Rejected(code)
+    }
+}
+
+/// A request without a valid response may be retried, whatever the cause.
+impl From<PeerError> for ErrorCode {
+    fn from(error: PeerError) -> Self {
+        if let PeerError::Rejected(code) = error { code } else { Self::NetworkException }
+    }
+}
+
+/// Gets the body of a response, or the reason why none will come.
+type Done = Box<dyn FnOnce(Result<Bytes, io::ErrorKind>) + Send>;
+
 /// Makes a request once its version is known, or learns why the request cannot be sent.
-type Prepare = Box<dyn FnOnce(Result<i16, &io::Error>) -> Option<(Bytes, Then)> + Send>;
+type Prepare = Box<dyn FnOnce(Result<i16, &io::Error>) -> Option<(Bytes, Done)> + Send>;
 
 /// A request that waits for the connection.
 struct Job {
@@ -146,8 +190,15 @@ impl Link {
         versions: RangeInclusive<i16>,
         prepare: impl FnOnce(Result<i16, &io::Error>) -> Option<(Bytes, Then)> + Send + 'static,
     ) {
-        if let Err(error) = self.waiting.try_send(Job { key, versions, prepare: Box::new(prepare) })
-        {
+        let prepare: Prepare = Box::new(move |version| {
+            let (body, then) = prepare(version)?;
+            Some((body, Box::new(move |result: Result<_, _>| then(result.ok())) as Done))
+        });
+        self.enqueue(Job { key, versions, prepare });
+    }
+
+    fn enqueue(&self, job: Job) {
+        if let Err(error) = self.waiting.try_send(job) {
             (error.into_inner().prepare)(Err(&io::ErrorKind::WouldBlock.into()));
         }
     }
@@ -169,33 +220,52 @@ impl Link {
 
     /// Sends a request in the newest flexible version, up to the given one, that the peer supports.
     /// Returns `None` if there is no such version or no response.
-    pub async fn ask<Q: Encodable, R: Decodable>(
+    pub async fn ask<Q: Encodable, R: Decodable>(&self, api: (i16, i16), request: &Q) -> Option<R> {
+        self.call(api, request).await.ok()
+    }
+
+    /// As [`Link::ask`], with the cause of a failure.
+    pub(crate) async fn call<Q: Encodable, R: Decodable>(
         &self,
         (key, newest): (i16, i16),
         request: &Q,
-    ) -> Option<R> {
-        let version = self.negotiate(key, newest).await.ok()?;
+    ) -> Result<R, PeerError> {
+        let version = self.negotiate(key, newest).await?;
         // Versions beyond the codec's add only tagged fields to the requests that nodes send.
-        let row = api_table::find(key)?;
-        let body = codec::encode_request(version.min(row.request_max), request)
-            .inspect_err(
-                |error| tracing::error!(key, version, %error, "failed to encode inter-node request"),
-            )
-            .ok()?;
-        let (sender, answer) = oneshot::channel();
-        let then = Box::new(move |answer| drop(sender.send(answer)));
-        self.send(Call { key, version, body, then });
-        let answer = answer.await.ok().flatten()?;
-        codec::decode_answer(key, version.min(row.response_max), answer)
-            .inspect_err(
-                |error| tracing::warn!(key, version, %error, "failed to decode inter-node response"),
-            )
-            .ok()
+        let row = api_table::find(key).ok_or(PeerError::UnsupportedVersion)?;
+        let body =
+            codec::encode_request(version.min(row.request_max), request).map_err(|error| {
+                tracing::error!(key, version, %error, "failed to encode inter-node request");
+                PeerError::Malformed
+            })?;
+        let response = self.call_encoded(key, version, body).await?;
+        codec::decode_answer(key, version.min(row.response_max), response).map_err(|error| {
+            tracing::warn!(key, version, %error, "failed to decode inter-node response");
+            PeerError::Malformed
+        })
+    }
+
+    /// Sends a request of one version, and returns the body of the response.
+    pub(crate) async fn call_encoded(
+        &self,
+        key: i16,
+        version: i16,
+        body: Bytes,
+    ) -> Result<Bytes, PeerError> {
+        let (sender, response) = oneshot::channel();
+        let done: Done = Box::new(move |result| drop(sender.send(result)));
+        let prepare: Prepare = Box::new(move |version| {
+            let Err(error) = version else { return Some((body, done)) };
+            done(Err(error.kind()));
+            None
+        });
+        self.enqueue(Job { key, versions: version..=version, prepare });
+        Ok(response.await.unwrap_or(Err(io::ErrorKind::NotConnected))?)
     }
 }
 
 /// What waits for its answer, by correlation id: with the key of its API.
-type Pending = BTreeMap<i32, (i16, Then)>;
+type Pending = BTreeMap<i32, (i16, Done)>;
 
 /// The task that owns a link's connection.
 struct Task {
@@ -232,7 +302,9 @@ impl Task {
                     *self.advertised.lock() = None;
                     for (key, then) in pending.into_values() {
                         ended.as_ref().err().into_iter().for_each(|error| self.count(key, error));
-                        then(None);
+                        then(Err(ended
+                            .as_ref()
+                            .map_or_else(io::Error::kind, |()| io::ErrorKind::NotConnected)));
                     }
                     let Err(error) = ended else { continue };
                     stream.ended(error).await
@@ -261,11 +333,11 @@ impl Task {
     }
 
     /// The request of a job, if the peer supports one of its versions.
-    fn prepare(&self, job: Job, peer: &Versions) -> Option<Call> {
+    fn prepare(&self, job: Job, peer: &Versions) -> Option<(i16, i16, Bytes, Done)> {
         match peer.negotiate(job.key, job.versions.clone()) {
             Ok(version) => {
                 let (body, then) = (job.prepare)(Ok(version))?;
-                Some(Call { key: job.key, version, body, then })
+                Some((job.key, version, body, then))
             }
             Err(error) => {
                 self.fail(job, &error);
@@ -288,7 +360,7 @@ impl Task {
         let is_identified = stream.is_for_known_node();
         loop {
             let call = next.take().and_then(|job| self.prepare(job, stream.versions()));
-            if let Some(Call { key, version, body, then }) = call {
+            if let Some((key, version, body, then)) = call {
                 let was_idle = pending.is_empty();
                 correlation_id = correlation_id.wrapping_add(1) & i32::MAX;
                 pending.insert(correlation_id, (key, then));
@@ -320,7 +392,7 @@ impl Task {
                     let is_plain = pending.get(&to).is_some_and(|(key, _)| *key == API_VERSIONS);
                     let body = if is_plain { answer.slice(4..) } else { open_answer(answer)?.1 };
                     if let Some((_, then)) = pending.remove(&to) {
-                        then(Some(body));
+                        then(Ok(body));
                     }
                     since = Instant::now();
                 }
@@ -467,6 +539,21 @@ pub(crate) mod tests {
         let mut stream = accept(&listener, &[(27, 1)]).await;
         assert_eq!(read_frame(&mut stream).await.expect("a request")[2..4], [0, 1]);
         assert_eq!((dialer.requests.total(), dialer.requests.persistent()), (1, 1));
+    }
+
+    #[tokio::test]
+    async fn a_call_reports_why_it_failed() {
+        let (link, _, listener) = link_to_listener().await;
+        let call = |version| link.call_encoded(27, version, Bytes::new());
+        let (result, mut stream) = tokio::join!(call(2), accept(&listener, &[(27, 1)]));
+        assert_eq!(result, Err(PeerError::UnsupportedVersion));
+        let (result, _) = tokio::join!(call(1), async move { read_frame(&mut stream).await });
+        assert!(matches!(result, Err(PeerError::Network(_))), "{result:?}");
+        let address = listener.local_addr().expect("bound").to_string();
+        let link = Link::start(Box::new(move || Some(address.clone())), Duration::from_millis(500));
+        let (result, _silent) =
+            tokio::join!(link.call_encoded(27, 1, Bytes::new()), accept(&listener, &[(27, 1)]));
+        assert_eq!(result, Err(PeerError::TimedOut));
     }
 
     async fn moves() {

@@ -18,6 +18,7 @@ pub mod nodes;
 pub(crate) mod outbound;
 #[doc(hidden)]
 pub mod partial;
+pub(crate) mod peer;
 pub(crate) mod pending_produce;
 pub(crate) mod principal;
 pub mod replies;

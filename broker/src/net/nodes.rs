@@ -1,5 +1,4 @@
-//! What brokers ask of each other beside records: a link of each core to each of the others for each kind of question, made when it is first
-//! wanted. One that takes long, as a marker that waits for followers, holds up no other kind.
+//! The other brokers of this cluster, as each core reaches them.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -7,22 +6,24 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
+use controller::image::TopicImage;
 use kafka_protocol::protocol::{Decodable, Encodable};
-use protocol_compat::ids::BrokerId;
+use protocol_compat::ErrorCode;
+use protocol_compat::ids::{BrokerId, PartitionIndex};
 
 use super::dial::Destination;
+use super::link::{REQUEST_TIMEOUT, explicit_timeout};
+use super::peer::{PeerClient, PeerPartition};
 use crate::core::Core;
-use crate::net::link::{Call, Link, REQUEST_TIMEOUT, explicit_timeout};
 
 /// How long a broker may be silent after a request, unless `request.timeout.ms` is set.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The links of a core.
 #[derive(Debug, Default)]
-pub struct Nodes(RefCell<HashMap<(BrokerId, i16), Link>>);
+pub struct Nodes(RefCell<HashMap<BrokerId, Arc<PeerClient>>>);
 
-fn link(core: &Core, to: BrokerId, key: i16) -> Link {
+pub(crate) fn peer(core: &Core, to: BrokerId) -> Arc<PeerClient> {
     let new = || {
         // The cores end before what they share.
         let shared = Arc::downgrade(&core.shared);
@@ -32,9 +33,22 @@ fn link(core: &Core, to: BrokerId, key: i16) -> Link {
             Destination::broker(&shared.config, &shared.cluster_id, image.broker(to)?)
         };
         let timeout = explicit_timeout(core.config(), REQUEST_TIMEOUT).unwrap_or(TIMEOUT);
-        Link::start_with(Arc::clone(&core.shared.security.to_brokers), Box::new(locate), timeout)
+        Arc::new(PeerClient::new(Arc::clone(&core.shared.security.to_brokers), locate, timeout))
     };
-    core.nodes.0.borrow_mut().entry((to, key)).or_insert_with(new).clone()
+    Arc::clone(core.nodes.0.borrow_mut().entry(to).or_insert_with(new))
+}
+
+/// The leader of a partition in the metadata, and how a request to it names the partition.
+pub(crate) fn leader_of(
+    topic: Option<&Arc<TopicImage>>,
+    index: PartitionIndex,
+) -> Result<(BrokerId, PeerPartition), ErrorCode> {
+    let found = topic.and_then(|topic| Some((topic, topic.partition(index)?)));
+    let (topic, image) = found.ok_or(ErrorCode::UnknownTopicOrPartition)?;
+    let (topic_id, topic, leader_epoch) =
+        (topic.id(), Arc::clone(topic.name()), image.leader_epoch);
+    let leader = image.leader.ok_or(ErrorCode::LeaderNotAvailable)?;
+    Ok((leader, PeerPartition { topic, topic_id, index, leader_epoch }))
 }
 
 /// Sends a request to another broker; `api` is the key and the newest version to negotiate.
@@ -45,18 +59,5 @@ pub async fn ask<Q: Encodable, R: Decodable>(
     api: (i16, i16),
     request: &Q,
 ) -> Option<R> {
-    link(core, to, api.0).ask(api, request).await
-}
-
-/// As [`ask`], for an encoded request of one version. Returns the body of the response.
-pub(crate) async fn send(
-    core: &Core,
-    to: BrokerId,
-    (key, version): (i16, i16),
-    body: Bytes,
-) -> Option<Bytes> {
-    let (sender, response) = tokio::sync::oneshot::channel();
-    let then = Box::new(move |response| drop(sender.send(response)));
-    link(core, to, key).send(Call { key, version, body, then });
-    response.await.ok().flatten()
+    peer(core, to).link(api.0).ask(api, request).await
 }

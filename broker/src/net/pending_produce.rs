@@ -182,7 +182,7 @@ impl PendingProduce {
     /// Answers with what is known; the rest keeps REQUEST_TIMED_OUT, with which it began.
     pub fn time_out(self: &Rc<Self>, core: &Rc<Core>) {
         if !self.is_answered.get() {
-            core.remote.abandon([Rc::downgrade(self)]);
+            core.abandon_requests([Rc::downgrade(self)]);
         }
         self.answer(core);
     }

@@ -5,7 +5,6 @@ use kelda_schema::Condition;
 use protocol_compat::ErrorCode;
 use protocol_compat::batch::{BatchHeader, PREFIX_BYTES};
 use protocol_compat::ids::{LeaderEpoch, Offset};
-use protocol_compat::system_topics::Owner;
 
 use super::Partition;
 use crate::core::Core;
@@ -31,9 +30,6 @@ pub(crate) fn admit(
     partition: &Partition,
     records: Bytes,
 ) -> Result<Bytes, ErrorCode> {
-    if partition.topic.rules.owner != Some(Owner::SchemaRegistry) {
-        return Ok(records);
-    }
     let Ok(header) = BatchHeader::parse(&records) else { return Ok(records) };
     let Some(condition) = Condition::from_base_offset(header.base_offset.0) else {
         return Ok(records);

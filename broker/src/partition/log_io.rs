@@ -10,6 +10,7 @@ use storage::log::{DirectoryFailed, Durability, LogIo, LogJob, LogJobDone};
 
 use super::{Partition, Partitions, fail, progress};
 use crate::core::Core;
+use crate::core::events::PartitionEvent;
 use crate::runtime::background::Background;
 use crate::runtime::host;
 
@@ -221,7 +222,7 @@ impl Partitions {
         let before = start();
         let outcome = partition.replica.borrow_mut().log_mut().job_done(done);
         if start() > before {
-            core.following.touch((partition.topic.id, partition.index));
+            core.partition_event(&partition, PartitionEvent::LogStartMoved);
         }
         self.after(core, &partition, outcome);
     }

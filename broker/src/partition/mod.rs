@@ -16,6 +16,7 @@ pub(crate) mod journals;
 mod log_io;
 pub mod moves;
 pub(crate) mod offline;
+pub(crate) mod origin;
 pub(crate) mod outcome;
 pub mod place;
 pub(crate) mod read_error;
@@ -61,6 +62,7 @@ use crate::core::events::PartitionEvent;
 use crate::health::stall::Activity;
 use crate::health::watchdog::DiskActivity;
 use crate::log_dirs::space::Space;
+use crate::net::peer::PeerPartition;
 use crate::net::pending_produce::ProduceError;
 use crate::replica::isr::Isr;
 use crate::replica::{Acks, Released, Replica};
@@ -189,6 +191,13 @@ pub struct Partition {
 const KNOWN_WITHIN: Duration = Duration::from_secs(1);
 
 impl Partition {
+    /// How a request to the leader names this partition.
+    pub(crate) fn for_peer(&self) -> PeerPartition {
+        let (topic, leader_epoch) =
+            (Arc::clone(&self.topic.name), self.replica.borrow().leader_epoch());
+        PeerPartition { topic, topic_id: self.topic.id, index: self.index, leader_epoch }
+    }
+
     /// `min.insync.replicas`, but no more than there are replicas.
     #[must_use]
     pub fn min_isr(&self) -> usize {

@@ -230,7 +230,7 @@ fn assume(core: &Rc<Core>, partition: &Rc<Partition>, image: &PartitionImage) {
         partition::refuse_queue(core, partition, ErrorCode::NotLeaderOrFollower);
         core.partition_event(partition, PartitionEvent::BecameFollower);
     }
-    core.following.follow(core, (topic.id, index), image.leader.filter(|leader| *leader != me));
+    core.partition_event(partition, PartitionEvent::Follows(image.leader.filter(|it| *it != me)));
 }
 
 /// Waits until a log is whole, and looks again who leads.

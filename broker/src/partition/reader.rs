@@ -4,6 +4,7 @@
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use protocol_compat::ErrorCode;
 use storage::disk::File;
 use storage::log::{Log, LogSlice, ReadError};
@@ -11,6 +12,7 @@ use storage::log::{Log, LogSlice, ReadError};
 use super::Partition;
 use super::read_error::{report, report_io};
 use crate::core::Core;
+use crate::runtime::background::Background;
 
 /// A smaller slice is assumed to be in the page cache, as that of a consumer at the tail always is.
 const PROBE_BYTES_MIN: u32 = 32 << 10;
@@ -58,6 +60,42 @@ pub(crate) async fn read<T>(
             report_io(core, &open()?, cause)?;
         }
     }
+}
+
+/// As [`read`], and copies the slice on the pool, as `background` work if that is given. An I/O error
+/// takes the replica offline.
+pub(crate) async fn read_bytes(
+    core: &Rc<Core>,
+    partition: &Weak<Partition>,
+    background: Option<Background>,
+    mut attempt: impl FnMut(&Partition) -> Result<LogSlice, ReadError>,
+) -> Result<Bytes, ErrorCode> {
+    loop {
+        let slice = read(core, partition, &mut attempt).await?;
+        if slice.len == 0 {
+            return Ok(Bytes::new());
+        }
+        let (pool, copy) = (&core.shared.pool, move || bytes_of(&slice));
+        let copied = match background {
+            Some(kind) => pool.call_in(kind, copy).await,
+            None => pool.call_long(copy).await,
+        };
+        let open = || partition.upgrade().ok_or(ErrorCode::NotLeaderOrFollower);
+        match copied.map_err(|_| ErrorCode::NotLeaderOrFollower)? {
+            // The file is shorter than the log knows. That is not the end of the log.
+            Ok(bytes) if bytes.is_empty() => return Err(ErrorCode::KafkaStorageError),
+            Ok(bytes) => return Ok(bytes),
+            Err(cause) => report_io(core, &open()?, cause)?,
+        }
+    }
+}
+
+/// The bytes of a slice; fewer if the log was truncated meanwhile. Blocks.
+pub(crate) fn bytes_of(slice: &LogSlice) -> std::io::Result<Bytes> {
+    let mut bytes = vec![0; slice.len as usize];
+    let count = slice.file.read_at(&mut bytes, slice.pos)?;
+    bytes.truncate(count);
+    Ok(bytes.into())
 }
 
 /// Whether a part of a slice has left the page cache. Sending it would block the core.

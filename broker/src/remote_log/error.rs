@@ -7,6 +7,8 @@ use kelda_tiered::record::TOPIC;
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::{LeaderEpoch, Offset};
 
+use crate::net::link::PeerError;
+
 #[derive(Clone, Debug, thiserror::Error)]
 pub(super) enum Error {
     /// Names the object.
@@ -14,8 +16,8 @@ pub(super) enum Error {
     Object(#[from] kelda_objects::Error),
     #[error("a request for {TOPIC} failed with {}", .0.name())]
     Metadata(ErrorCode),
-    #[error("a request to the partition's leader failed with {}", .0.name())]
-    Leader(ErrorCode),
+    #[error("a request to the partition's leader failed with {0}")]
+    Leader(PeerError),
     #[error("{TOPIC} has no segment for offset {0}")]
     NoSegment(Offset),
     #[error("the local segment at offset {0} cannot be read")]
@@ -39,7 +41,8 @@ impl Error {
     pub(super) fn is_transient(&self) -> bool {
         match self {
             Self::Object(error) => error.kind() == ErrorKind::Unavailable,
-            Self::Metadata(code) | Self::Leader(code) => code.is_retriable(),
+            Self::Metadata(code) => code.is_retriable(),
+            Self::Leader(error) => ErrorCode::from(*error).is_retriable(),
             _ => false,
         }
     }

@@ -1,9 +1,8 @@
-//! The limits on remote work: quotas, concurrency and the pauses between retries.
+//! The limits on remote work: quotas, concurrency and the budget of retries.
 
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use protocol_compat::ids::Uuid;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::sleep;
 
@@ -14,8 +13,6 @@ use crate::runtime::clock::monotonic;
 /// The unused time that a quota may catch up with, and how often a waiter checks for a new quota.
 const WINDOW: Duration = Duration::from_secs(1);
 const RETRIES_PER_SECOND: u64 = 10;
-const BACKOFF_MIN: Duration = Duration::from_millis(100);
-const BACKOFF_MAX: Duration = Duration::from_secs(10);
 
 /// A quota in bytes per second, for the whole broker.
 #[derive(Debug, Default)]
@@ -114,18 +111,6 @@ impl Slots {
             counts.0 -= 1;
             permit.forget();
         }
-    }
-}
-
-/// Pauses that double, with jitter so that partitions do not retry together.
-#[derive(Debug, Default)]
-pub(super) struct Backoff(Duration);
-
-impl Backoff {
-    pub(super) async fn pause(&mut self) {
-        self.0 = (self.0 * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
-        let jitter = f64::from(Uuid::new_v4().as_bytes()[0]) / 1024.0;
-        sleep(self.0.mul_f64(1.0 - jitter)).await;
     }
 }
 

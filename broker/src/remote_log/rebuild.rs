@@ -7,17 +7,9 @@
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
 
-use kafka_protocol::messages::offset_for_leader_epoch_request::{
-    OffsetForLeaderPartition, OffsetForLeaderTopic,
-};
-use kafka_protocol::messages::{
-    OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse, TopicName,
-};
-use kafka_protocol::protocol::Request;
-use kelda_client::client::text;
 use kelda_tiered::Segment;
-use protocol_compat::ErrorCode;
 use protocol_compat::ids::{BrokerId, LeaderEpoch, Offset};
 use storage::log::RemotePart;
 
@@ -28,12 +20,11 @@ use super::read::segment::Cursor;
 use super::replicas::retry;
 use super::stats::{Count, count};
 use crate::core::Core;
-use crate::internal_topic::{EARLIEST, check, list_offset};
 use crate::net::nodes;
+use crate::net::peer::requests::{EARLIEST, EARLIEST_LOCAL};
+use crate::net::peer::{PeerClient, PeerPartition};
 use crate::partition::{self, Partition};
 
-const EARLIEST_LOCAL: i64 = -4;
-const OFFSET_FOR_LEADER_EPOCH_VERSION: i16 = 4;
 /// The segments that are considered for one offset.
 const CANDIDATES_MAX: usize = 4_096;
 const COPIED_BYTES: u32 = 1 << 20;
@@ -46,8 +37,13 @@ pub(crate) fn after_remote_segments(
 ) -> Option<impl Future<Output = ()> + use<>> {
     let handle = Handle::of(core, partition)?;
     let replica = partition.replica.borrow();
-    let (epoch, end) = (replica.leader_epoch(), replica.log().staged());
-    let mut rebuild = Rebuild { handle: handle.clone(), leader, epoch, end, ends: BTreeMap::new() };
+    let mut rebuild = Rebuild {
+        handle: handle.clone(),
+        leader: nodes::peer(core, leader),
+        partition: partition.for_peer(),
+        end: replica.log().staged(),
+        ends: BTreeMap::new(),
+    };
     Some(async move {
         let (core, topic) = (&handle.core, &handle.name.topic);
         let attempt = async || {
@@ -68,8 +64,8 @@ pub(crate) fn after_remote_segments(
 
 struct Rebuild {
     handle: Handle,
-    leader: BrokerId,
-    epoch: LeaderEpoch,
+    leader: Arc<PeerClient>,
+    partition: PeerPartition,
     /// The follower's log end.
     end: Offset,
     /// Where the leader's log ends each epoch; `None` if it does not have the epoch.
@@ -83,7 +79,11 @@ impl Rebuild {
         let replica = partition.replica.borrow();
         let state = (replica.leads(), replica.leader_epoch(), replica.log().staged());
         drop(replica);
-        if state == (false, self.epoch, self.end) { Ok(partition) } else { Err(Error::Cancelled) }
+        if state == (false, self.partition.leader_epoch, self.end) {
+            Ok(partition)
+        } else {
+            Err(Error::Cancelled)
+        }
     }
 
     async fn run(&mut self) -> Result<(), Error> {
@@ -151,8 +151,9 @@ impl Rebuild {
         let entry = segment.epochs.iter().rfind(|entry| entry.start_offset <= offset);
         let Some(epoch) = entry.map(|entry| entry.epoch) else { return Ok(false) };
         if !self.ends.contains_key(&epoch) {
-            let end = self.end_of_epoch(epoch).await.map_err(Error::Leader)?;
-            self.ends.insert(epoch, end);
+            let own = self.handle.core.shared.node_id();
+            let end = self.leader.end_of_epoch(own, &self.partition, epoch).await;
+            self.ends.insert(epoch, end.map_err(Error::Leader)?);
         }
         Ok(self.ends[&epoch] > Some(offset))
     }
@@ -212,28 +213,7 @@ impl Rebuild {
     }
 
     async fn list_offset(&self, timestamp: i64) -> Result<Offset, Error> {
-        let Handle { core, name, .. } = &self.handle;
-        let partition = (&*name.topic, name.partition);
-        let found = list_offset(core, self.leader, partition, Some(self.epoch), timestamp).await;
-        found.map_err(Error::Leader)
-    }
-
-    async fn end_of_epoch(&self, epoch: LeaderEpoch) -> Result<Option<Offset>, ErrorCode> {
-        let Handle { core, name, .. } = &self.handle;
-        let partition = OffsetForLeaderPartition::default()
-            .with_partition(name.partition.0)
-            .with_current_leader_epoch(self.epoch.0)
-            .with_leader_epoch(epoch.0);
-        let topic = OffsetForLeaderTopic::default().with_topic(TopicName(text(&name.topic)));
-        let request = OffsetForLeaderEpochRequest::default()
-            .with_replica_id(core.shared.node_id().0.into())
-            .with_topics(vec![topic.with_partitions(vec![partition])]);
-        let api = (OffsetForLeaderEpochRequest::KEY, OFFSET_FOR_LEADER_EPOCH_VERSION);
-        let response: Option<OffsetForLeaderEpochResponse> =
-            nodes::ask(core, self.leader, api, &request).await;
-        let found = response.and_then(|mut it| it.topics.pop()?.partitions.pop());
-        let found = found.ok_or(ErrorCode::NetworkException)?;
-        check(found.error_code)?;
-        Ok((found.leader_epoch == epoch.0).then_some(Offset(found.end_offset)))
+        let own = self.handle.core.shared.node_id();
+        self.leader.list_offset(own, &self.partition, timestamp).await.map_err(Error::Leader)
     }
 }

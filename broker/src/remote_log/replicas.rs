@@ -15,12 +15,12 @@ use protocol_compat::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId};
 use super::backup::Copies;
 use super::error::Error;
 use super::handle::Handle;
-use super::limits::Backoff;
 use super::read::Reads;
 use super::stats::{Amount, Counters, Stats, TopicStats};
 use super::{expiry, may_write, metadata, restored, upload};
 use crate::core::Core;
 use crate::partition::Partition;
+use crate::runtime::backoff::Backoff;
 use crate::runtime::clock::monotonic;
 use crate::runtime::log_limiter::Quiet;
 

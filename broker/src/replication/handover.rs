@@ -11,18 +11,17 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use kafka_protocol::messages::produce_response::PartitionProduceResponse;
-use kafka_protocol::messages::{ProduceRequest, ProduceResponse, TopicName};
 use protocol_compat::ErrorCode;
 use protocol_compat::batch::{BatchHeader, RecordError};
-use protocol_compat::ids::{BrokerId, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId};
+use protocol_compat::ids::{Offset, PartitionIndex, Timestamp, TopicId};
 use storage::log::Appended;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::core::Core;
+use crate::net::peer::ProduceOptions;
 use crate::net::pending_produce::ProduceError;
 use crate::net::{link, nodes};
 use crate::partition::outcome::AppendTarget;
@@ -240,11 +239,11 @@ async fn settle(core: Rc<Core>) {
 async fn serve(core: Rc<Core>, topic: Rc<Topic>, index: PartitionIndex) {
     let of = (topic.id, index);
     while let Some(Kept { records, acks, version, target }) = core.handover.next(of) {
-        let is_idempotent =
-            BatchHeader::parse(&records).is_ok_and(|batch| batch.producer_id.0 >= 0);
-        let request = produce_request(&topic, index, records, acks);
         let version = version.clamp(*VERSIONS.start(), *VERSIONS.end());
-        let result = bring(&core, of, (version, is_idempotent), &request).await;
+        // There is a response to wait for in any case.
+        let options =
+            ProduceOptions { version, awaits_commit: acks == Acks::All, timeout: COMMITTED_WITHIN };
+        let result = bring(&core, of, records, options).await;
         if result.is_err() {
             core.handover.failed(of);
         }
@@ -252,56 +251,33 @@ async fn serve(core: Rc<Core>, topic: Rc<Topic>, index: PartitionIndex) {
     }
 }
 
-/// A Produce request with one batch, for another broker.
-pub(crate) fn produce_request(
-    topic: &Topic,
-    index: PartitionIndex,
-    records: Bytes,
-    acks: Acks,
-) -> ProduceRequest {
-    let partition = PartitionProduceData::default().with_index(index.0).with_records(Some(records));
-    let topic = TopicProduceData::default()
-        .with_name(TopicName(kelda_client::client::text(&topic.name)))
-        .with_partition_data(vec![partition]);
-    ProduceRequest::default()
-        // There is an answer to wait for in any case.
-        .with_acks(if acks == Acks::All { -1 } else { 1 })
-        .with_timeout_ms(i32::try_from(COMMITTED_WITHIN.as_millis()).unwrap_or(i32::MAX))
-        .with_topic_data(vec![topic])
-}
-
 /// Gives records to whoever leads now, unless some before them were refused.
 async fn bring(
     core: &Rc<Core>,
     of: (TopicId, PartitionIndex),
-    (version, is_idempotent): (i16, bool),
-    request: &ProduceRequest,
+    records: Bytes,
+    options: ProduceOptions,
 ) -> Result<Appended, ProduceError> {
     let own = core.shared.node_id();
-    let leader = || -> Option<(BrokerId, LeaderEpoch)> {
-        let image = core.image();
-        let partition = image.topics().by_id(of.0)?.partition(of.1)?;
-        let leader = partition.leader.filter(|leader| *leader != own)?;
-        Some((leader, partition.leader_epoch))
-    };
+    let is_idempotent = BatchHeader::parse(&records).is_ok_and(|batch| batch.producer_id.0 >= 0);
+    let leader =
+        || nodes::leader_of(core.image().topics().by_id(of.0), of.1).ok().filter(|it| it.0 != own);
     let refused = || Err(ErrorCode::NotLeaderOrFollower.into());
     let (began, mut asked) = (monotonic(), None);
     while began.elapsed() < KEPT_FOR && !core.handover.has_failed(of) {
-        if let Some(leader) = leader() {
+        if let Some((leader, partition)) = leader() {
+            let term = (leader, partition.leader_epoch);
             // One that was replaced may have given them to the next: only a sequence tells.
-            if asked.replace(leader).is_some_and(|before| before != leader) && !is_idempotent {
+            if asked.replace(term).is_some_and(|before| before != term) && !is_idempotent {
                 return refused();
             }
             let Ok(_place) = core.handover.under_way.acquire().await else { return refused() };
             if core.handover.has_failed(of) {
                 return refused();
             }
-            let key = crate::net::context::PRODUCE;
-            let answer: Option<ProduceResponse> =
-                nodes::ask(core, leader.0, (key, version), request).await;
-            let answer =
-                answer.and_then(|mut answer| answer.responses.pop()?.partition_responses.pop());
-            let Some(answer) = answer else { return refused() };
+            let sent =
+                nodes::peer(core, leader).produce(&partition, records.clone(), options).await;
+            let Ok(answer) = sent else { return refused() };
             // This broker has authorized the producer. A denial concerns its own principal.
             if answer.error_code == ErrorCode::TopicAuthorizationFailed.code() {
                 return refused();

@@ -74,7 +74,7 @@ const RENAMED: &[(&str, &str)] = &[
     ("broker::kraft::failure_detector", "broker::quorum::gone"),
     ("broker::kraft::producer_ids", "broker::api::init_producer_id"),
     ("broker::log_dirs", "broker::directories"),
-    ("broker::log_dirs::cleaner", "broker::cleaner"),
+    ("broker::maintenance::cleaner", "broker::cleaner"),
     ("broker::net::pending_produce", "broker::api::produce"),
     ("broker::partition", "broker::partitions"),
     ("broker::partition::append", "broker::partitions"),

@@ -2,6 +2,7 @@
 
 pub(crate) mod audit;
 pub(crate) mod background;
+pub(crate) mod backoff;
 pub(crate) mod bind;
 pub(crate) mod budget;
 pub(crate) mod clock;

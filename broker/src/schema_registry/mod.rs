@@ -32,8 +32,8 @@ use tokio::time::timeout;
 pub(crate) use self::lane::Lane;
 use crate::core::Core;
 use crate::core::shared::Shared;
-use crate::internal_topic::Position;
 use crate::net::principal::Principal;
+use crate::partition_client::Position;
 use crate::runtime::placement::CoreId;
 
 /// The error code of a request that the client should retry.

@@ -5,23 +5,23 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use controller::{MetadataImage, history};
 use kafka_protocol::messages::create_topics_request::CreatableTopic;
 use kafka_protocol::messages::{CreateTopicsRequest, TopicName};
 use kelda_client::client::text;
 use kelda_schema::TOPIC;
 use protocol_compat::ErrorCode;
-use protocol_compat::batch::{self, BatchIter};
+use protocol_compat::batch;
 use protocol_compat::ids::Offset;
 use storage::format::loss_record;
 use tokio::time::{sleep, timeout};
 
 use super::{PARTITION, Service, Source, View};
 use crate::core::Core;
-use crate::internal_topic::{self, Fetched, LATEST, OnLeader, Position};
+use crate::net::peer::check;
 use crate::partition::Partition;
 use crate::partition::each_partition::on_partition;
+use crate::partition_client::{self, OnLeader, TailEvent, TopicTail};
 use crate::runtime::clock::monotonic;
 use crate::runtime::log_limiter::Quiet;
 
@@ -33,7 +33,6 @@ const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(2);
 const WARN_AFTER: Duration = Duration::from_secs(10);
 /// After a longer outage, compaction may have removed tombstones that this broker has not read.
 const RELOAD_AFTER: Duration = Duration::from_secs(600);
-const DECOMPRESSED_BYTES_MAX: usize = 100 << 20;
 
 impl Source {
     fn of(image: &MetadataImage) -> Self {
@@ -130,59 +129,31 @@ impl Reader {
     }
 
     async fn read_to_end(&mut self, source: Source) -> Result<(), ErrorCode> {
-        let mut end = None;
-        loop {
-            let position = self.view.position;
-            let fetch = move |core: Rc<Core>| async move {
-                let fetched = internal_topic::fetch_unconfirmed(&core, PARTITION, position).await;
+        let (service, mut tail) =
+            (self.service.clone(), TopicTail { position: self.view.position });
+        let fetch = |position| {
+            service.on_core(move |core| async move {
+                let fetched = partition_client::fetch_unconfirmed(&core, PARTITION, position).await;
                 if Source::of(&core.image()) == source {
                     fetched
                 } else {
                     Err(ErrorCode::FencedLeaderEpoch)
                 }
-            };
-            let fetched = self.service.on_core(fetch).await?;
+            })
+        };
+        let read = tail.read_to_end(fetch, |event| {
             self.last_read = monotonic();
-            match fetched {
-                Fetched::Records { records, high_watermark } => {
-                    self.apply(&records)?;
-                    if self.view.position.offset >= *end.get_or_insert(high_watermark) {
-                        return Ok(());
-                    }
-                    if self.view.position == position {
-                        return Err(ErrorCode::OffsetNotAvailable);
-                    }
+            match event {
+                TailEvent::Records(records, end) => {
+                    records.for_each(|it| self.apply_record(&it, end))
                 }
-                Fetched::StartsAt(offset) => {
-                    self.view.position = Position { offset, epoch: None };
-                    self.view.state.note_gap(offset.0);
-                }
-                Fetched::Truncated => {
-                    self.restart();
-                    return Err(ErrorCode::OffsetOutOfRange);
-                }
+                TailEvent::Gap(gap) => self.view.state.note_gap(gap.end.0),
+                TailEvent::Truncated(_) => self.restart(),
             }
-        }
-    }
-
-    fn apply(&mut self, records: &Bytes) -> Result<(), ErrorCode> {
-        for batch in BatchIter::new(records) {
-            let batch = batch.ok().filter(|batch| batch.header.crc_matches(batch.bytes));
-            let batch = batch.ok_or(ErrorCode::CorruptMessage)?;
-            let header = batch.header;
-            if header.next_offset() <= self.view.position.offset {
-                continue;
-            }
-            if !header.attributes.is_control() {
-                let all = batch::records(&records.slice_ref(batch.bytes), DECOMPRESSED_BYTES_MAX);
-                for record in all.map_err(|error| error.code)? {
-                    self.apply_record(&record.map_err(|error| error.code)?, header.next_offset());
-                }
-            }
-            let epoch = Some(header.partition_leader_epoch).filter(|epoch| epoch.0 >= 0);
-            self.view.position = Position { offset: header.next_offset(), epoch };
-        }
-        Ok(())
+        });
+        let result = read.await;
+        self.view.position = tail.position;
+        result.inspect(|()| self.last_read = monotonic())
     }
 
     fn apply_record(&mut self, record: &batch::Record, batch_end: Offset) {
@@ -226,13 +197,13 @@ async fn confirm_leader(core: Rc<Core>, was_confirmed: bool) -> Result<(), Error
     if core.shared.is_unheard() {
         return Err(ErrorCode::OffsetNotAvailable);
     }
-    let (leader, epoch, _) = internal_topic::leader(&core, PARTITION)?;
+    let (leader, partition) = partition_client::leader(&core, PARTITION)?;
     if was_confirmed {
         Ok(())
     } else if leader == core.shared.node_id() {
         on_partition(&core, TOPIC, PARTITION.1, (), here).await
     } else {
-        internal_topic::list_offset(&core, leader, PARTITION, Some(epoch), LATEST).await.map(drop)
+        partition_client::high_watermark_on(&core, leader, &partition).await.map(drop)
     }
 }
 
@@ -243,7 +214,7 @@ async fn confirm_absence(core: Rc<Core>) -> Result<(), ErrorCode> {
     let request = CreateTopicsRequest::default().with_topics(topics).with_validate_only(true);
     let response = timeout(CONTROLLER_TIMEOUT, core.shared.controller.ask(request)).await;
     let result = response.ok().and_then(|mut it| it.topics.pop());
-    match internal_topic::check(result.ok_or(ErrorCode::RequestTimedOut)?.error_code) {
+    match check(result.ok_or(ErrorCode::RequestTimedOut)?.error_code) {
         Err(code @ (ErrorCode::TopicAlreadyExists | ErrorCode::NotController)) => Err(code),
         _ => Ok(()),
     }

@@ -19,10 +19,11 @@ use super::call::{Call, unreadable};
 use super::{PARTITION, REQUEST_TIMEOUT, UNAVAILABLE, View};
 use crate::coordination::host;
 use crate::core::Core;
-use crate::internal_topic::{self, check};
 use crate::kraft::auto_create;
 use crate::net::nodes;
+use crate::net::peer::check;
 use crate::partition::conditional::{self, CONFLICT, RESERVED};
+use crate::partition_client::{self, COMMIT_TIMEOUT};
 use crate::produce::append_own;
 use crate::runtime::audit;
 
@@ -180,8 +181,9 @@ impl Call {
         let condition = Condition::new(view.position.offset.0, conflicts);
         let batch = build(decision).and_then(|batch| conditional::mark(&batch, condition, epoch));
         let batch = batch.map_err(Failure::Append)?;
-        let append =
-            |core| async move { internal_topic::append(&core, PARTITION, batch, append_own).await };
+        let append = |core| async move {
+            partition_client::append(&core, PARTITION, batch, append_own, COMMIT_TIMEOUT).await
+        };
         service.on_core(append).await.map(drop).map_err(Failure::Append)
     }
 }

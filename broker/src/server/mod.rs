@@ -436,14 +436,16 @@ fn open_doors(core: &Rc<Core>, sockets: Vec<(Arc<str>, BoundListener)>) {
         shared.directories.remove_leftovers(|| shared.is_stopping());
     });
     tokio::task::spawn_local(crate::cluster::clocks::run(Rc::clone(core)));
-    tokio::task::spawn_local(crate::log_dirs::cleaner::run(Rc::clone(core)));
+    tokio::task::spawn_local(crate::maintenance::cleaner::run(Rc::clone(core)));
     tokio::task::spawn_local(crate::partition::scrubber::run(Rc::clone(core)));
     tokio::task::spawn_local(crate::metrics::history::run(Rc::clone(core)));
     tokio::task::spawn_local(remote_log::clean_up_deleted_topics(Rc::clone(core)));
     remote_log::backup::start(core);
     let moving = Rc::clone(core);
     tokio::task::spawn_local(async move { crate::partition::moves::resume(&moving).await });
-    tokio::task::spawn_local(crate::log_dirs::checkpoint_regularly(Rc::clone(core)));
+    tokio::task::spawn_local(crate::maintenance::checkpoints::checkpoint_regularly(Rc::clone(
+        core,
+    )));
 }
 
 /// Gives up what this broker leads, and closes its logs.

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kafka_protocol::messages::ProduceResponse;
 use kelda_config::dynamic;
 use kelda_coordinator::group::share::config::{copies_dead_letters, dead_letter_topic};
 use kelda_coordinator::share::ShareKey;
@@ -26,31 +25,22 @@ use super::acquire::read_from;
 use super::state::Held;
 use super::wake;
 use crate::core::Core;
-use crate::fetch::read::bytes_of;
 #[doc(hidden)]
 pub use crate::kraft::auto_create::ENABLED;
 use crate::kraft::auto_create::try_create_dead_letter_topic;
-use crate::net::context::PRODUCE;
-use crate::net::nodes;
-use crate::partition::Topic;
-use crate::partition::each_partition::on_partition;
 use crate::partition::read_error::report_io_to_owner;
+use crate::partition::reader::bytes_of;
+use crate::partition_client;
 use crate::produce::append_own;
 use crate::remote_log::read::windows::is_loading;
-use crate::replica::Acks;
-use crate::replication::handover::produce_request;
+use crate::runtime::backoff::Backoff;
 
 /// Bytes of the log that are looked at together.
 const READ_BYTES: u32 = 1 << 20;
 /// Letters that are made together.
 const LETTERS_MAX: i64 = 10_000;
-/// How long a topic that cannot take letters now is left alone; then twice as long each time.
-const PAUSE: Duration = Duration::from_millis(250);
-const PAUSE_MAX: Duration = Duration::from_secs(8);
 /// The pause between two checks whether remote records are loaded.
 const REMOTE_PAUSE: Duration = Duration::from_millis(20);
-/// The first flexible version, which brokers of every supported release accept.
-const PRODUCE_VERSION: i16 = 9;
 
 /// Why there are no letters.
 #[derive(Debug, thiserror::Error)]
@@ -80,8 +70,8 @@ enum Undelivered {
 pub(super) async fn write(core: Rc<Core>, held: Rc<Held>, dead: Vec<DeadBatch>) {
     let key = &held.key;
     for batch in dead {
-        let (mut progress, mut pause) =
-            (Progress { next: batch.first, built: VecDeque::new() }, PAUSE);
+        let (mut progress, mut backoff) =
+            (Progress { next: batch.first, built: VecDeque::new() }, Backoff::default());
         let delivered = loop {
             match deliver(&core, key, batch, &mut progress).await {
                 // A remote leader denies the write until this broker's principal has WRITE.
@@ -95,8 +85,7 @@ pub(super) async fn write(core: Rc<Core>, held: Rc<Held>, dead: Vec<DeadBatch>) 
                 }
                 delivered => break delivered,
             }
-            tokio::time::sleep(pause).await;
-            pause = PAUSE_MAX.min(pause * 2);
+            backoff.pause().await;
             if held.has_failed() || core.shared.is_stopping() {
                 return;
             }
@@ -151,7 +140,9 @@ async fn deliver(
 
     loop {
         while let Some(batch) = built.front() {
-            let appended = append(core, &topic, PartitionIndex(index), batch.clone()).await;
+            let to = (&*queue, PartitionIndex(index));
+            let appended =
+                partition_client::append(core, to, batch.clone(), append_own, Duration::MAX).await;
             appended.map_err(|code| Undelivered::Refused(queue.clone(), code))?;
             built.pop_front();
         }
@@ -223,29 +214,6 @@ async fn queue(core: &Rc<Core>, group: &str) -> Result<String, Undelivered> {
         return Err(Undelivered::NotEnabled(name));
     }
     Ok(name)
-}
-
-/// Appends letters with `acks=all` on the partition's leader, which may be another broker.
-async fn append(
-    core: &Rc<Core>,
-    topic: &Topic,
-    index: PartitionIndex,
-    batch: Bytes,
-) -> Result<(), ErrorCode> {
-    let leader = core.image().topics().partition(topic.id, index).and_then(|it| it.leader);
-    let leader = leader.ok_or(ErrorCode::LeaderNotAvailable)?;
-    if leader == core.shared.node_id() {
-        return on_partition(core, &topic.name, index, batch, append_own).await.map(drop);
-    }
-    let request = produce_request(topic, index, batch, Acks::All);
-    let response: Option<ProduceResponse> =
-        nodes::ask(core, leader, (PRODUCE, PRODUCE_VERSION), &request).await;
-    let partition = response.and_then(|mut it| it.responses.pop()?.partition_responses.pop());
-    let code = partition.ok_or(ErrorCode::NetworkException)?.error_code;
-    match ErrorCode::from_code(code).unwrap_or(ErrorCode::UnknownServerError) {
-        ErrorCode::None => Ok(()),
-        code => Err(code),
-    }
 }
 
 /// Letters of records that were given up together.

@@ -3,6 +3,7 @@
 use kelda_coordinator::group::testkit::seeds;
 
 use super::backup::operated_backup;
+use super::backup::read_errors::{Feature, failed_read};
 use super::cluster::Durability;
 use super::coverage::Case;
 use super::exhaustion::{
@@ -268,4 +269,19 @@ fn a_cleaning_that_is_stopped_between_its_jobs_lets_its_log_close() {
 #[test]
 fn background_checkpoints_pause_while_space_is_low() {
     Runner::new(checkpoints_with_low_space).run(0, None).expect("no violation");
+}
+
+#[test]
+fn a_read_error_under_the_registry_takes_the_replica_offline() {
+    Runner::new(|| failed_read(Feature::Registry)).run(0, None).expect("no violation");
+}
+
+#[test]
+fn a_read_error_under_the_remote_metadata_takes_the_replica_offline() {
+    Runner::new(|| failed_read(Feature::RemoteMetadata)).run(0, None).expect("no violation");
+}
+
+#[test]
+fn a_read_error_under_the_backup_takes_the_replica_offline() {
+    Runner::new(|| failed_read(Feature::Backup)).run(0, None).expect("no violation");
 }

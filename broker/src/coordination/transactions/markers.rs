@@ -17,9 +17,8 @@ use super::remote::{WRITE_MARKERS, by_leader, write_markers};
 use crate::coordination::host;
 use crate::core::Core;
 use crate::partition::each_partition::on_partition;
-use crate::partition::outcome::AppendTarget;
-use crate::partition::{self, Incoming, Partition, Place, trusted_batch};
-use crate::replica::Acks;
+use crate::partition::origin::{AppendOrigin, commit_trusted};
+use crate::partition::{Partition, Place};
 #[doc(hidden)]
 pub use kelda_coordinator::marker::Marker;
 
@@ -145,14 +144,7 @@ fn write_here(
         if &*partition.topic.name == OFFSETS_TOPIC {
             return host::end_transaction(&core, partition.index, marker).await;
         }
-        if partition.isr_count.get() < partition.min_isr() {
-            return Err(ErrorCode::NotEnoughReplicas);
-        }
         let batch = marker.batch(core.wall_clock());
-        let batch = trusted_batch(batch).map_err(|error| error.code)?;
-        let (target, outcome) = AppendTarget::own();
-        partition::append(&core, &partition, Incoming::Batch(batch), Acks::All, target);
-        drop(partition);
-        outcome.await.map(|_| ())
+        commit_trusted(core, partition, AppendOrigin::Marker, batch).await.map(drop)
     })
 }

@@ -16,7 +16,7 @@ use kelda_backup::metadata::Defaults;
 use kelda_backup::positions::Positions;
 use protocol_compat::batch::BatchIter;
 use protocol_compat::ids::{LeaderEpoch, Offset, Timestamp};
-use storage::log::{Log, LogSlice};
+use storage::log::Log;
 
 use super::backlog::{Backlog, Key};
 use super::{CONCURRENT_COPIES, retained_since, schemas};
@@ -216,13 +216,14 @@ impl Source for Leader<'_> {
             let read = |it: &Partition| {
                 it.replica.borrow_mut().log_mut().read(next, READ_BYTES, end, true)
             };
-            let slice = reader::read(self.core, &self.partition, read).await;
-            let slice = slice.map_err(|_| self.unreadable(next))?;
+            let bytes =
+                reader::read_bytes(self.core, &self.partition, Some(Background::Transfer), read);
+            let bytes = bytes.await.map_err(|_| self.unreadable(next))?;
             // A chunk must not have a record whose tombstone or marker was removed during the read.
             if next > from && self.with_log(|log| log.removed_deletes().count)? != removed {
                 return Err(Error::Cancelled);
             }
-            if slice.len == 0 {
+            if bytes.is_empty() {
                 next = end;
                 break;
             }
@@ -230,7 +231,7 @@ impl Source for Leader<'_> {
                 .core
                 .shared
                 .pool
-                .call_in(Background::Transfer, move || append(chunk, &slice, end))
+                .call_in(Background::Transfer, move || append(chunk, &bytes, end))
                 .await;
             (chunk, next) = appended.ok().flatten().ok_or_else(|| self.unreadable(next))?;
         }
@@ -255,11 +256,10 @@ impl Source for Leader<'_> {
     }
 }
 
-/// Appends the whole batches of a slice, and returns the offset after them. Blocks.
-fn append(mut chunk: Vec<u8>, slice: &LogSlice, end: Offset) -> Option<(Vec<u8>, Offset)> {
-    let (mut bytes, mut next) = (vec![0; slice.len as usize], None);
-    let count = slice.file.read_at(&mut bytes, slice.pos).ok()?;
-    for batch in BatchIter::new(&bytes[..count]) {
+/// Appends the intact batches below `end`, and returns the offset after them.
+fn append(mut chunk: Vec<u8>, bytes: &[u8], end: Offset) -> Option<(Vec<u8>, Offset)> {
+    let mut next = None;
+    for batch in BatchIter::new(bytes) {
         let batch = batch.ok().filter(|batch| batch.header.crc_matches(batch.bytes))?;
         if batch.header.base_offset >= end {
             return Some((chunk, next.unwrap_or(end)));

@@ -16,9 +16,10 @@ use tokio::time::{sleep, timeout};
 use super::backlog::Key;
 use super::logs;
 use crate::core::Core;
-use crate::internal_topic::{self, LATEST};
-use crate::remote_log::limits::Backoff;
+use crate::net::peer::PeerPartition;
+use crate::partition_client;
 use crate::remote_log::{RemoteStorage, may_write};
+use crate::runtime::backoff::Backoff;
 use crate::runtime::clock::monotonic;
 
 const TOPIC: &str = system_topics::SCHEMAS.name;
@@ -53,7 +54,9 @@ pub(super) async fn copy_promptly(core: Rc<Core>) {
     let mut backoff = Backoff::default();
     while !core.shared.is_stopping() {
         sleep(POLL_INTERVAL).await;
-        let Ok((leader, _, topic)) = internal_topic::leader(&core, (TOPIC, INDEX)) else {
+        let Ok((leader, PeerPartition { topic_id: topic, .. })) =
+            partition_client::leader(&core, (TOPIC, INDEX))
+        else {
             continue;
         };
         if leader != core.shared.node_id() || !may_write(&core) || !is_copied(&core) {
@@ -110,7 +113,8 @@ async fn check(
 }
 
 async fn high_watermark(core: &Rc<Core>) -> Option<(TopicId, Offset)> {
-    let (leader, epoch, topic) = internal_topic::leader(core, (TOPIC, INDEX)).ok()?;
+    let (leader, partition) = partition_client::leader(core, (TOPIC, INDEX)).ok()?;
+    let topic = partition.topic_id;
     let end = if leader == core.shared.node_id() {
         let read = move |core: Rc<Core>| async move {
             let partition = logs::open_partition(&core, (topic, INDEX))?;
@@ -118,7 +122,7 @@ async fn high_watermark(core: &Rc<Core>) -> Option<(TopicId, Offset)> {
         };
         core.on_core_async(core.owner_of(topic, INDEX), read).await.ok()?
     } else {
-        internal_topic::list_offset(core, leader, (TOPIC, INDEX), Some(epoch), LATEST).await.ok()
+        partition_client::high_watermark_on(core, leader, &partition).await.ok()
     };
     Some((topic, end?))
 }

@@ -16,20 +16,17 @@ use bytes::Bytes;
 use kelda_tiered::record::{TOPIC, partition_for};
 use kelda_tiered::{Catalog, Record, TopicIdPartition};
 use protocol_compat::ErrorCode;
-use protocol_compat::batch::{self, BatchIter};
+use protocol_compat::batch;
 use protocol_compat::ids::{Offset, PartitionIndex, TopicId};
 
 use super::error::Error;
 use super::{RemoteStorage, lock};
 use crate::core::Core;
-use crate::internal_topic::{self, Fetched, Position};
+use crate::partition_client::{self, Position, TailEvent, TopicTail};
 use crate::runtime::clock::monotonic;
 
 /// A snapshot is written after this many records, or after a quarter of its size if that is more.
 const SNAPSHOT_RECORDS_MIN: usize = 1_000;
-const DECOMPRESSED_BYTES_MAX: usize = 64 << 20;
-/// The bytes that are applied before the core serves requests again.
-const STEP_BYTES: usize = 64 << 10;
 
 type Catalogs = BTreeMap<(TopicId, PartitionIndex), Arc<Catalog>>;
 
@@ -59,7 +56,7 @@ pub(super) struct Shard {
 #[derive(Debug, Default)]
 struct Reader {
     /// `None` until the snapshot was read.
-    position: Option<Position>,
+    tail: Option<TopicTail>,
     unsaved_records: usize,
     /// The number and the result of the last complete read.
     last_round: Option<(u64, Result<(), ErrorCode>)>,
@@ -172,8 +169,8 @@ pub(super) async fn append(
     let last = topic::append(core, shard.index, &values).await.map_err(Error::Metadata)?;
     shard.sync(core).await?;
     // A new leader's high watermark can lag behind what its predecessor committed.
-    match shard.reader.lock().await.position {
-        Some(position) if position.offset > last => Ok(()),
+    match &shard.reader.lock().await.tail {
+        Some(tail) if tail.position.offset > last => Ok(()),
         _ => Err(Error::Metadata(ErrorCode::OffsetNotAvailable)),
     }
 }
@@ -187,7 +184,7 @@ impl Shard {
             return result.map_err(Error::Metadata);
         }
         let round = self.rounds.fetch_add(1, Ordering::SeqCst) + 1;
-        let result = self.read(core, &mut reader).await;
+        let result = Box::pin(self.read(core, &mut reader)).await;
         reader.last_round = Some((round, result));
         *lock(&self.synced_at) = result.is_ok().then(monotonic);
         self.save_if_due(core, &mut reader);
@@ -220,74 +217,37 @@ impl Shard {
     }
 
     async fn read(&self, core: &Rc<Core>, reader: &mut Reader) -> Result<(), ErrorCode> {
-        if reader.position.is_none() {
-            let (position, catalogs) = snapshot::read(core, self.topic_id, self.index).await;
-            (reader.position, *lock(&self.catalogs)) = (Some(position), catalogs);
-        }
-        let mut end = None;
-        loop {
-            let position = reader.position.unwrap_or_default();
-            match internal_topic::fetch(core, (TOPIC, self.index), position).await? {
-                Fetched::Records { records, high_watermark } => {
-                    self.apply(reader, &records).await?;
-                    let next = reader.position.unwrap_or_default().offset;
-                    if next >= *end.get_or_insert(high_watermark) {
-                        self.is_loaded.store(true, Ordering::SeqCst);
-                        return Ok(());
-                    }
-                    if next == position.offset {
-                        return Err(ErrorCode::OffsetNotAvailable);
-                    }
-                }
-                Fetched::StartsAt(offset) => {
-                    if position.offset > Offset(0) {
-                        tracing::warn!(partition = %self.index, from = %position.offset, to = %offset, "records of {TOPIC} were deleted before this broker read them");
-                    }
-                    reader.position = Some(Position { offset, epoch: None });
-                }
-                Fetched::Truncated if position == Position::default() => {
-                    return Err(ErrorCode::OffsetOutOfRange);
-                }
-                Fetched::Truncated => {
-                    tracing::warn!(partition = %self.index, offset = %position.offset, "{TOPIC} was truncated: reading it from the start");
-                    let mut catalogs = lock(&self.catalogs);
-                    self.is_loaded.store(false, Ordering::SeqCst);
-                    catalogs.clear();
-                    (reader.position, end) = (Some(Position::default()), None);
-                }
+        let tail = match &mut reader.tail {
+            Some(tail) => tail,
+            unread => {
+                let (position, catalogs) = snapshot::read(core, self.topic_id, self.index).await;
+                *lock(&self.catalogs) = catalogs;
+                unread.insert(TopicTail { position })
             }
-        }
-    }
-
-    async fn apply(&self, reader: &mut Reader, records: &Bytes) -> Result<(), ErrorCode> {
-        let mut step_bytes = 0;
-        for batch in BatchIter::new(records) {
-            let batch = batch.ok().filter(|batch| batch.header.crc_matches(batch.bytes));
-            let batch = batch.ok_or(ErrorCode::CorruptMessage)?;
-            let (header, from) = (batch.header, reader.position.unwrap_or_default().offset);
-            if header.next_offset() <= from {
-                continue;
+        };
+        let fetch = |position| partition_client::fetch(core, (TOPIC, self.index), position);
+        tail.read_to_end(fetch, |event| match event {
+            TailEvent::Records(records, _) => reader.unsaved_records += self.apply(records),
+            TailEvent::Gap(gap) if gap.start > Offset(0) => {
+                tracing::warn!(partition = %self.index, from = %gap.start, to = %gap.end, "records of {TOPIC} were deleted before this broker read them");
             }
-            if !header.attributes.is_control() {
-                reader.unsaved_records += self.apply_batch(&records.slice_ref(batch.bytes))?;
+            TailEvent::Gap(_) => {}
+            TailEvent::Truncated(offset) => {
+                tracing::warn!(partition = %self.index, %offset, "{TOPIC} was truncated: reading it from the start");
+                let mut catalogs = lock(&self.catalogs);
+                self.is_loaded.store(false, Ordering::SeqCst);
+                catalogs.clear();
             }
-            let epoch = Some(header.partition_leader_epoch).filter(|epoch| epoch.0 >= 0);
-            reader.position = Some(Position { offset: header.next_offset(), epoch });
-            step_bytes += batch.bytes.len();
-            if step_bytes >= STEP_BYTES {
-                step_bytes = 0;
-                tokio::task::yield_now().await;
-            }
-        }
+        })
+        .await?;
+        self.is_loaded.store(true, Ordering::SeqCst);
         Ok(())
     }
 
     /// Returns the number of records. Clients can write to the topic, so an invalid one is skipped.
-    fn apply_batch(&self, bytes: &Bytes) -> Result<usize, ErrorCode> {
-        let records = batch::records(bytes, DECOMPRESSED_BYTES_MAX).map_err(|error| error.code)?;
+    fn apply(&self, records: impl Iterator<Item = batch::Record>) -> usize {
         let (mut catalogs, mut count, mut invalid) = (lock(&self.catalogs), 0, None);
         for record in records {
-            let record = record.map_err(|error| error.code)?;
             count += 1;
             match Record::decode(record.value.as_deref().unwrap_or_default()) {
                 Ok(record) => {
@@ -302,11 +262,11 @@ impl Shard {
         if let Some((offset, error)) = invalid {
             tracing::warn!(partition = %self.index, %offset, %error, "skipped an invalid record of {TOPIC}");
         }
-        Ok(count)
+        count
     }
 
     fn save_if_due(self: &Arc<Self>, core: &Core, reader: &mut Reader) {
-        let Some(position) = reader.position else { return };
+        let Some(TopicTail { position }) = reader.tail else { return };
         if reader.unsaved_records < SNAPSHOT_RECORDS_MIN {
             return;
         }

@@ -12,11 +12,10 @@ use protocol_compat::system_topics::REMOTE_LOG_METADATA;
 use storage::log::Appended;
 
 use crate::core::Core;
-use crate::internal_topic::{self, OnLeader};
 use crate::kraft::auto_create;
-use crate::partition::outcome::AppendTarget;
-use crate::partition::{self, Incoming, Partition};
-use crate::replica::Acks;
+use crate::partition::Partition;
+use crate::partition::origin::{AppendOrigin, commit_trusted};
+use crate::partition_client::{self, COMMIT_TIMEOUT, OnLeader};
 
 const REPLICATION_FACTOR: &str = "rlmm.config.remote.log.metadata.topic.replication.factor";
 
@@ -67,19 +66,11 @@ pub(super) async fn append(
         batch.push(record).map_err(|error| error.code)?;
     }
     let batch = batch.build().map_err(|error| error.code)?;
-    let first = internal_topic::append(core, (TOPIC, index), batch, append_here).await?;
+    let first =
+        partition_client::append(core, (TOPIC, index), batch, append_here, COMMIT_TIMEOUT).await?;
     Ok(Offset(first.0.saturating_add(values.len() as i64 - 1)))
 }
 
 fn append_here(core: Rc<Core>, partition: Rc<Partition>, batch: Bytes) -> OnLeader<Appended> {
-    Box::pin(async move {
-        if partition.isr_count.get() < partition.min_isr() {
-            return Err(ErrorCode::NotEnoughReplicas);
-        }
-        let batch = partition::trusted_batch(batch).map_err(|error| error.code)?;
-        let (target, outcome) = AppendTarget::own();
-        partition::append(&core, &partition, Incoming::Batch(batch), Acks::All, target);
-        drop(partition);
-        outcome.await
-    })
+    Box::pin(commit_trusted(core, partition, AppendOrigin::Internal, batch))
 }

@@ -31,9 +31,9 @@ use crate::core::Core;
 use crate::partition::Partition;
 use crate::remote_log::error::Error;
 use crate::remote_log::handle::Handle;
-use crate::remote_log::limits::Backoff;
 use crate::remote_log::replicas::report;
 use crate::remote_log::stats::{Count, count};
+use crate::runtime::backoff::Backoff;
 use crate::runtime::budget::{Kind, LocalCharge};
 use crate::runtime::clock::monotonic;
 

@@ -8,15 +8,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::OptionFuture;
-use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
-use kafka_protocol::messages::{
-    BrokerId as WireId, ListOffsetsRequest, ListOffsetsResponse, TopicName,
-};
-use kelda_client::client::text;
-use protocol_compat::hot::replication::{
-    Fetched, FollowerAnswer, FollowerFetch, Place as Key, VERSION,
-};
-use protocol_compat::ids::{BrokerEpoch, Offset};
+use protocol_compat::hot::replication::{Fetched, FollowerAnswer, Place as Key, VERSION};
+use protocol_compat::ids::BrokerEpoch;
 use protocol_compat::system_topics::LowSpace;
 use protocol_compat::{ErrorCode, codec};
 use storage::mutation::Protection;
@@ -29,6 +22,7 @@ use crate::core::Core;
 use crate::net::dial::{self, Destination};
 use crate::net::link::{REQUEST_TIMEOUT, explicit_timeout, frame, open_answer, request_header};
 use crate::net::outbound::Outbound;
+use crate::net::peer::requests::{self, EARLIEST};
 use crate::partition::place::set_withdrawn;
 use crate::partition::{self, Partition, Place};
 use crate::remote_log::rebuild::after_remote_segments;
@@ -36,7 +30,6 @@ use crate::runtime::budget::{Kind, LocalCharge, Owner};
 
 const FETCH: i16 = 1;
 const LIST_OFFSETS: (i16, i16) = (2, 9);
-const EARLIEST: i64 = -2;
 /// How long a connection may take.
 const CONNECT: Duration = Duration::from_secs(2);
 /// How long a leader may be silent, unless a setting says otherwise.
@@ -309,18 +302,13 @@ impl<'a> Fetcher<'a> {
             self.feed.news.notified().await;
             return Ok(());
         }
-        let fetch = FollowerFetch {
-            replica_id: self.core.shared.node_id(),
-            replica_epoch: BrokerEpoch(self.core.shared.broker_epoch()),
-            max_wait_ms: config.replica_fetch_wait_max_ms,
-            min_bytes: config.replica_fetch_min_bytes,
-            max_bytes: config.replica_fetch_response_max_bytes.min(self.affordable_bytes()),
-            partition_max_bytes: config.replica_fetch_max_bytes,
-            session_id: plan.session_id,
-            session_epoch: plan.session_epoch,
-            wanted,
-            forgotten: plan.forgotten,
-        };
+        let replica = (self.core.shared.node_id(), BrokerEpoch(self.core.shared.broker_epoch()));
+        let mut fetch = requests::fetch(replica, wanted, plan.forgotten);
+        fetch.max_wait_ms = config.replica_fetch_wait_max_ms;
+        fetch.min_bytes = config.replica_fetch_min_bytes;
+        fetch.max_bytes = config.replica_fetch_response_max_bytes.min(self.affordable_bytes());
+        fetch.partition_max_bytes = config.replica_fetch_max_bytes;
+        (fetch.session_id, fetch.session_epoch) = (plan.session_id, plan.session_epoch);
         let body = fetch.encode().map_err(io::Error::other)?;
         self.send((FETCH, VERSION), &body, What::Records).await
     }
@@ -485,16 +473,8 @@ impl<'a> Fetcher<'a> {
         if self.asked.iter().any(is_asked) {
             return Ok(());
         }
-        let asked = ListOffsetsPartition::default()
-            .with_partition_index(place.1.0)
-            .with_current_leader_epoch(partition.replica.borrow().leader_epoch().0)
-            .with_timestamp(EARLIEST);
-        let topic = ListOffsetsTopic::default()
-            .with_name(TopicName(text(&partition.topic.name)))
-            .with_partitions(vec![asked]);
-        let request = ListOffsetsRequest::default()
-            .with_replica_id(WireId(self.core.shared.node_id().0))
-            .with_topics(vec![topic]);
+        let topics = partition.for_peer().offset_query(EARLIEST);
+        let request = requests::list_offsets(self.core.shared.node_id(), topics);
         let body = codec::encode_request(LIST_OFFSETS.1, &request).map_err(io::Error::other)?;
         self.send(LIST_OFFSETS, &body, What::Start(place)).await
     }
@@ -502,12 +482,9 @@ impl<'a> Fetcher<'a> {
     /// The leader has said where its log begins: this one begins anew there.
     async fn begin_anew(&mut self, place: Key, body: Bytes) -> io::Result<()> {
         let (key, version) = LIST_OFFSETS;
-        let answer: ListOffsetsResponse =
-            codec::decode_answer(key, version, body).map_err(io::Error::other)?;
+        let response = codec::decode_answer(key, version, body).map_err(io::Error::other)?;
         let Some(partition) = self.following(place) else { return Ok(()) };
-        let mut found = answer.topics.iter().flat_map(|topic| &topic.partitions);
-        let start = found.next().filter(|found| found.error_code == 0 && found.offset >= 0);
-        let Some(start) = start.map(|found| Offset(found.offset)) else {
+        let Ok(start) = requests::offset_of(response) else {
             self.pause(place, sleep(PARTITION_RETRY));
             return Ok(());
         };

@@ -4,6 +4,7 @@
 //! The bucket fails the run when any site but the owner writes. Every restore is compared with its
 //! plan, and every live site with what it has acknowledged.
 
+pub(super) mod read_errors;
 mod report;
 mod site;
 
@@ -11,15 +12,17 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use kelda_backup::restore::topic::PLAN_CONFIG;
 use kelda_backup::restore::{self, Event, Options};
 use kelda_client::clock::wall_clock;
 use kelda_config::bootstrap::bootstrap_config;
+use kelda_objects::PutMode;
 use protocol_compat::ids::Timestamp;
 use storage::disk::FileSystem;
 use storage::disk::sim::SimDisk;
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use self::report::Report;
 use self::site::{EXPIRING, History, REPLICATED, SCHEMAS, SOLE, Site};
@@ -32,6 +35,8 @@ use super::scenario::await_health;
 
 /// Longer than the epochs of a restore are ahead of the clock.
 const FAILBACK_DELAY: Duration = Duration::from_secs(300);
+/// Longer than a cluster needs to claim an unused prefix.
+const CLAIM_LIMIT: Duration = Duration::from_secs(100);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Step {
@@ -285,7 +290,8 @@ impl Operator {
         for node in &self.site.cluster.nodes {
             node.machine.was_damaged.set(true);
         }
-        if random::one_in(2) {
+        let empties_backup = random::one_in(2);
+        if empties_backup {
             BUCKET.with_borrow_mut(|bucket| bucket.remove_below(kelda_backup::DIRECTORY));
         } else {
             mark_restored(&self.site);
@@ -304,6 +310,14 @@ impl Operator {
         self.hand_over();
         self.site.start().await;
         // The schemas follow the first backup of the new timeline.
+        if empties_backup {
+            if timeout(CLAIM_LIMIT, self.site.await_backup()).await.is_ok() {
+                return;
+            }
+            // Every segment that this site knows has expired, so the store looks like a wrong one.
+            let key = format!("{}new-store", kelda_backup::DIRECTORY);
+            bucket::store().put(&key, Bytes::new(), PutMode::Overwrite).await.expect("a put");
+        }
         self.site.await_backup().await;
     }
 

@@ -18,8 +18,8 @@ use storage::log::{CleaningOrder, CleaningOutcome, CleaningReport, Pace};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::space::Space;
 use crate::core::Core;
+use crate::log_dirs::space::Space;
 use crate::runtime::budget::Kind;
 use crate::runtime::clock::monotonic;
 use crate::runtime::placement::CoreId;

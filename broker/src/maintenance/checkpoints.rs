@@ -1,0 +1,86 @@
+//! Visits the partitions of every core for their checkpoints.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use protocol_compat::ids::TopicPartition;
+use storage::checkpointer::{Load, Pace};
+
+use crate::core::Core;
+use crate::runtime::stats::counters::Flow;
+
+/// Advances the recovery points in the background and writes the checkpoint files. Runs on the first core.
+pub async fn checkpoint_regularly(core: Rc<Core>) {
+    crate::log_dirs::maintenance::start(&core);
+    let config = core.config();
+    let every = config
+        .replica_high_watermark_checkpoint_interval_ms
+        .min(config.log_flush_offset_checkpoint_interval_ms)
+        .min(config.log_flush_start_offset_checkpoint_interval_ms)
+        .max(1000);
+    let (mut since_write, mut loads) = (0, vec![Load::default(); core.shared.placement.count()]);
+    for call in 1_u32.. {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        if core.shared.is_stopping() {
+            return;
+        }
+        let (directories, mark) = (Arc::clone(&core.shared.directories), config.low_space_bytes);
+        let _ = core.shared.pool.call(move || directories.refresh_space(mark)).await;
+        for (owner, load) in core.shared.placement.cores().zip(&mut loads) {
+            let before = *load;
+            let noted = core.on_core(owner, move |core| {
+                note_positions(core);
+                request_checkpoints(core, call, before)
+            });
+            *load = noted.await.unwrap_or(before);
+        }
+        since_write += 1000;
+        if since_write >= every {
+            since_write = 0;
+            let directories = Arc::clone(&core.shared.directories);
+            let written = core.shared.pool.call(move || directories.write_checkpoints()).await;
+            for (directory, error) in written.unwrap_or_default() {
+                core.shared.directory_failed(directory, &error);
+            }
+        }
+    }
+}
+
+/// Requests the checkpoints that are due. Many small logs are not visited every second.
+fn request_checkpoints(core: &Rc<Core>, call: u32, before: Load) -> Load {
+    let produced = core.counters.traffic.view()[Flow::BytesIn as usize];
+    let appended = produced + core.counters.replication.bytes_in.get();
+    let (pace, load) = (Pace::default(), before.next(appended));
+    if !pace.is_visit_due(call, load, core.partitions.track_unscanned()) {
+        return load;
+    }
+    let mut unscanned = core.partitions.unscanned();
+    // The files of many checkpoints could take the last free blocks.
+    unscanned.retain(|partition| !partition.space.is_low());
+    let mut replicas: Vec<_> = unscanned.iter().map(|it| it.replica.borrow_mut()).collect();
+    pace.request_under_load(call, load, replicas.iter_mut().map(|replica| replica.log_mut()));
+    let unscanned_bytes = replicas.iter().map(|it| it.log().unscanned_bytes()).sum();
+    for (partition, replica) in unscanned.iter().zip(replicas) {
+        if !replica.log().is_idle() {
+            core.partitions.mark_dirty(core, partition);
+        }
+    }
+    pace.visited(load, unscanned_bytes)
+}
+
+fn note_positions(core: &Core) {
+    for partition in core.partitions.active() {
+        let positions = partition.replica.borrow().log().positions();
+        if partition.noted.replace(Some(positions)) == Some(positions) {
+            continue;
+        }
+        if let Some(directory) = core.shared.directories.get(partition.directory) {
+            let name = TopicPartition {
+                topic: Arc::clone(&partition.topic.name),
+                partition: partition.index,
+            };
+            directory.log_dir.checkpoints().note(name, positions);
+        }
+    }
+}

@@ -1,0 +1,4 @@
+//! Background work on the logs of all partitions.
+
+pub(crate) mod checkpoints;
+pub mod cleaner;

@@ -1,0 +1,157 @@
+//! Who appends to a leader's log, and which checks apply to each.
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+use protocol_compat::ErrorCode;
+use protocol_compat::ids::Offset;
+use protocol_compat::system_topics::{LowSpace, Owner, TopicRules};
+use storage::log::Appended;
+
+use super::outcome::{AppendTarget, refuse_for_space};
+use super::{Incoming, Partition, append, trusted_batch};
+use crate::core::Core;
+use crate::replica::Acks;
+use crate::runtime::stats::counters::Flow;
+
+/// Only the records of a client are validated: this broker has built the others.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum AppendOrigin {
+    /// A Produce request, or a feature that writes as a producer does.
+    Client,
+    /// A coordinator, which waits for the high watermark by itself.
+    Coordinator,
+    /// The end of a transaction.
+    Marker,
+    /// A feature that keeps its own state in a system topic.
+    Internal,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct AppendChecks {
+    /// The append counts as a Produce request of the topic.
+    counts_request: bool,
+    /// With `acks=all`, the ISR must have `min.insync.replicas` members.
+    needs_min_isr: bool,
+    /// The batch may carry a [condition](super::conditional).
+    pub(crate) may_be_conditional: bool,
+    /// The batch is charged to the free space of its log directory.
+    takes_space: bool,
+    /// It is rejected below the low-space mark.
+    needs_space: bool,
+}
+
+impl AppendOrigin {
+    #[inline]
+    pub(crate) fn checks(self, topic: &TopicRules) -> AppendChecks {
+        let is_client = self == Self::Client;
+        AppendChecks {
+            counts_request: is_client || self == Self::Coordinator,
+            needs_min_isr: self != Self::Coordinator,
+            may_be_conditional: is_client && topic.owner == Some(Owner::SchemaRegistry),
+            takes_space: is_client,
+            needs_space: is_client && topic.low_space != LowSpace::RefusesNothing,
+        }
+    }
+}
+
+/// Every append to a leader's log begins here.
+#[inline]
+pub(crate) fn admit(
+    core: &Core,
+    partition: &Partition,
+    origin: AppendOrigin,
+    acks: Acks,
+) -> Result<(), ErrorCode> {
+    let checks = origin.checks(partition.topic.rules);
+    if checks.counts_request {
+        core.count(&partition.topic, Flow::ProduceRequests, 1);
+    }
+    if checks.needs_min_isr && acks == Acks::All && partition.isr_count.get() < partition.min_isr()
+    {
+        return Err(ErrorCode::NotEnoughReplicas);
+    }
+    Ok(())
+}
+
+/// Appends admitted and validated records, if the log directory has space for them.
+#[inline]
+pub(crate) fn append_admitted(
+    core: &Rc<Core>,
+    partition: &Rc<Partition>,
+    (origin, incoming): (AppendOrigin, Incoming),
+    acks: Acks,
+    target: AppendTarget,
+) {
+    let checks = origin.checks(partition.topic.rules);
+    if !checks.takes_space || partition.space.take(incoming.size_bytes()) || !checks.needs_space {
+        return append(core, partition, incoming, acks, target);
+    }
+    let batch: &[u8] = if let Incoming::Batch(batch) = &incoming { &batch.bytes } else { &[] };
+    refuse_for_space(core, partition, batch, target);
+}
+
+/// Commits a batch that this broker has built.
+pub(crate) async fn commit_trusted(
+    core: Rc<Core>,
+    partition: Rc<Partition>,
+    origin: AppendOrigin,
+    batch: Bytes,
+) -> Result<Appended, ErrorCode> {
+    admit(&core, &partition, origin, Acks::All)?;
+    let batch = Incoming::Batch(trusted_batch(batch).map_err(|error| error.code)?);
+    let (target, outcome) = AppendTarget::own();
+    append_admitted(&core, &partition, (origin, batch), Acks::All, target);
+    drop(partition);
+    outcome.await
+}
+
+/// Appends a coordinator's batch at once, and returns its last offset.
+pub(crate) fn append_for_coordinator(
+    core: &Rc<Core>,
+    partition: &Rc<Partition>,
+    batch: Bytes,
+) -> Result<Offset, ErrorCode> {
+    admit(core, partition, AppendOrigin::Coordinator, Acks::All)?;
+    let batch = trusted_batch(batch).map_err(|error| error.code)?;
+    let (size, count) = (batch.bytes.len() as u64, batch.header.records_count);
+    let appended = partition.replica.borrow_mut().append_own(batch, core.wall_clock());
+    let appended = appended.map_err(|error| error.code())?;
+    core.count(&partition.topic, Flow::MessagesIn, u64::try_from(count).unwrap_or(0));
+    core.count(&partition.topic, Flow::BytesIn, size);
+    core.partitions.mark_dirty(core, partition);
+    Ok(appended.last_offset)
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol_compat::system_topics::{ORDINARY, REMOTE_LOG_METADATA, SCHEMAS};
+
+    use super::AppendOrigin::*;
+
+    #[test]
+    fn each_origin_has_its_checks() {
+        for (origin, topic, expected) in [
+            (Client, &ORDINARY, "request isr charge space"),
+            (Client, &SCHEMAS, "request isr condition charge space"),
+            (Client, &REMOTE_LOG_METADATA, "request isr charge"),
+            (Coordinator, &ORDINARY, "request"),
+            (Marker, &ORDINARY, "isr"),
+            (Marker, &SCHEMAS, "isr"),
+            (Internal, &REMOTE_LOG_METADATA, "isr"),
+        ] {
+            let super::AppendChecks {
+                counts_request,
+                needs_min_isr,
+                may_be_conditional,
+                takes_space,
+                needs_space,
+            } = origin.checks(topic);
+            let checks =
+                [counts_request, needs_min_isr, may_be_conditional, takes_space, needs_space];
+            let names = ["request", "isr", "condition", "charge", "space"].into_iter().zip(checks);
+            let names = Vec::from_iter(names.filter(|it| it.1).map(|it| it.0));
+            assert_eq!(names.join(" "), expected, "{origin:?} to {:?}", topic.name);
+        }
+    }
+}
