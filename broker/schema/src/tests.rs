@@ -197,7 +197,7 @@ fn limits_reject_with_their_own_errors() {
     assert_eq!(it.register("s", &record(&"a".repeat(1 << 20))), 42_209);
     assert_eq!(it.register("a%0Ab", &record("a")), 42_208);
     let large = json!({"schema": json!({"type": "int", "note": "a".repeat(600_000)}).to_string()});
-    assert_eq!(["a", "b", "c", "a"].map(|name| it.register(name, &large)), [34, 34, 42_205, 34]);
+    assert_eq!(["a", "b", "c", "a"].map(|name| it.register(name, &large)), [102, 102, 42_205, 102]);
     it.is_overdue = true;
     for line in ["POST /subjects/R", "POST /compatibility/subjects/R/versions"] {
         assert_eq!(it.call(line, &record("b")), 50_002);
