@@ -467,7 +467,7 @@ fn malformed_contracts_and_texts_too_deep_to_resolve_are_errors() {
 }
 
 #[test]
-fn a_descriptor_gets_the_id_of_its_text_only_with_normalization() {
+fn a_descriptor_finds_its_normalized_text_but_registers_its_own_indexes() {
     let mut it = Registry::default();
     let text = "syntax = 'proto3'; message A { map<bool, bool> m = 1; .A.B b = 2; message B {} }";
     let mut compiled = Schema::parse(Format::Protobuf, text, &[]).unwrap();
@@ -477,10 +477,8 @@ fn a_descriptor_gets_the_id_of_its_text_only_with_normalization() {
     it.call("PUT /config", &json!({"normalize": true}));
     assert_eq!(it.register("s", &text), 1);
     assert_eq!(it.call("POST /subjects/s", &descriptor)["id"], 1);
-    assert_eq!(it.register("s", &descriptor), 1);
-    it.send("DELETE /config");
-    assert_eq!(it.call("POST /subjects/s", &descriptor), 40_403);
     assert_eq!(it.register("s", &descriptor), 2);
+    assert_eq!(it.call("POST /subjects/s", &descriptor)["id"], 2);
 }
 
 #[test]

@@ -2,7 +2,8 @@
 //!
 //! A registration gets an existing id only for the same printed text, or an equal Avro schema. A
 //! lookup, and a text that this release has not printed, also match another form of the same schema.
-//! The sender's Protobuf message indexes must hold for the id that it gets, unless it normalizes.
+//! The sender's Protobuf message indexes must hold for the id that it gets, except in a normalized
+//! lookup, which Confluent's registry lets succeed.
 
 use std::collections::BTreeSet;
 
@@ -113,6 +114,10 @@ impl<'a> Call<'a> {
         let is_ambiguous = self.may_count_entries(old) && schema.count_entries_in_place();
         let counts_entries = is_ambiguous && new.schema.has_indexes_of(&schema);
         has_indexes |= counts_entries;
+        if !has_indexes && new.is_normalized {
+            // The normalized form of a descriptor keeps its map entries, and that of its text does not.
+            return (*old.text == new.schema.normalized()).then_some(Match::Equivalent);
+        }
         let found = match old.format {
             Format::Avro if has_same_references => Match::Same,
             _ if is_ambiguous && !counts_entries => Match::Ambiguous,

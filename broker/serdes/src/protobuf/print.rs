@@ -106,7 +106,14 @@ impl<'a> Scope<'a> {
                 if is_group {
                     return field.name() == message.name().to_ascii_lowercase();
                 }
-                is_map(field, message) && (form != Form::Canonical || is_short[index])
+                // Java skips entries when it normalizes. The clients that send descriptors never do.
+                let is_binary = options!(message).iter().any(|option| option.name.is_empty());
+                let stays = match form {
+                    Form::Canonical => !is_short[index],
+                    Form::Normalized => is_binary && index < named_count,
+                    Form::Identity => false,
+                };
+                is_map(field, message) && !stays
             });
             match index.filter(|&index| !scope.is_implicit[index]) {
                 Some(index) => {

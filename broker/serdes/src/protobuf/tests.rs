@@ -155,8 +155,8 @@ fn every_form_keeps_the_indexes_that_its_sender_writes() {
         .map(|map| proto3(&format!("message A {{ {map} message B {{}} }}")));
     let descriptor = STANDARD.encode(compile(&short).encode_to_vec());
     let index = |text: &str| parse(text).encode("{}", Some("B")).unwrap()[2] / 2;
-    // Normalization prints maps, because Go cannot parse an entry that is spelled out.
-    for (text, expected) in [(&short, [0, 0]), (&long, [1, 0]), (&descriptor, [1, 0])] {
+    // Java skips the entries if it normalizes, and Python sends a descriptor and counts them.
+    for (text, expected) in [(&short, [0, 0]), (&long, [1, 0]), (&descriptor, [1, 1])] {
         let schema = parse(text);
         assert_eq!([index(&schema.canonical), index(&schema.normalized)], expected, "{text}");
         assert_eq!(index(&schema.serialized().unwrap()), expected[0]);
