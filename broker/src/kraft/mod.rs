@@ -19,7 +19,7 @@ pub(crate) mod updates;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -39,6 +39,7 @@ use crate::net::link::{REQUEST_TIMEOUT, explicit_timeout};
 use crate::runtime::budget::Budget;
 use crate::runtime::clock::monotonic;
 use crate::runtime::host::{self, BoundListener, EventLoop, Spawner, Thread};
+use crate::runtime::lock;
 use crate::runtime::log_limiter::Quiet;
 use crate::security::Security;
 use crate::security::dialer::Dialer;
@@ -165,11 +166,6 @@ impl Roads {
         links.insert(id, link.clone());
         Some(link)
     }
-}
-
-/// Held for moments.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The thread of the connections; they end with it.

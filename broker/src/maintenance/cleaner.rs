@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use kelda_config::Settings;
@@ -22,6 +22,7 @@ use crate::core::Core;
 use crate::log_dirs::space::Space;
 use crate::runtime::budget::Kind;
 use crate::runtime::clock::monotonic;
+use crate::runtime::lock;
 use crate::runtime::placement::CoreId;
 
 /// Longest wait for the pace at a time: a stop or another rate is noticed then.
@@ -137,16 +138,12 @@ impl Debt {
     }
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Pace for Cleaner {
     fn took(&self, bytes: u64, stop: &AtomicBool) {
-        locked(&self.debt).bytes += bytes as f64;
+        lock(&self.debt).bytes += bytes as f64;
         while !stop.load(Ordering::Relaxed) {
             let rate = self.config.borrow().max_bytes_per_second.max(1.0);
-            let wait = locked(&self.debt).pay(monotonic(), rate);
+            let wait = lock(&self.debt).pay(monotonic(), rate);
             if wait.is_zero() {
                 break;
             }
@@ -196,11 +193,11 @@ impl Cleaner {
     /// What it tells of itself.
     #[must_use]
     pub fn view(&self) -> CleanerView {
-        locked(&self.view).clone()
+        lock(&self.view).clone()
     }
 
     fn note(&self, report: &CleaningReport, took: Duration) {
-        let mut view = locked(&self.view);
+        let mut view = lock(&self.view);
         view.buffer_utilization = report.map_utilization;
         view.recopied = report.written_bytes as f64 / report.read_bytes.max(1) as f64;
         view.took = took;
@@ -345,7 +342,7 @@ async fn look(core: &Rc<Core>) -> Vec<Due> {
             survey.add(part);
         }
     }
-    let mut view = locked(&core.shared.cleaner.view);
+    let mut view = lock(&core.shared.cleaner.view);
     (view.delay_ms, view.dirty_ratio) = (survey.delay_ms, survey.dirty_ratio);
     (view.uncleanable, view.looked) = (survey.uncleanable, Some(core.now()));
     survey.due

@@ -6,8 +6,8 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use protocol_compat::hot::replication::Place as Key;
@@ -23,6 +23,7 @@ use super::{Place, Topic, offline};
 use crate::core::Core;
 use crate::health::replicas::Cause;
 use crate::log_dirs::{OpenError, OpenLog};
+use crate::runtime::lock;
 
 /// The time between two attempts.
 const BACKOFF: Duration = Duration::from_secs(1);
@@ -41,10 +42,6 @@ pub(super) struct Attempt {
 
 /// A log that an attempt has opened. Whoever cancels the attempt closes it.
 pub(super) type OpenedLog = Arc<std::sync::Mutex<Option<(OpenLog, DirectoryId, Log)>>>;
-
-pub(super) fn lock(log: &OpenedLog) -> MutexGuard<'_, Option<(OpenLog, DirectoryId, Log)>> {
-    log.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 impl Attempt {
     /// Runs a job on the replica's files, on a thread of its own if it may take long. Returns

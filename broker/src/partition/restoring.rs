@@ -15,11 +15,12 @@ use kelda_backup::restore::{BROKER_EPOCH, Fill, Step};
 use protocol_compat::ids::{DirectoryId, PartitionIndex};
 
 use super::Topic;
-use super::reopen::{Attempt, lock};
+use super::reopen::Attempt;
 use crate::core::Core;
 use crate::health::replicas::{Cause, Offline};
 use crate::kraft::assignments;
 use crate::replica::eligibility;
+use crate::runtime::lock;
 
 pub(super) const REASON: &str = "its records are being restored from the object store";
 const BACKOFF_MIN: Duration = Duration::from_secs(1);

@@ -43,7 +43,7 @@ pub(crate) mod stats;
 mod upload;
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use kelda_config::BrokerConfig;
 use kelda_config::settings::Settings;
@@ -56,7 +56,7 @@ use self::metadata::Metadata;
 pub(crate) use self::replicas::RemoteLogs;
 use crate::core::Core;
 use crate::runtime::budget::Budget;
-use crate::runtime::host;
+use crate::runtime::{host, lock};
 
 /// The cache's memory is this fraction of the memory budget, up to what full read-ahead needs.
 const CACHE_DIVISOR: usize = 16;
@@ -140,8 +140,4 @@ fn may_expire(core: &Core) -> bool {
         && shared.state.has_recovered()
         && !shared.is_stopping()
         && !shared.is_unheard()
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

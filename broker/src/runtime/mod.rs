@@ -22,3 +22,10 @@ pub mod pool;
 pub(crate) mod reachability;
 pub(crate) mod resolver;
 pub(crate) mod stats;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// Locks a mutex, even if a thread panicked while it held it.
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

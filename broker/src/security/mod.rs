@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
 use controller::image::ConfigResource;
@@ -30,6 +30,7 @@ use protocol_compat::ids::BrokerId;
 
 use self::dialer::{Dialer, Target};
 use self::listener::{ListenerSecurity, Sources};
+use crate::runtime::lock;
 
 /// The name under which the admin HTTP listener has TLS settings and metrics.
 pub(crate) const ADMIN: &str = "KELDA_ADMIN";
@@ -68,10 +69,6 @@ impl fmt::Debug for Security {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Security").finish_non_exhaustive()
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 pub(crate) fn is_http(listener: &Listener) -> bool {

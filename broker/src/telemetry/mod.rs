@@ -11,7 +11,7 @@ pub mod otlp;
 pub mod series;
 pub mod subscriptions;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -21,6 +21,8 @@ use kelda_exposition::text::Text;
 use protocol_compat::ErrorCode;
 use protocol_compat::compression::{Codec, CompressionError, decompress};
 use protocol_compat::ids::Uuid;
+
+use crate::runtime::lock;
 
 use instances::{Accepted, Instances, Push};
 use series::{Series, Source};
@@ -38,10 +40,6 @@ pub struct Telemetry {
     instances: Mutex<Instances>,
     /// Held while a push is read and while a page is written: never on a core.
     series: Mutex<Series>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Telemetry {

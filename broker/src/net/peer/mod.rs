@@ -6,7 +6,7 @@
 pub(crate) mod requests;
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -22,6 +22,7 @@ pub(crate) use self::requests::{CONSUMER, PeerPartition, ProduceOptions};
 use super::context::FETCH;
 use super::dial::Destination;
 use super::link::{Link, PeerError};
+use crate::runtime::lock;
 use crate::security::dialer::Dialer;
 
 const LIST_OFFSETS_VERSION: i16 = 8;
@@ -64,12 +65,7 @@ impl PeerClient {
             let locate = Arc::clone(&self.locate);
             Link::start_with(Arc::clone(&self.dialer), Box::new(move || locate()), self.timeout)
         };
-        self.links
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .entry(key)
-            .or_insert_with(start)
-            .clone()
+        lock(&self.links).entry(key).or_insert_with(start).clone()
     }
 
     async fn call<Q: Request>(&self, newest: i16, request: &Q) -> Result<Q::Response, PeerError> {
