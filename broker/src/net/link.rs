@@ -174,13 +174,16 @@ impl Link {
     /// Sends a request that is already encoded. It fails if the peer lacks its version, or if too
     /// many requests wait.
     pub fn send(&self, Call { key, version, body, then }: Call) {
-        self.send_newest(key, version..=version, move |version| {
-            if version.is_err() {
-                then(None);
-                return None;
-            }
-            Some((body, then))
+        self.send_encoded(key, version, body, Box::new(move |result| then(result.ok())));
+    }
+
+    fn send_encoded(&self, key: i16, version: i16, body: Bytes, done: Done) {
+        let prepare: Prepare = Box::new(move |version| {
+            let Err(error) = version else { return Some((body, done)) };
+            done(Err(error.kind()));
+            None
         });
+        self.enqueue(Job { key, versions: version..=version, prepare });
     }
 
     /// Sends what `prepare` encodes in the newest of `versions` that the peer supports.
@@ -253,13 +256,7 @@ impl Link {
         body: Bytes,
     ) -> Result<Bytes, PeerError> {
         let (sender, response) = oneshot::channel();
-        let done: Done = Box::new(move |result| drop(sender.send(result)));
-        let prepare: Prepare = Box::new(move |version| {
-            let Err(error) = version else { return Some((body, done)) };
-            done(Err(error.kind()));
-            None
-        });
-        self.enqueue(Job { key, versions: version..=version, prepare });
+        self.send_encoded(key, version, body, Box::new(move |result| drop(sender.send(result))));
         Ok(response.await.unwrap_or(Err(io::ErrorKind::NotConnected))?)
     }
 }
@@ -550,9 +547,15 @@ pub(crate) mod tests {
         let (result, _) = tokio::join!(call(1), async move { read_frame(&mut stream).await });
         assert!(matches!(result, Err(PeerError::Network(_))), "{result:?}");
         let address = listener.local_addr().expect("bound").to_string();
-        let link = Link::start(Box::new(move || Some(address.clone())), Duration::from_millis(500));
-        let (result, _silent) =
-            tokio::join!(link.call_encoded(27, 1, Bytes::new()), accept(&listener, &[(27, 1)]));
+        let link = Link::start(Box::new(move || Some(address.clone())), LIMIT);
+        let silent = async {
+            let mut stream = accept(&listener, &[(27, 1)]).await;
+            read_frame(&mut stream).await.expect("a request");
+            // Only the timeout is left to wait for, so the clock may skip to it.
+            tokio::time::pause();
+            stream
+        };
+        let (result, _silent) = tokio::join!(link.call_encoded(27, 1, Bytes::new()), silent);
         assert_eq!(result, Err(PeerError::TimedOut));
     }
 
