@@ -19,11 +19,11 @@ use crate::core::Core;
 #[doc(hidden)]
 pub use crate::fetch::offsets::offset_at;
 use crate::fetch::offsets::{
-    Asked, Bound, EARLIEST, EARLIEST_LOCAL, EARLIEST_PENDING_UPLOAD, LATEST, LATEST_TIERED,
-    MAX_TIMESTAMP, find_boxed,
+    Asked, Bound, EARLIEST_PENDING_UPLOAD, LATEST_TIERED, MAX_TIMESTAMP, find_boxed,
 };
 use crate::fetch::remote_offsets;
 use crate::net::context::Context;
+use crate::net::peer::requests::{EARLIEST, EARLIEST_LOCAL, LATEST};
 use crate::partition::Partition;
 use crate::partition::each_partition::{map_partitions, on_replica_in};
 use crate::runtime::clock::monotonic;

@@ -10,17 +10,12 @@ use protocol_compat::ids::{LeaderEpoch, Offset, Timestamp};
 use storage::log::{Log, Lookup, ReadError, TimestampOffset};
 
 use crate::core::Core;
+use crate::net::peer::requests::{EARLIEST, EARLIEST_LOCAL, LATEST};
 use crate::partition::Partition;
 use crate::partition::each_partition::check_epoch;
 use crate::remote_log::read::offsets::RemoteOffsets;
 
-pub(crate) const LATEST: i64 = -1;
-
-pub(crate) const EARLIEST: i64 = -2;
-
 pub(crate) const MAX_TIMESTAMP: i64 = -3;
-
-pub(crate) const EARLIEST_LOCAL: i64 = -4;
 
 pub(crate) const LATEST_TIERED: i64 = -5;
 

@@ -12,14 +12,13 @@ use bytes::Bytes;
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::{ListOffsetsRequest, ListOffsetsResponse, TopicName};
 use kelda_client::client::text;
-use protocol_compat::batch::{BatchHeader, TimestampType};
+use protocol_compat::batch::{BATCH_OVERHEAD_BYTES, BatchHeader, TimestampType};
 use protocol_compat::ids::{BrokerId, Offset, PartitionIndex, TopicId};
 use storage::log::LogSlice;
 
-use super::offsets::LATEST;
 use crate::core::Core;
 use crate::net::nodes;
-use crate::net::peer::CONSUMER;
+use crate::net::peer::requests::{CONSUMER, LATEST};
 use crate::partition::read_error::report_io;
 use crate::partition::{Partition, reader};
 use crate::remote_log::read::offsets::RemoteOffsets;
@@ -33,8 +32,6 @@ pub(crate) const POSITIONS_MAX: usize = 4096;
 const TIMESTAMPS_TAG: i32 = 10_000;
 /// Positions looked up before other tasks of the core run.
 const POSITIONS_A_STEP: usize = 32;
-/// Bytes of a batch's header.
-const HEADER_BYTES: u32 = 61;
 
 /// The high watermarks that another broker reports for the partitions of the sorted `positions`.
 pub(crate) async fn high_watermarks(
@@ -158,8 +155,8 @@ async fn owned_timestamps(core: Rc<Core>, positions: Arc<[Position]>) -> Vec<(us
             times.push((index, time));
             continue;
         }
-        if let Some(slice) = slice(&core, partition, *offset).await {
-            slices.push(LogSlice { len: HEADER_BYTES, ..slice });
+        if let Some(header) = header_slice(&core, partition, *offset).await {
+            slices.push(header);
             sources.push((index, Rc::downgrade(partition)));
         }
     }
@@ -186,7 +183,12 @@ fn tiered_timestamp(core: &Rc<Core>, partition: &Rc<Partition>, offset: Offset) 
     RemoteOffsets::of(core, partition, None)?.segment_timestamp(offset)
 }
 
-async fn slice(core: &Rc<Core>, partition: &Rc<Partition>, offset: Offset) -> Option<LogSlice> {
+/// Where the header of the batch at `offset` is.
+async fn header_slice(
+    core: &Rc<Core>,
+    partition: &Rc<Partition>,
+    offset: Offset,
+) -> Option<LogSlice> {
     let first_batch = |partition: &Partition| {
         let mut replica = partition.replica.borrow_mut();
         let log = replica.log_mut();
@@ -194,7 +196,8 @@ async fn slice(core: &Rc<Core>, partition: &Rc<Partition>, offset: Offset) -> Op
         log.read(offset.max(log.log_start_offset()), 1, log.high_watermark(), true)
     };
     let slice = reader::read(core, &Rc::downgrade(partition), first_batch).await.ok()?;
-    (slice.len >= HEADER_BYTES).then_some(slice)
+    let len = u32::try_from(BATCH_OVERHEAD_BYTES).ok()?;
+    (slice.len >= len).then_some(LogSlice { len, ..slice })
 }
 
 /// The time of the first record of a batch.

@@ -15,6 +15,7 @@ use protocol_compat::{ErrorCode, codec};
 use super::active::Sendable;
 use crate::net::context::RequestContext;
 use crate::net::link::{Link, header_of, open_answer};
+use crate::net::peer::check;
 
 /// The caller retries a rejected Envelope, because the next active controller may accept it.
 const REJECTED_BACKOFF: Duration = Duration::from_secs(2);
@@ -96,12 +97,10 @@ async fn forward(link: &Link, origin: Origin, version: i16, body: Bytes) -> Opti
         .with_request_principal(Some(origin.principal))
         .with_client_host_address(address.into());
     let response: EnvelopeResponse = link.ask((EnvelopeRequest::KEY, 0), &envelope).await?;
-    match ErrorCode::from_code(response.error_code).unwrap_or(ErrorCode::UnknownServerError) {
-        ErrorCode::None => {
-            Some(open_answer(response.response_data?).inspect_err(log_failure).ok()?.1)
-        }
-        ErrorCode::NotController => None,
-        code => back_off(code.name()).await,
+    match check(response.error_code) {
+        Ok(()) => Some(open_answer(response.response_data?).inspect_err(log_failure).ok()?.1),
+        Err(ErrorCode::NotController) => None,
+        Err(code) => back_off(code.name()).await,
     }
 }
 

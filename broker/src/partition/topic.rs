@@ -6,7 +6,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use crate::core::Core;
-use kelda_config::tiered::TieredConfig;
 use kelda_config::tiered::TieredTopic;
 use kelda_config::topic::TopicConfig;
 use protocol_compat::ids::{PartitionIndex, TopicId, TopicPartition};
@@ -110,8 +109,11 @@ impl Topic {
     /// The retention of local segments, if this broker uploads the topic's segments.
     pub(crate) fn local_retention(&self, core: &Core) -> Option<LocalRetention> {
         let tiered = self.tiered.get();
-        let uploads =
-            || TieredConfig::of(&core.config().settings).is_some_and(|it| !it.is_read_only);
+        let uploads = || {
+            let settings = &core.config().settings;
+            kelda_config::tiered::is_enabled(settings)
+                && !settings.flag("kelda.remote.storage.read.only")
+        };
         (tiered.is_enabled && !tiered.is_copy_disabled && uploads())
             .then(|| LocalRetention::new(tiered.local_retention_ms, tiered.local_retention_bytes))
     }

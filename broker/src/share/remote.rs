@@ -15,6 +15,7 @@ use protocol_compat::ids::BrokerId;
 use crate::coordination::host::ask_share;
 use crate::core::Core;
 use crate::net::nodes;
+use crate::net::peer::check;
 
 /// The broker that coordinates a share partition.
 fn coordinator(core: &Core, key: &ShareKey) -> Option<BrokerId> {
@@ -60,10 +61,8 @@ pub(super) async fn ask_anywhere(
 /// The outcome for the one partition that was asked about.
 fn outcome<T>(found: Option<T>, code: impl Fn(&T) -> i16) -> Result<T, ErrorCode> {
     let found = found.ok_or(ErrorCode::CoordinatorNotAvailable)?;
-    match ErrorCode::from_code(code(&found)) {
-        Some(ErrorCode::None) => Ok(found),
-        code => Err(code.unwrap_or(ErrorCode::UnknownServerError)),
-    }
+    check(code(&found))?;
+    Ok(found)
 }
 
 async fn initialize(

@@ -27,6 +27,7 @@ use protocol_compat::ids::{BrokerId, PartitionIndex};
 use super::{Entry, ask};
 use crate::core::Core;
 use crate::net::nodes;
+use crate::net::peer::check;
 
 /// AddPartitionsToTxn, as brokers speak it.
 const ADD_PARTITIONS: (i16, i16) = (24, 5);
@@ -88,13 +89,13 @@ async fn ask_other(
     let topics = answer.results_by_transaction.iter().flat_map(|result| &result.topic_results);
     for topic in topics {
         for partition in &topic.results_by_partition {
-            match ErrorCode::from_code(partition.partition_error_code) {
-                Some(ErrorCode::None) => {}
-                Some(ErrorCode::TransactionAbortable) => {
+            match check(partition.partition_error_code) {
+                Ok(()) => {}
+                Err(ErrorCode::TransactionAbortable) => {
                     let index = PartitionIndex(partition.partition_index);
                     missing.entry((&**topic.name).into()).or_default().insert(index);
                 }
-                code => return TxnResponse::Failed(code.unwrap_or(ErrorCode::UnknownServerError)),
+                Err(code) => return TxnResponse::Failed(code),
             }
         }
     }
@@ -103,9 +104,8 @@ async fn ask_other(
         tracing::warn!(coordinator = %to, "AddPartitionsToTxn was denied: this broker needs CLUSTER_ACTION");
         return TxnResponse::Failed(ErrorCode::InvalidTxnState);
     }
-    if answer.error_code != 0 {
-        let code = ErrorCode::from_code(answer.error_code);
-        return TxnResponse::Failed(code.unwrap_or(ErrorCode::UnknownServerError));
+    if let Err(code) = check(answer.error_code) {
+        return TxnResponse::Failed(code);
     }
     match entry {
         Entry::Add if missing.is_empty() => TxnResponse::Added,
