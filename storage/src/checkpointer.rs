@@ -5,7 +5,7 @@ mod pace;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use protocol_compat::ids::{Offset, TopicPartition};
 
@@ -209,7 +209,7 @@ impl Checkpoints {
     }
 
     fn positions(&self) -> MutexGuard<'_, BTreeMap<TopicPartition, LogPositions>> {
-        self.positions.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.positions)
     }
 
     /// What is known of a partition.

@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 
 use protocol_compat::ids::{
     DirectoryId, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, Uuid,
@@ -26,6 +26,7 @@ use protocol_compat::ids::{
 pub use self::removal::Provenance;
 use crate::checkpointer::{Checkpoints, LogPositions};
 use crate::disk::{FileSystem, OpenMode};
+use crate::durable_offsets::lock;
 use crate::failure::failed;
 use crate::format::meta_properties::MetaProperties;
 use crate::format::names::{self, PartitionDirKind, PartitionDirName};
@@ -255,7 +256,7 @@ impl LogDir {
         let mut unrecovered = BTreeSet::new();
         if !was_clean {
             // A process that was killed may have made partitions whose names are not durable yet.
-            fs.sync_dir(&path).map_err(|cause| failed("sync of", &path, cause))?;
+            small_files::sync_dir(&*fs, &path)?;
             unrecovered = evidence::current_partitions(&*fs, &path)?;
         }
 
@@ -395,7 +396,7 @@ impl LogDir {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     /// All partitions in the directory, by name.
@@ -680,7 +681,7 @@ impl LogDir {
             tracing::warn!(path = %self.path.display(), open, "logs are still open at shutdown: the next startup will recover them");
         }
         // The file stays, as Apache Kafka leaves it: another process may have opened it, and wait for the lock on this one.
-        drop(self.lock.lock().unwrap_or_else(PoisonError::into_inner).take());
+        drop(lock(&self.lock).take());
         Ok(())
     }
 

@@ -7,11 +7,20 @@ use std::path::Path;
 use bytes::Bytes;
 
 use crate::disk::{File, FileSystem, OpenMode};
+use crate::failure::{DirectoryFailed, failed};
 use crate::format::names::TMP_SUFFIX;
 use crate::unreadable;
 
 /// Largest file that is taken into memory as a whole.
 const SMALL_FILE_BYTES_MAX: u64 = 1 << 30;
+
+/// `None` for a call that failed because its file or directory does not exist.
+pub(crate) fn if_present<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
 
 /// The bytes of a file.
 pub(crate) fn read(fs: &dyn FileSystem, path: &Path) -> io::Result<Vec<u8>> {
@@ -28,11 +37,7 @@ pub(crate) fn read(fs: &dyn FileSystem, path: &Path) -> io::Result<Vec<u8>> {
 
 /// The bytes of a file, `None` when there is none.
 pub(crate) fn read_if_present(fs: &dyn FileSystem, path: &Path) -> io::Result<Option<Vec<u8>>> {
-    match read(fs, path) {
-        Ok(bytes) => Ok(Some(bytes)),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(error),
-    }
+    if_present(read(fs, path))
 }
 
 /// Replaces a file: on return the new bytes, and nothing else, survive a power cut.
@@ -102,18 +107,22 @@ pub(crate) fn append_range(
 
 /// Syncs the directory that holds `path`.
 pub(crate) fn sync_parent(fs: &dyn FileSystem, path: &Path) -> io::Result<()> {
-    match path.parent() {
-        Some(parent) => fs.sync_dir(parent),
-        None => Ok(()),
-    }
+    path.parent().map_or(Ok(()), |parent| fs.sync_dir(parent))
 }
 
 /// Removes a file; absent is fine.
 pub(crate) fn remove_if_present(fs: &dyn FileSystem, path: &Path) -> io::Result<()> {
-    match fs.remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
+    if_present(fs.remove_file(path)).map(drop)
+}
+
+/// As [`remove_if_present`], with an error that names the file.
+pub(crate) fn remove(fs: &dyn FileSystem, path: &Path) -> Result<(), DirectoryFailed> {
+    remove_if_present(fs, path).map_err(|cause| failed("removal of", path, cause))
+}
+
+/// Syncs a directory, with an error that names it.
+pub(crate) fn sync_dir(fs: &dyn FileSystem, dir: &Path) -> Result<(), DirectoryFailed> {
+    fs.sync_dir(dir).map_err(|cause| failed("sync of", dir, cause))
 }
 
 /// Makes a directory and its missing parents. Durable on return.

@@ -13,6 +13,7 @@ use crate::format::names::{self, LOG_SUFFIX};
 use crate::log::{DirectoryFailed, evidence, tail};
 use crate::mutation::Protection;
 use crate::set_aside::{self, Reason};
+use crate::small_files::{self, if_present};
 
 /// What the files of a directory with a partition's name prove.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -223,7 +224,7 @@ impl LogDir {
                 Err(cause) => return Err(failed("renaming of", &from, cause)),
             }
         }
-        self.fs.sync_dir(&self.path).map_err(|cause| failed("sync of", &self.path, cause))?;
+        small_files::sync_dir(&*self.fs, &self.path)?;
         partitions.iter().for_each(|partition| self.needs_no_recovery(partition));
         Ok(renamed)
     }
@@ -233,11 +234,7 @@ impl LogDir {
     /// # Errors
     /// A failing disk.
     pub fn remove(&self, path: &Path) -> Result<(), DirectoryFailed> {
-        match self.fs.remove_dir_all(path) {
-            Err(cause) if cause.kind() != io::ErrorKind::NotFound => {
-                Err(failed("removal of", path, cause))
-            }
-            _ => Ok(()),
-        }
+        let removed = if_present(self.fs.remove_dir_all(path));
+        removed.map(drop).map_err(|cause| failed("removal of", path, cause))
     }
 }

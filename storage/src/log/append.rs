@@ -178,7 +178,7 @@ impl Log {
     ) {
         let active = self.segments.last().expect("a log has a segment");
         let is_forced = self.truncation.take_roll() && active.size > 0;
-        if is_forced || active.must_roll(&self.config, now, header, header.last_offset()) {
+        if is_forced || active.must_roll(&self.config, now, header) {
             self.roll(header.base_offset, now);
         }
         self.side_files.note_batch(header);

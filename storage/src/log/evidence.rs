@@ -1,7 +1,6 @@
 //! Collects what the side files and checkpoints say about a log before it is opened.
 
 use std::collections::BTreeSet;
-use std::io;
 use std::path::Path;
 
 use protocol_compat::batch::crc32c;
@@ -18,7 +17,7 @@ use crate::format::names::{
 };
 use crate::format::{checked_line, partition_metadata};
 use crate::mutation::{Protection, Safeguard};
-use crate::small_files;
+use crate::small_files::{self, if_present};
 
 /// The topic of the metadata log, which the controller opens and recovers itself.
 const METADATA_TOPIC: &str = "__cluster_metadata";
@@ -226,15 +225,13 @@ pub(crate) fn sync_generation(
     if recorded.is_some_and(|it| it.generation == generation) {
         return Ok(());
     }
-    fs.sync_dir(dir).map_err(|cause| failed("sync of", dir, cause))
+    small_files::sync_dir(fs, dir)
 }
 
 /// The entries of a directory; none if it does not exist.
 pub(crate) fn list(fs: &dyn FileSystem, dir: &Path) -> Result<Vec<DirEntry>, DirectoryFailed> {
-    match fs.list(dir) {
-        Err(cause) if cause.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        listed => listed.map_err(|cause| failed("listing of", dir, cause)),
-    }
+    let listed = if_present(fs.list(dir)).map_err(|cause| failed("listing of", dir, cause))?;
+    Ok(listed.unwrap_or_default())
 }
 
 /// The partitions that have a directory in a log directory, except the metadata log.
@@ -356,11 +353,9 @@ fn merge_marker(fs: &dyn FileSystem, dir: &Path, mut new: Marker) -> Result<(), 
     }
     let (path, Marker { base, position, end, is_journal_lost }) = (dir.join(DAMAGE_MARKER), new);
     let line = checked_line::encode(&format!("{base} {position} {end} {is_journal_lost}"));
-    match small_files::replace(fs, &path, line.into_bytes()) {
-        // The log directory's own record shows that the partition directory is missing.
-        Err(cause) if cause.kind() == io::ErrorKind::NotFound => Ok(()),
-        written => written.map_err(|cause| failed("writing of", &path, cause)),
-    }
+    // If the partition directory is missing, the log directory's own record shows that.
+    let written = if_present(small_files::replace(fs, &path, line.into_bytes()));
+    written.map(drop).map_err(|cause| failed("writing of", &path, cause))
 }
 
 pub(crate) fn remove_marker(fs: &dyn FileSystem, dir: &Path) -> Result<(), DirectoryFailed> {

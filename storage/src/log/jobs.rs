@@ -23,7 +23,7 @@ use crate::format::names::{
 };
 use crate::format::producer_snapshot::{self, ProducerEntry};
 use crate::format::{offset_index, time_index, txn_index};
-use crate::small_files;
+use crate::small_files::{self, if_present};
 
 /// What a save reached.
 #[derive(Debug)]
@@ -50,7 +50,7 @@ pub(super) struct SavedUpTo {
 pub(super) fn roll(files: &SegmentFiles, reserve: u64) -> Result<u64, DirectoryFailed> {
     let log = make(files)?;
     // Nothing in the segment may count as durable before its name is.
-    files.fs.sync_dir(&files.dir).map_err(|cause| failed("sync of", &files.dir, cause))?;
+    small_files::sync_dir(&*files.fs, &files.dir)?;
     let reserved = reserve > 0 && log.reserve(0, reserve).is_ok();
     Ok(if reserved { reserve } else { 0 })
 }
@@ -133,7 +133,7 @@ impl Settle {
         };
         let parent = dir.parent().filter(|_| names == Unsynced::Directory);
         for dir in [(!is_synced).then_some(&*dir), parent].into_iter().flatten() {
-            fs.sync_dir(dir).map_err(|cause| failed("sync of", dir, cause))?;
+            small_files::sync_dir(&*fs, dir)?;
         }
         Ok(())
     }
@@ -235,12 +235,10 @@ impl Save {
             is_synced = tracker.lock()?.add_segment(files.base, entry)?;
         }
         if is_written && !is_synced {
-            fs.sync_dir(&files.dir).map_err(|cause| failed("sync of", &files.dir, cause))?;
+            small_files::sync_dir(fs, &files.dir)?;
         }
         for offset in old_snapshots {
-            let path = files.dir.join(names::file_name(offset, SNAPSHOT_SUFFIX));
-            small_files::remove_if_present(fs, &path)
-                .map_err(|cause| failed("removal of", &path, cause))?;
+            small_files::remove(fs, &files.dir.join(names::file_name(offset, SNAPSHOT_SUFFIX)))?;
         }
         if let Some(size) = release {
             cut(&files, size)?;
@@ -272,6 +270,9 @@ pub(super) fn save_index(files: &SegmentFiles, index: IndexBytes) -> Result<(), 
     Ok(())
 }
 
+/// The files of a segment, without the producers before it.
+pub(super) const OWN_SUFFIXES: [&str; 4] =
+    [LOG_SUFFIX, INDEX_SUFFIX, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX];
 /// All files that a segment may have; the snapshot is the one before it.
 pub(super) const SEGMENT_SUFFIXES: [&str; 5] =
     [LOG_SUFFIX, INDEX_SUFFIX, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX, SNAPSHOT_SUFFIX];
@@ -285,18 +286,8 @@ pub(super) fn mark_deleted(
     mark_files_deleted(fs, dir, bases, &SEGMENT_SUFFIXES)
 }
 
-/// As [`mark_deleted`], but the snapshot at the segment's base stays. It has the producers at the
-/// end of the previous segment.
-pub(super) fn mark_truncated(
-    fs: &dyn FileSystem,
-    dir: &Path,
-    base: Offset,
-) -> Result<(), DirectoryFailed> {
-    let suffixes = Vec::from_iter(SEGMENT_SUFFIXES.into_iter().filter(|it| *it != SNAPSHOT_SUFFIX));
-    mark_files_deleted(fs, dir, &[base], &suffixes)
-}
-
-fn mark_files_deleted(
+/// As [`mark_deleted`], for the files with these suffixes.
+pub(super) fn mark_files_deleted(
     fs: &dyn FileSystem,
     dir: &Path,
     bases: &[Offset],
@@ -306,7 +297,7 @@ fn mark_files_deleted(
         for suffix in suffixes {
             rename(fs, dir, (*base, suffix), "", DELETED_SUFFIX)?;
         }
-        fs.sync_dir(dir).map_err(|cause| failed("sync of", dir, cause))?;
+        small_files::sync_dir(fs, dir)?;
     }
     Ok(())
 }
@@ -321,12 +312,8 @@ pub(super) fn rename(
 ) -> Result<(), DirectoryFailed> {
     let name = names::file_name(base, suffix);
     let old = dir.join(format!("{name}{from}"));
-    match fs.rename(&old, &dir.join(format!("{name}{to}"))) {
-        Err(cause) if cause.kind() != io::ErrorKind::NotFound => {
-            Err(failed("renaming of", &old, cause))
-        }
-        _ => Ok(()),
-    }
+    let renamed = fs.rename(&old, &dir.join(format!("{name}{to}")));
+    if_present(renamed).map(drop).map_err(|cause| failed("renaming of", &old, cause))
 }
 
 /// Removes files that [`mark_deleted`] renamed.
@@ -338,8 +325,7 @@ pub(super) fn remove_deleted(
     for base in bases {
         for suffix in SEGMENT_SUFFIXES {
             let path = dir.join(format!("{}{DELETED_SUFFIX}", names::file_name(*base, suffix)));
-            small_files::remove_if_present(fs, &path)
-                .map_err(|cause| failed("removal of", &path, cause))?;
+            small_files::remove(fs, &path)?;
         }
     }
     Ok(())

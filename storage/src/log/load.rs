@@ -28,7 +28,7 @@ use super::start_offsets::Starts;
 use super::tracker::Tracker;
 use super::verify::{Extent, Verifier};
 use super::{Damage, LogConfig, LogError, OpenArgs, RecoveryReport};
-use crate::disk::{DirEntry, FileSystem, OpenMode};
+use crate::disk::{DirEntry, File, FileSystem, OpenMode};
 use crate::failure::failed;
 use crate::format::manifest::{Checksum, HeaderRules, Offsets, SegmentEntry};
 use crate::format::names::{
@@ -282,6 +282,16 @@ impl Loader<'_> {
         LogError::Directory(failed(what, path, unreadable::classify(&*self.fs, path, cause)))
     }
 
+    /// Runs `read` on the records of a segment, and names their file in an error.
+    pub(super) fn read_log<T>(
+        &self,
+        files: &SegmentFiles,
+        read: impl FnOnce(&dyn File) -> io::Result<T>,
+    ) -> Result<T, LogError> {
+        let result = files.open_log().and_then(|file| read(&*file));
+        result.map_err(|cause| self.failed("reading of", &files.path(LOG_SUFFIX), cause))
+    }
+
     /// Makes the directory where there is none; its name is durable once something was appended.
     fn make_dir(&self) -> Result<(), LogError> {
         let make = || {
@@ -526,14 +536,12 @@ impl Loader<'_> {
 
     /// Finds the end of a segment from its last index entry on, reading headers only.
     fn walk_tail(&self, segment: &mut Segment) -> Result<bool, LogError> {
-        let path = segment.files.path(LOG_SUFFIX);
-        let mut walk = || -> io::Result<bool> {
-            let file = segment.files.open_log()?;
+        self.read_log(&Arc::clone(&segment.files), |file| {
             let last = segment.memory().and_then(|index| index.points.last()).copied();
             let start = last.map_or(0, |point| u64::from(point.position));
             let mut end = segment.base;
             let mut first_timestamp = None;
-            let mut scanner = Scanner::headers(&*file, start, u64::from(segment.size));
+            let mut scanner = Scanner::headers(file, start, u64::from(segment.size));
             loop {
                 match scanner.step()? {
                     Step::Batch(header) if header.base_offset >= end => {
@@ -546,7 +554,7 @@ impl Loader<'_> {
                 }
             }
             if start > 0 {
-                let mut scanner = Scanner::headers(&*file, 0, u64::from(segment.size));
+                let mut scanner = Scanner::headers(file, 0, u64::from(segment.size));
                 if let Step::Batch(header) = scanner.step()? {
                     first_timestamp = Some(header.max_timestamp);
                 }
@@ -554,8 +562,7 @@ impl Loader<'_> {
             segment.first_timestamp = first_timestamp;
             segment.end = end;
             Ok(scanner.position() == u64::from(segment.size))
-        };
-        walk().map_err(|cause| self.failed("reading of", &path, cause))
+        })
     }
 
     /// The index files of a segment as far as they rise and lie within the data. Also sets its largest timestamp.
@@ -677,17 +684,14 @@ impl Loader<'_> {
         segment: &Segment,
         offset: Offset,
     ) -> Result<Option<u64>, LogError> {
-        let path = segment.files.path(LOG_SUFFIX);
         let relative = segment.relative(offset);
         let start = segment
             .memory()
             .and_then(|index| index.floor(relative.saturating_sub(1)))
             .map_or(0, |point| u64::from(point.position));
-        let find = || {
-            let file = segment.files.open_log()?;
-            super::scan::find_batch(&*file, start, u64::from(segment.size), offset)
-        };
-        let found = find().map_err(|cause| self.failed("reading of", &path, cause))?;
+        let found = self.read_log(&segment.files, |file| {
+            super::scan::find_batch(file, start, u64::from(segment.size), offset)
+        })?;
         Ok(found.map(|(position, _)| position))
     }
 
@@ -699,15 +703,13 @@ impl Loader<'_> {
             let (saved, counts) = (index.saved, index.counts());
             self.cut_index_files(segment, saved)?;
             if at != last {
-                let index = segment.memory().map(|index| index.bytes(saved, counts));
-                if let Some(index) = index {
-                    let indexes = index.checksums(&segment.files);
-                    let indexes =
-                        indexes.map_err(|cause| self.failed("reading of", &self.dir, cause))?;
-                    let Segment { base, end, size, max_timestamp, .. } = *segment;
-                    self.entries.insert(base, SegmentEntry { end, size, max_timestamp, indexes });
-                    jobs::save_index(&segment.files, index)?;
-                }
+                let index = index.bytes(saved, counts);
+                let indexes = index.checksums(&segment.files);
+                let indexes =
+                    indexes.map_err(|cause| self.failed("reading of", &self.dir, cause))?;
+                let Segment { base, end, size, max_timestamp, .. } = *segment;
+                self.entries.insert(base, SegmentEntry { end, size, max_timestamp, indexes });
+                jobs::save_index(&segment.files, index)?;
                 segment.index = Index::of_files(counts);
                 segment.files.close_if_idle();
             } else if let Some(index) = segment.memory_mut() {

@@ -1,6 +1,7 @@
 //! The parts of opening a log that read its records: verification after a crash, and the replay of producers.
 
 use std::io;
+use std::sync::Arc;
 
 use protocol_compat::batch::BatchHeader;
 use protocol_compat::ids::{Offset, Timestamp};
@@ -104,16 +105,12 @@ impl Loader<'_> {
     /// Fails unless an unfinished write explains the invalid bytes after the verified batches.
     fn require_torn(&self, segment: &Segment, reason: &str) -> Result<(), LogError> {
         let (path, position) = (segment.files.path(LOG_SUFFIX), u64::from(segment.size));
-        let was_complete = || {
-            let file = segment.files.open_log()?;
-            verify::was_written_completely(&*file, position)
-        };
+        let was_complete =
+            || self.read_log(&segment.files, |file| verify::was_written_completely(file, position));
         let is_damage = self.must_be_whole
             || self.evidence.is_short(segment.end)
             || self.evidence.suspect == Some((segment.base, position))
-            || (self.args.in_cache
-                && self.tracker.is_some()
-                && was_complete().map_err(|cause| self.failed("reading of", &path, cause))?);
+            || (self.args.in_cache && self.tracker.is_some() && was_complete()?);
         if is_damage && !Safeguard::DamageDetection.is_disabled() {
             return Err(damaged(Damage::new(path, position, reason)));
         }
@@ -158,16 +155,13 @@ impl Loader<'_> {
     /// succeeds without them, and on ext4 it does so even where they are written again. The kernel tells the failure once,
     /// perhaps to a process that was killed before it could note it.
     pub(super) fn uncache(&self, segment: &Segment, position: u64) -> Result<(), LogError> {
-        let uncache = || {
-            let file = segment.files.open_log()?;
+        self.read_log(&segment.files, |file| {
             // Only what is clean can be let go. Whether it arrived is seen by reading.
             if let Err(error) = file.sync_data() {
                 tracing::warn!(path = %segment.files.path(LOG_SUFFIX).display(), %error, "failed to sync data written by the previous process");
             }
             file.drop_cached(position)
-        };
-        let path = segment.files.path(LOG_SUFFIX);
-        uncache().map_err(|cause| self.failed("reading of", &path, cause))
+        })
     }
 
     /// Whether a crash explains everything after the verified batches of `segment`. Damage looks
@@ -281,11 +275,8 @@ impl Loader<'_> {
             .last()
             .map(|entry| (entry.timestamp, Offset(base.0 + i64::from(entry.relative_offset))));
         segment.index = Index::Memory(index);
-        let path = segment.files.path(LOG_SUFFIX);
-        let mut walk = || -> io::Result<Option<u64>> {
-            let file = segment.files.open_log()?;
-            let mut scanner =
-                Scanner::headers(&*file, u64::from(start), u64::from(segment.written));
+        let found = self.read_log(&Arc::clone(&segment.files), |file| {
+            let mut scanner = Scanner::headers(file, u64::from(start), u64::from(segment.written));
             let mut end = base;
             loop {
                 let position = scanner.position();
@@ -306,8 +297,7 @@ impl Loader<'_> {
                     Step::End | Step::Bad(_) | Step::OldMagic(_) => return Ok(None),
                 }
             }
-        };
-        let found = walk().map_err(|cause| self.failed("reading of", &path, cause))?;
+        })?;
         let Some(position) = found.filter(|position| *position > 0) else { return Ok(0) };
         segment.size = u32::try_from(position).unwrap_or(u32::MAX);
         segment.since_index = position - u64::from(start);
@@ -322,12 +312,10 @@ impl Loader<'_> {
         let base = segment.base;
         let end = u64::from(segment.written);
         let offset_of = |relative: u32| Offset(base.0 + i64::from(relative));
-        let path = segment.files.path(LOG_SUFFIX);
-        let mut verify = || -> io::Result<()> {
-            let file = segment.files.open_log()?;
+        self.read_log(&segment.files, |file| {
             for at in index.points.len().saturating_sub(ENTRIES_VERIFIED)..index.points.len() {
                 let point = index.points[at];
-                let step = Scanner::headers(&*file, u64::from(point.position), end).step()?;
+                let step = Scanner::headers(file, u64::from(point.position), end).step()?;
                 let right = matches!(step, Step::Batch(header)
                     if header.last_offset() == offset_of(point.last_relative));
                 if !right {
@@ -339,7 +327,7 @@ impl Loader<'_> {
                 let start = index
                     .floor(segment.relative(offset))
                     .map_or(0, |point| u64::from(point.position));
-                let found = find_batch(&*file, start, end, offset)?;
+                let found = find_batch(file, start, end, offset)?;
                 io::Result::Ok(found.filter(|(_, header)| header.last_offset() == offset))
             };
             for at in index.times.len().saturating_sub(ENTRIES_VERIFIED)..index.times.len() {
@@ -362,17 +350,12 @@ impl Loader<'_> {
                 }
             }
             Ok(())
-        };
-        verify().map_err(|cause| self.failed("reading of", &path, cause))
+        })
     }
 
     fn first_timestamp(&self, segment: &Segment) -> Result<Option<Timestamp>, LogError> {
-        let path = segment.files.path(LOG_SUFFIX);
-        let first = || {
-            let file = segment.files.open_log()?;
-            Scanner::headers(&*file, 0, u64::from(segment.written)).step()
-        };
-        match first().map_err(|cause| self.failed("reading of", &path, cause))? {
+        let end = u64::from(segment.written);
+        match self.read_log(&segment.files, |file| Scanner::headers(file, 0, end).step())? {
             Step::Batch(header) => Ok(Some(header.max_timestamp)),
             Step::End | Step::Bad(_) | Step::OldMagic(_) => Ok(None),
         }
@@ -402,12 +385,11 @@ impl Loader<'_> {
         // Where the previous batch would end had it not followed a gap.
         let mut gapless_end = segment.end;
         let mut old_magic = None;
-        let mut scan = || -> io::Result<Option<String>> {
-            let file = segment.files.open_log()?;
+        let bad = self.read_log(&Arc::clone(&segment.files), |file| {
             let mut scanner = if is_cache_trusted {
-                Scanner::written(&*file, position, total)?
+                Scanner::written(file, position, total)?
             } else {
-                Scanner::whole(&*file, position, total)
+                Scanner::whole(file, position, total)
             };
             loop {
                 match scanner.step()? {
@@ -435,8 +417,7 @@ impl Loader<'_> {
                     }
                 }
             }
-        };
-        let bad = scan().map_err(|cause| self.failed("reading of", &path, cause))?;
+        })?;
         if let Some((position, magic)) = old_magic {
             return Err(LogError::OldMagic { path, position, magic });
         }
@@ -568,14 +549,13 @@ impl Loader<'_> {
             .find(|(base, _)| *base == segment.base)
             .map_or(Offset(i64::MAX), |(_, trusted)| *trusted);
         let path = segment.files.path(LOG_SUFFIX);
-        let mut replay = || -> io::Result<()> {
-            let file = segment.files.open_log()?;
+        self.read_log(&Arc::clone(&segment.files), |file| {
             if from.max(segment.base) < trusted {
                 // Recovery has not scanned these batches.
                 let extent = segment.extent(segment.end);
-                Verifier::new(&*file, &segment.files, extent, 0).run_to(u64::MAX)?;
+                Verifier::new(file, &segment.files, extent, 0).run_to(u64::MAX)?;
             }
-            let mut scanner = Scanner::headers(&*file, start, u64::from(segment.size));
+            let mut scanner = Scanner::headers(file, start, u64::from(segment.size));
             while let Step::Batch(header) = scanner.step()? {
                 *epochs_dirty |= epochs.assign(header.partition_leader_epoch, header.base_offset);
                 if header.producer().is_none() {
@@ -605,8 +585,7 @@ impl Loader<'_> {
                 }
             }
             Ok(())
-        };
-        replay().map_err(|cause| self.failed("reading of", &path, cause))
+        })
     }
 
     /// Looks through the data just before a snapshot for older batches of its producers.

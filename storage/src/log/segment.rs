@@ -321,16 +321,15 @@ impl Segment {
         u32::try_from((offset.0 - self.base.0).max(0)).unwrap_or(u32::MAX)
     }
 
-    /// Whether a batch that will end at `last_offset` must go into a new segment; Kafka's `LogSegment.shouldRoll`.
+    /// Whether a batch with its final offsets must go into a new segment; Kafka's `LogSegment.shouldRoll`.
     pub(super) fn must_roll(
         &self,
         config: &LogConfig,
         now: Timestamp,
         header: &BatchHeader,
-        last_offset: Offset,
     ) -> bool {
         // A replicated batch may follow any gap, and may be larger than a segment.
-        if last_offset.0 - self.base.0 > i64::from(i32::MAX) {
+        if header.last_offset().0 - self.base.0 > i64::from(i32::MAX) {
             return true;
         }
         if self.size == 0 {

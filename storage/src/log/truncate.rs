@@ -84,9 +84,7 @@ impl Truncation {
         }
         discard(&*fs, &dir, tracker.as_deref(), kept, stray.as_deref())?;
         if starts_anew {
-            let path = dir.join(EPOCH_CHECKPOINT);
-            small_files::remove_if_present(&*fs, &path)
-                .map_err(|cause| failed("removal of", &path, cause))?;
+            small_files::remove(&*fs, &dir.join(EPOCH_CHECKPOINT))?;
         }
         if kept.is_none() {
             args.log_start = offset;
@@ -183,7 +181,6 @@ fn discard(
     stray: Option<&Path>,
 ) -> Result<(), DirectoryFailed> {
     let segment = |dir: &Path, base| dir.join(names::file_name(base, LOG_SUFFIX));
-    let sync = |dir| fs.sync_dir(dir).map_err(|cause| failed("sync of", dir, cause));
     if let (Some(kept), Some(stray)) = (kept, stray) {
         let from = segment(dir, kept.base);
         small_files::copy_tail(fs, &from, u64::from(kept.size), &segment(stray, kept.base))
@@ -203,8 +200,9 @@ fn discard(
                 .map_err(|cause| failed("renaming of", &from, cause))?;
         }
         if kept.is_some_and(|kept| kept.end == *base) {
+            // The snapshot at this base stays: it has the producers at the end of the kept segment.
             // Compaction may have removed the batches from which a replay would learn the producers.
-            jobs::mark_truncated(fs, dir, *base)?;
+            jobs::mark_files_deleted(fs, dir, &[*base], &jobs::OWN_SUFFIXES)?;
         } else {
             jobs::mark_deleted(fs, dir, &[*base])?;
         }
@@ -221,13 +219,11 @@ fn discard(
     for entry in entries {
         let snapshot = names::parse_file_name(&entry.name, SNAPSHOT_SUFFIX);
         if snapshot.is_some_and(|offset| kept.is_none_or(|kept| offset > kept.end)) {
-            let path = dir.join(entry.name);
-            small_files::remove_if_present(fs, &path)
-                .map_err(|cause| failed("removal of", &path, cause))?;
+            small_files::remove(fs, &dir.join(entry.name))?;
         }
     }
     jobs::remove_deleted(fs, dir, &gone)?;
-    sync(dir)
+    small_files::sync_dir(fs, dir)
 }
 
 /// The verified start of a damaged log, from which a follower can resume fetching.

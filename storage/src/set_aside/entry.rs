@@ -13,7 +13,7 @@ use crate::failure::failed;
 use crate::format::journal;
 use crate::format::names::{self, PartitionDirName, SET_ASIDE_NOTE};
 use crate::log::{DirectoryFailed, evidence, tail};
-use crate::small_files;
+use crate::small_files::{self, if_present};
 
 const METADATA_DIR: &str = "__cluster_metadata-0";
 /// A running broker may still be filling a directory that changed this recently.
@@ -106,14 +106,10 @@ impl Entry {
             let since = fs.modified(&path.join(SET_ASIDE_NOTE)).or_else(|_| fs.modified(&path))?;
             Ok((files.map(|file| file.size).sum(), since))
         };
-        match measure() {
-            Ok((size_bytes, since)) => {
-                let log_dir = log_dir.to_owned();
-                Ok(Some(Self { name, path, size_bytes, since, reason, log_dir, is_dir }))
-            }
-            Err(cause) if cause.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(cause) => Err(failed("reading of", &path, cause)),
-        }
+        let measured = if_present(measure()).map_err(|cause| failed("reading of", &path, cause))?;
+        let Some((size_bytes, since)) = measured else { return Ok(None) };
+        let log_dir = log_dir.to_owned();
+        Ok(Some(Self { name, path, size_bytes, since, reason, log_dir, is_dir }))
     }
 
     /// The offsets from the first to the last readable batch header, if there is any.
@@ -165,10 +161,6 @@ pub fn purge(fs: &dyn FileSystem, entry: &Entry, now: Timestamp) -> Result<(), D
         })?);
     }
     let removed = if *is_dir { fs.remove_dir_all(path) } else { fs.remove_file(path) };
-    match removed.and_then(|()| small_files::sync_parent(fs, path)) {
-        Err(cause) if cause.kind() != io::ErrorKind::NotFound => {
-            Err(failed("removal of", path, cause))
-        }
-        _ => Ok(()),
-    }
+    let synced = if_present(removed.and_then(|()| small_files::sync_parent(fs, path)));
+    synced.map(drop).map_err(|cause| failed("removal of", path, cause))
 }

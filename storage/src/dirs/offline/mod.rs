@@ -90,11 +90,9 @@ impl OfflineDir {
         }
         // Dot files of another run say nothing about this one.
         for name in [names::CLEAN_SHUTDOWN, names::PAGE_CACHE] {
-            let path = path.join(name);
-            small_files::remove_if_present(fs, &path)
-                .map_err(|cause| failed("removal of", &path, cause))?;
+            small_files::remove(fs, &path.join(name))?;
         }
-        fs.sync_dir(path).map_err(|cause| failed("sync of", path, cause))?;
+        small_files::sync_dir(fs, path)?;
         list::remove(fs, path)?;
         Ok(partitions.len())
     }
@@ -222,8 +220,7 @@ impl OfflineDir {
             let is_index =
                 path.extension().is_some_and(|it| it.to_string_lossy().ends_with("index"));
             let path = if is_index { path.with_extension("index") } else { path.clone() };
-            small_files::remove_if_present(fs, &path)
-                .map_err(|cause| failed("removal of", &path, cause))?;
+            small_files::remove(fs, &path)?;
         }
         if let Some(start) = evidence.remote_start {
             ensure_first_snapshot(fs, dir, start)?;

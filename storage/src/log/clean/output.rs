@@ -203,8 +203,7 @@ impl Output {
         let bytes = index.bytes(SavedEntries::default(), entries);
         let checksums = [&bytes.points, &bytes.times, &bytes.aborted].map(|it| Checksum::of(it));
         let files = Arc::clone(&self.segment.files);
-        let sync = || log.sync_data();
-        sync().map_err(|cause| Halt::of("sync of", &path(&files, LOG_SUFFIX), cause))?;
+        log.sync_data().map_err(|cause| Halt::of("sync of", &path(&files, LOG_SUFFIX), cause))?;
         for (suffix, bytes, is_there) in [
             (INDEX_SUFFIX, bytes.points, true),
             (TIME_INDEX_SUFFIX, bytes.times, true),

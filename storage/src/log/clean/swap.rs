@@ -22,16 +22,9 @@ use crate::format::names::{
     TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX,
 };
 use crate::log::DirectoryFailed;
-use crate::log::jobs::rename;
+use crate::log::jobs::{OWN_SUFFIXES, rename};
 use crate::log::scan::{Scanner, Step};
-use crate::small_files;
-
-/// The files of a segment, without the producers before it.
-const SUFFIXES: [&str; 4] = [LOG_SUFFIX, INDEX_SUFFIX, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX];
-
-fn sync(fs: &dyn FileSystem, dir: &Path) -> Result<(), DirectoryFailed> {
-    fs.sync_dir(dir).map_err(|cause| failed("sync of", dir, cause))
-}
+use crate::small_files::{self, if_present, sync_dir};
 
 /// Puts the durable `.cleaned` segment of the first base in the place of the segments of all `bases`.
 pub(in crate::log) fn replace(
@@ -40,11 +33,11 @@ pub(in crate::log) fn replace(
     bases: &[Offset],
 ) -> Result<(), DirectoryFailed> {
     let Some(&base) = bases.first() else { return Ok(()) };
-    for suffix in SUFFIXES {
+    for suffix in OWN_SUFFIXES {
         rename(fs, dir, (base, suffix), CLEANED_SUFFIX, SWAP_SUFFIX)?;
     }
     // From here on it is decided.
-    sync(fs, dir)?;
+    sync_dir(fs, dir)?;
     complete(fs, dir, base, bases)
 }
 
@@ -56,7 +49,7 @@ fn complete(
     old: &[Offset],
 ) -> Result<(), DirectoryFailed> {
     for &replaced in old {
-        for suffix in SUFFIXES {
+        for suffix in OWN_SUFFIXES {
             rename(fs, dir, (replaced, suffix), "", DELETED_SUFFIX)?;
         }
         if replaced != base {
@@ -64,14 +57,14 @@ fn complete(
         }
     }
     // Once the new one has its name, nothing tells any more that these were replaced.
-    sync(fs, dir)?;
+    sync_dir(fs, dir)?;
     rename(fs, dir, (base, LOG_SUFFIX), SWAP_SUFFIX, "")?;
     // As long as its records are a .swap, a start removes indexes that stand in their range.
-    sync(fs, dir)?;
+    sync_dir(fs, dir)?;
     for suffix in [INDEX_SUFFIX, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX] {
         rename(fs, dir, (base, suffix), SWAP_SUFFIX, "")?;
     }
-    sync(fs, dir)
+    sync_dir(fs, dir)
 }
 
 /// At a start: completes what was decided and drops what was not, also of an Apache Kafka that was here before. Whether any
@@ -82,7 +75,7 @@ pub(crate) fn recover(
     entries: &[DirEntry],
 ) -> Result<bool, DirectoryFailed> {
     let base_of = |name: &str| {
-        SUFFIXES
+        OWN_SUFFIXES
             .iter()
             .find_map(|suffix| names::parse_file_name(name, suffix).map(|b| (b, *suffix)))
     };
@@ -95,13 +88,12 @@ pub(crate) fn recover(
     let mut any = false;
     for (base, suffix) in with(SWAP_SUFFIX).filter(|(base, _)| !is_decided(base)) {
         let path = dir.join(format!("{}{SWAP_SUFFIX}", names::file_name(base, suffix)));
-        small_files::remove_if_present(fs, &path)
-            .map_err(|cause| failed("removal of", &path, cause))?;
+        small_files::remove(fs, &path)?;
         any = true;
     }
     if any {
         // Not to be taken for decided once the .cleaned files are gone.
-        sync(fs, dir)?;
+        sync_dir(fs, dir)?;
     }
     let mut decided: Vec<Offset> = with(SWAP_SUFFIX).map(|(b, _)| b).filter(is_decided).collect();
     decided.sort_unstable();
@@ -124,10 +116,7 @@ pub(crate) fn recover(
 
 /// Offset after the last of a segment's batches; `None` when there is no such file.
 fn end_of(fs: &dyn FileSystem, path: &Path, base: Offset) -> io::Result<Option<Offset>> {
-    let file = match fs.open(path, OpenMode::Read) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        opened => opened?,
-    };
+    let Some(file) = if_present(fs.open(path, OpenMode::Read))? else { return Ok(None) };
     let mut scanner = Scanner::headers(&*file, 0, file.size()?);
     let mut end = base;
     while let Step::Batch(header) = scanner.step()? {
