@@ -126,8 +126,13 @@ pub(crate) struct IdCounter {
 }
 
 pub(crate) fn to_json(value: &impl Serialize) -> Vec<u8> {
+    append_json(Vec::with_capacity(128), value)
+}
+
+pub(crate) fn append_json(mut buffer: Vec<u8>, value: &impl Serialize) -> Vec<u8> {
     // Only a map with other keys than strings can fail.
-    serde_json::to_vec(value).unwrap_or_default()
+    let _ = serde_json::to_writer(&mut buffer, value);
+    buffer
 }
 
 /// An object as text, which takes a fraction of the memory.

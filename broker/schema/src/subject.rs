@@ -16,6 +16,11 @@ pub(crate) fn context(subject: &str) -> &str {
     split(subject).0
 }
 
+/// Whether a scope holds settings of the whole registry.
+pub(crate) fn is_global(scope: &str) -> bool {
+    ["", GLOBAL].contains(&scope)
+}
+
 /// The scopes whose settings apply to `scope`, the weakest first. Confluent's registry applies the
 /// empty one only to the default context.
 pub(crate) fn scopes(scope: &str) -> [&str; 4] {

@@ -57,22 +57,37 @@ impl Service {
         request: Request,
     ) -> Response {
         let peer = Peer::new(client, client, SCHEMA_REGISTRY.into());
-        let call = Arc::new(Call { service: self.clone(), request, principal, peer });
+        let call = Call { service: self.clone(), request, principal, peer };
+        match call.look_up_now() {
+            Some(response) => response,
+            None => Box::pin(Arc::new(call).run_with_retries()).await,
+        }
+    }
+}
+
+impl Call {
+    /// The most frequent request: a known id, whose response needs no parsing and no newer view.
+    fn look_up_now(&self) -> Option<Response> {
+        let is_plain = self.request.is_id_lookup() && !self.request.wants_descriptor();
+        let view = self.service.registry.view().filter(|_| is_plain)?;
+        self.decide_now(&view, false, UNCHARGED_PARSED_BYTES).ok().filter(|it| it.status == 200)
+    }
+
+    async fn run_with_retries(self: Arc<Self>) -> Response {
         let deadline = monotonic() + REQUEST_TIMEOUT;
         loop {
-            let (Ok(response) | Err(response)) = call.run().await;
+            let (Ok(response) | Err(response)) = self.run().await;
             if !response.is_early() || monotonic() >= deadline {
                 return response;
             }
             sleep(EARLY_BACKOFF).await;
         }
     }
-}
 
-impl Call {
     async fn run(self: &Arc<Self>) -> Result<Response, Response> {
         let registry = &self.service.registry;
-        if let Some(view) = registry.view().filter(|_| self.request.is_id_lookup()) {
+        let is_parsed_lookup = self.request.is_id_lookup() && self.request.wants_descriptor();
+        if let Some(view) = registry.view().filter(|_| is_parsed_lookup) {
             let response = self.decide(&view, false).await?;
             if response.status == 200 {
                 return Ok(response);

@@ -14,10 +14,13 @@ use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
+use futures_util::FutureExt;
+use hyper::service::Service;
+use hyper_util::service::TowerToHyperService;
 use kelda_client::escape;
 use tokio::sync::oneshot;
 
-use self::listener::{HttpListener, Limits};
+use self::listener::{Handler, HttpListener, Limits};
 use self::scrapes::Scrapes;
 use super::http_security::Protection;
 use crate::coordination::host;
@@ -125,7 +128,12 @@ impl Admin {
         socket: std::net::TcpListener,
         protection: Protection,
     ) -> io::Result<Self> {
-        let listener = HttpListener::start(socket, routes, protection, LIMITS, async {})?;
+        let routes = TowerToHyperService::new(protection.guard(routes));
+        let handler: Handler = Arc::new(move |mut request, visitor| {
+            request.extensions_mut().insert(visitor);
+            Box::pin(routes.call(request).map(IntoResponse::into_response))
+        });
+        let listener = HttpListener::start(socket, handler, protection, LIMITS, async {})?;
         Ok(Self { listener })
     }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::body::to_bytes;
-use axum::extract::{Request, State};
+use axum::extract::{Extension, Request, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
@@ -139,21 +139,22 @@ impl Protection {
         Ok((Box::new(stream), Visitor { certificate, ..visitor }))
     }
 
-    /// The routes for one client.
-    pub(super) fn guard(&self, routes: Router, address: SocketAddr) -> Router {
+    /// The routes behind the login, if there is one.
+    pub(super) fn guard(&self, routes: Router) -> Router {
         match &self.login {
-            Some(login) => routes.layer(from_fn_with_state((Arc::clone(login), address), check)),
+            Some(login) => routes.layer(from_fn_with_state(Arc::clone(login), check)),
             None => routes,
         }
     }
 }
 
 async fn check(
-    State((login, address)): State<(Arc<Login>, SocketAddr)>,
+    State(login): State<Arc<Login>>,
+    Extension(visitor): Extension<Visitor>,
     request: Request,
     next: Next,
 ) -> Response {
-    if login.accepts(basic_credentials(request.headers()), address).await {
+    if login.accepts(basic_credentials(request.headers()), visitor.address).await {
         return next.run(request).await;
     }
     if OPEN_ROUTES.contains(&request.uri().path()) {

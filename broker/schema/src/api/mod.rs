@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use self::Operation::{Configure, Delete, Read, Register};
 use crate::error::{BAD_REQUEST, DENIED, EARLY, Error, NO_CONFIG, NO_ROUTE, Result, failure};
 use crate::ids::Losses;
-use crate::record::{KeyType, Record};
+use crate::record::{KeyType, Record, append_json};
 use crate::state::State;
 use crate::{Request, acl_resource, subject};
 
@@ -155,10 +155,7 @@ impl Response {
 
     fn json(value: &impl Serialize) -> Self {
         // Most responses fit, so the buffer need not grow.
-        let mut body = Vec::with_capacity(2_048);
-        // Only a map with other keys than strings can fail.
-        let _ = serde_json::to_writer(&mut body, value);
-        Self::bytes(body)
+        Self::bytes(append_json(Vec::with_capacity(2_048), value))
     }
 
     fn after(self, records: Vec<Record>, change: Value) -> Self {
@@ -284,7 +281,7 @@ impl Call<'_> {
     fn require(&self, operation: Operation, scope: &str) -> Result<()> {
         let is_context = subject::split(scope).1.is_empty();
         let topic = (!is_context || operation == Read).then(|| acl_resource(scope));
-        if ["", subject::GLOBAL].contains(&scope) && operation == Read
+        if subject::is_global(scope) && operation == Read
             || (self.environment.allows)(operation, topic)
         {
             return Ok(());

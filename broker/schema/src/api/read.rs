@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::{Call, Operation, Response};
 use crate::error::{Error, Result, failure};
 use crate::ids::Losses;
-use crate::record::{KeyType, SchemaValue, to_json};
+use crate::record::{KeyType, SchemaValue, append_json};
 use crate::state::Version;
 use crate::{acl_resource, subject};
 
@@ -206,7 +206,7 @@ impl<'a> Call<'a> {
         let mut body = vec![b'['];
         for (index, item) in self.request.page(items)?.enumerate() {
             body.extend((index > 0).then_some(b','));
-            body.extend(to_json(&item));
+            body = append_json(body, &item);
             if body.len() > LIST_BYTES_MAX {
                 return Err(failure!(BAD_REQUEST, "The list exceeds 64 MiB: use offset and limit"));
             }

@@ -81,7 +81,7 @@ impl Call<'_> {
                 self.state.scopes(kind, scope).filter(|it| subject::context(it) == scope).collect();
             scopes.iter().try_for_each(|it| self.require(Operation::Configure, it))?;
         } else if self.state.setting(kind, scope).is_none()
-            && !["", subject::GLOBAL].contains(&scope)
+            && !subject::is_global(scope)
             && !self.request.flag("recursive")
         {
             return Err(no_subject(scope));

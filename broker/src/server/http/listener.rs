@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
+use std::convert::Infallible;
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -9,13 +10,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use axum::Router;
 use axum::http::Request;
+use axum::response::Response;
+use futures_util::future::BoxFuture;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
-use hyper::service::{Service, service_fn};
+use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use hyper_util::service::TowerToHyperService;
+use kelda_console::Visitor;
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
@@ -30,6 +32,10 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY: Duration = Duration::from_millis(100);
 /// Schema parsers recurse.
 const STACK_BYTES: usize = 8 << 20;
+
+/// Responds to one request of a client.
+pub(crate) type Handler =
+    Arc<dyn Fn(Request<Incoming>, Visitor) -> BoxFuture<'static, Response> + Send + Sync>;
 
 #[derive(Clone, Copy)]
 pub(crate) struct Limits {
@@ -55,7 +61,7 @@ impl HttpListener {
     /// Serves a non-blocking socket, and runs `task` on the same thread.
     pub(crate) fn start(
         socket: std::net::TcpListener,
-        routes: Router,
+        handler: Handler,
         protection: Protection,
         limits: Limits,
         task: impl Future<Output = ()> + Send + 'static,
@@ -65,7 +71,7 @@ impl HttpListener {
             let listener = TcpListener::from_std(socket)?;
             tokio::spawn(task);
             tokio::select! {
-                () = accept(listener, routes, protection, limits) => {}
+                () = accept(listener, handler, protection, limits) => {}
                 _ = stopped => {}
             }
             Ok(())
@@ -108,7 +114,7 @@ fn least_useful<T>(connections: &[(T, Arc<Usage>)]) -> Option<usize> {
     })
 }
 
-async fn accept(listener: TcpListener, routes: Router, protection: Protection, limits: Limits) {
+async fn accept(listener: TcpListener, handler: Handler, protection: Protection, limits: Limits) {
     // Counts connections and requests. Each connection has the count of its last use.
     let clock = Arc::new(AtomicU64::new(0));
     let mut connections: Vec<(AbortHandle, Arc<Usage>)> = Vec::new();
@@ -131,21 +137,19 @@ async fn accept(listener: TcpListener, routes: Router, protection: Protection, l
         let last_use = AtomicU64::new(clock.fetch_add(1, Relaxed));
         let usage =
             Arc::new(Usage { address: address.ip(), last_use, is_busy: AtomicBool::new(false) });
-        let service = TowerToHyperService::new(protection.guard(routes.clone(), address));
-        let (protection, clock, used) =
-            (protection.clone(), Arc::clone(&clock), Arc::clone(&usage));
+        let (handler, protection, clock, used) =
+            (Arc::clone(&handler), protection.clone(), Arc::clone(&clock), Arc::clone(&usage));
         let task = tokio::spawn(async move {
             let opened = timeout(HANDSHAKE_TIMEOUT, protection.open(stream, address)).await;
             let Ok(Ok((stream, visitor))) = opened else { return };
-            let service = service_fn(move |mut request: Request<Incoming>| {
+            let service = service_fn(move |request: Request<Incoming>| {
                 used.last_use.store(clock.fetch_add(1, Relaxed), Relaxed);
                 used.is_busy.store(true, Relaxed);
-                request.extensions_mut().insert(visitor.clone());
-                let (response, used) = (service.call(request), Arc::clone(&used));
+                let (response, used) = (handler(request, visitor.clone()), Arc::clone(&used));
                 async move {
                     let response = response.await;
                     used.is_busy.store(false, Relaxed);
-                    response
+                    Ok::<_, Infallible>(response)
                 }
             });
             let served = http1::Builder::new()

@@ -70,9 +70,18 @@ impl Logins {
             return certificate().ok_or_else(|| Response::error(401, message));
         };
         let digest = Sha256::digest(credentials.as_bytes()).into();
-        if let Some(principal) = self.checker.cached(&digest) {
-            return Ok(principal);
+        match self.checker.cached(&digest) {
+            Some(principal) => Ok(principal),
+            None => Box::pin(self.log_in(visitor, headers, digest)).await,
         }
+    }
+
+    async fn log_in(
+        &self,
+        visitor: &Visitor,
+        headers: &HeaderMap,
+        digest: [u8; 32],
+    ) -> Result<Principal, Response> {
         let (checker, headers) = (Arc::clone(&self.checker), headers.clone());
         let attempt = Attempt::first(visitor.address);
         let check =
@@ -82,7 +91,7 @@ impl Logins {
         {
             return Ok(principal);
         }
-        tokio::time::sleep(failure_delay(&shared.config)).await;
+        tokio::time::sleep(failure_delay(&self.checker.shared.config)).await;
         Err(Response::error(401, "Authentication failed: invalid credentials"))
     }
 }

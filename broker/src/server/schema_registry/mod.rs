@@ -7,12 +7,11 @@ use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Router;
 use axum::body::{Body, HttpBody};
-use axum::extract::State;
 use axum::http::{self, HeaderMap, HeaderValue, Method, StatusCode, header};
 use bytes::Bytes;
 use futures_util::StreamExt;
+use hyper::body::Incoming;
 use kelda_config::BrokerConfig;
 use kelda_console::Visitor;
 use kelda_schema::{BODY_BYTES_MAX, Request, Response};
@@ -20,7 +19,7 @@ use tokio::time::timeout;
 
 use self::login::Logins;
 use super::ServerError;
-use super::http::listener::{HttpListener, Limits};
+use super::http::listener::{Handler, HttpListener, Limits};
 use super::http_security::Protection;
 use crate::core::shared::Shared;
 use crate::net::memory::SILENCE_MAX;
@@ -87,9 +86,11 @@ pub(super) fn start(shared: &Arc<Shared>, socket: TcpListener) -> io::Result<Htt
     hosts.extend(config.schema_registry_listener().map(|(host, _)| host));
     let hosts = Some(hosts).filter(|_| !shared.security.authenticates_clients());
     let served = Served { shared: Arc::clone(shared), service, logins: Logins::new(shared), hosts };
-    let routes = Router::new().fallback(handle).with_state(Arc::new(served));
+    let served = Arc::new(served);
+    let handler: Handler =
+        Arc::new(move |request, visitor| Box::pin(handle(Arc::clone(&served), request, visitor)));
     let protection = Protection::without_login(config, &shared.security, SCHEMA_REGISTRY);
-    HttpListener::start(socket, routes, protection, LIMITS, reader)
+    HttpListener::start(socket, handler, protection, LIMITS, reader)
 }
 
 /// The body of a response, which counts against the budget until it is sent.
@@ -112,8 +113,9 @@ fn out_of_memory() -> Response {
 }
 
 async fn handle(
-    State(served): State<Arc<Served>>,
-    request: http::Request<Body>,
+    served: Arc<Served>,
+    request: http::Request<Incoming>,
+    visitor: Visitor,
 ) -> http::Response<Body> {
     let parents = request.uri().path().rsplit('/').skip(1).take(2);
     let is_lookup = ["ids", "guids"].iter().any(|it| parents.clone().eq([it, "schemas"]));
@@ -121,7 +123,7 @@ async fn handle(
     let accepted = request.headers().get(header::ACCEPT).and_then(|it| it.to_str().ok());
     let is_accepted = |name: &&str| accepted.is_some_and(|it| it.contains(name));
     let content_type = CONTENT_TYPES.into_iter().find(is_accepted).unwrap_or(CONTENT_TYPE);
-    let (Ok(mut response) | Err(mut response)) = served.respond(request).await;
+    let (Ok(mut response) | Err(mut response)) = served.respond(request, &visitor).await;
     let mut charge = None;
     if response.body.len() > UNCHARGED_BYTES {
         charge = served.shared.memory.try_charge(kind, response.body.len());
@@ -159,10 +161,12 @@ fn is_from_browser(headers: &HeaderMap) -> bool {
 }
 
 impl Served {
-    async fn respond(&self, request: http::Request<Body>) -> Result<Response, Response> {
+    async fn respond(
+        &self,
+        request: http::Request<Incoming>,
+        visitor: &Visitor,
+    ) -> Result<Response, Response> {
         let (head, body) = request.into_parts();
-        let visitor = head.extensions.get::<Visitor>();
-        let visitor = visitor.ok_or_else(|| Response::error(500, "The connection has no peer"))?;
         if let Some(hosts) = self.hosts.as_ref().filter(|_| is_from_browser(&head.headers))
             && let Some(host) = kelda_console::unknown_host(hosts, &head.headers)
         {
@@ -174,7 +178,11 @@ impl Served {
         if head.method == Method::POST && is_cross_site_form(&head.headers) {
             return Err(Response::error(415, &format!("The Content-Type must be {CONTENT_TYPE}")));
         }
-        let (body, _charge) = self.read(body, principal.owner(visitor.address.ip())).await?;
+        let (body, _charge) = if body.is_end_stream() {
+            (Vec::new(), None)
+        } else {
+            Box::pin(self.read(Body::new(body), principal.owner(visitor.address.ip()))).await?
+        };
         let method = if head.method == Method::HEAD { "GET" } else { head.method.as_str() };
         let request =
             Request::new(method, head.uri.path_and_query().map_or("", |it| it.as_str()), body);
