@@ -1,6 +1,6 @@
 //! Measures the schema registry: `schemabench BASELINE [--quick]`.
 //!
-//! BASELINE is a `kelda` binary from before the registry. Prints the results, and writes them to
+//! BASELINE is the `kelda` binary of an earlier release. Prints the results, and writes them to
 //! `docs/bench/schema-registry.md` in the working directory unless the run is quick.
 
 mod catalog;

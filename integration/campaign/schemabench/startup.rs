@@ -1,4 +1,4 @@
-//! Start time and memory with the registry off, against a binary that has no registry.
+//! Start time and memory with the registry off, against an earlier release.
 
 use std::path::Path;
 use std::thread::sleep;
@@ -45,7 +45,7 @@ pub(crate) fn measure(scale: Scale, baseline: &Path) -> Result<String> {
          when Metadata lists\nthe broker, and memory is read {IDLE:?} later. Resident memory \
          includes the mapped pages of the binary.\n\n\
          | Binary | Start, ms | Resident, MB | Anonymous, MB |\n| --- | --: | --: | --: |\n{}{}",
-        row(&format!("Before the registry ({})", version(baseline)?), &before, [1; 3]),
+        row(&format!("Baseline ({})", version(baseline)?), &before, [1; 3]),
         row("This build", &now, [1; 3]),
     ))
 }
