@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use kelda_backup::restore::topic::PLAN_CONFIG;
 use kelda_client::admin::{Area, Configs, Quorum, QuorumState, Status, examples};
 use kelda_client::clock::wall_clock;
 use kelda_client::connect::Connect;
@@ -27,7 +28,7 @@ pub(super) fn check(connect: &Connect, within: Duration, admin: Option<&Listener
     let (connected, diagnosis) = Diagnosis::of_cluster(connect, within, admin);
     let after_ms = wall_clock().0.max(before_ms);
     let inspected = connected.and_then(|(mut cluster, status)| {
-        let keys = [MIN_ISR, UNCLEAN, DURABILITY];
+        let keys = [MIN_ISR, UNCLEAN, DURABILITY, PLAN_CONFIG];
         Ok((cluster.reconnecting(|it| it.topic_configs(status.topics(), &keys))?, status))
     });
     let (configs, status) = match inspected {
@@ -122,6 +123,7 @@ enum Risk {
     MinIsrIsOne,
     Unclean,
     OneRack,
+    UnfinishedRestore,
 }
 
 impl Risk {
@@ -149,6 +151,10 @@ impl Risk {
                 "kelda topic alter TOPIC -c unclean.leader.election.enable=false",
             ),
             Self::OneRack => ("all replicas of a partition in one rack", "kelda cluster rebalance"),
+            Self::UnfinishedRestore => (
+                "an unfinished restore, so groups lack their offsets and a new replica needs the backup",
+                "unless `kelda restore --topic` is still running, repeat it or delete the topic",
+            ),
         }
     }
 }
@@ -175,6 +181,7 @@ fn risks<'a>(
             (Risk::MinIsrIsOne, factor > 2 && min_isr == Some(1)),
             (Risk::Unclean, factor > 1 && value(UNCLEAN) == Some("true")),
             (Risk::OneRack, factor > 1 && has_racks && own.is_some_and(|own| own.len() == 1)),
+            (Risk::UnfinishedRestore, value(PLAN_CONFIG).is_some_and(|id| !id.is_empty())),
         ] {
             if applies {
                 found.entry(risk).or_default().insert(&**topic);
@@ -234,6 +241,7 @@ mod tests {
             ("strict", &[0, 2], MIN_ISR, "2"),
             ("lax", &[0, 1, 2], MIN_ISR, "1"),
             ("unclean", &[0, 1], UNCLEAN, "true"),
+            ("restoring", &[0, 2], PLAN_CONFIG, "id"),
         ] {
             let partition = Partition { replicas: replicas.to_vec(), ..Partition::default() };
             status.partitions.insert((topic.to_owned(), 0), partition);
@@ -247,6 +255,7 @@ mod tests {
             (Risk::MinIsrIsOne, "lax"),
             (Risk::Unclean, "unclean"),
             (Risk::OneRack, "unclean"),
+            (Risk::UnfinishedRestore, "restoring"),
         ];
         let expected = expected.map(|(risk, topic)| (risk, BTreeSet::from([topic])));
         assert_eq!(risks(&status, &configs), BTreeMap::from(expected));

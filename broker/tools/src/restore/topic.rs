@@ -42,7 +42,10 @@ pub(super) fn restore(mut plan: TopicPlan, name: &str, connect: &Connect) -> Res
             let id = configs.get(PLAN_CONFIG).and_then(|it| it.value.clone()).ok_or_else(|| {
                 CliError::Failed(format!("topic {name} exists: pass --as with another name"))
             })?;
-            eprintln!("continuing the restore in progress");
+            eprintln!(
+                "continuing the restore in progress with its first plan: for another plan, such as \
+                 one with --accept-damage, delete topic {name} and start again"
+            );
             block_on(plan.resume(&id, name))?;
             id
         }
