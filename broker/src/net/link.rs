@@ -15,6 +15,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 
+use super::context::PRODUCE;
 use super::dial::{self, Destination};
 use super::outbound::{LOGIN_TIMEOUT, Outbound};
 use super::versions::{self, Versions};
@@ -27,6 +28,14 @@ const WAITING_MAX: usize = 256;
 const SILENCE_CHECK: Duration = Duration::from_secs(1);
 /// The largest frame that is taken: a piece of a snapshot, or some batches of the log.
 pub(crate) const FRAME_BYTES_MAX: usize = 72 << 20;
+
+/// The slowest link between brokers on which a Produce request completes, in bytes per second.
+const TRANSFER_RATE_MIN: usize = 64 << 10;
+
+/// How long records may take to cross one link, in whole seconds.
+pub(crate) fn transfer_time(bytes: usize) -> Duration {
+    Duration::from_secs(u64::try_from(bytes / TRANSFER_RATE_MIN).unwrap_or(0))
+}
 
 /// The setting for the silence after a request to another node.
 pub(crate) const REQUEST_TIMEOUT: &str = "request.timeout.ms";
@@ -261,8 +270,9 @@ impl Link {
     }
 }
 
-/// What waits for its answer, by correlation id: with the key of its API.
-type Pending = BTreeMap<i32, (i16, Done)>;
+/// The requests without a response, by correlation id: the API key, and how long the request's
+/// records may be in transit.
+type Pending = BTreeMap<i32, (i16, Duration, Done)>;
 
 /// The task that owns a link's connection.
 struct Task {
@@ -297,7 +307,7 @@ impl Task {
                     let mut pending = Pending::new();
                     let ended = self.talk(&mut stream, first, &mut pending).await;
                     *self.advertised.lock() = None;
-                    for (key, then) in pending.into_values() {
+                    for (key, _, then) in pending.into_values() {
                         ended.as_ref().err().into_iter().for_each(|error| self.count(key, error));
                         then(Err(ended
                             .as_ref()
@@ -360,7 +370,10 @@ impl Task {
             if let Some((key, version, body, then)) = call {
                 let was_idle = pending.is_empty();
                 correlation_id = correlation_id.wrapping_add(1) & i32::MAX;
-                pending.insert(correlation_id, (key, then));
+                // Records travel to the leader and then to its followers, which looks like silence
+                // from here. A retry would append them again.
+                let transit = transfer_time(if key == PRODUCE { body.len() } else { 0 }) * 2;
+                pending.insert(correlation_id, (key, transit, then));
                 let header = request_header(key, version, correlation_id);
                 stream.write(&frame(&header, &body), FRAME_BYTES_MAX).await?;
                 if was_idle {
@@ -368,7 +381,8 @@ impl Task {
                 }
             }
             let (is_waited_for, has_early) = (!pending.is_empty(), stream.has_early_response());
-            let deadline = since + self.patience;
+            let transit = pending.values().next().map_or(Duration::ZERO, |oldest| oldest.1);
+            let deadline = since + self.patience + transit;
             let check = since.max(checked) + SILENCE_CHECK;
             tokio::select! {
                 job = self.waiting.recv() => match job {
@@ -386,9 +400,9 @@ impl Task {
                     let answer = answer?;
                     let to = answer.first_chunk().map_or(-1, |id| i32::from_be_bytes(*id));
                     // Its answers have no tagged fields in their headers, whatever the version.
-                    let is_plain = pending.get(&to).is_some_and(|(key, _)| *key == API_VERSIONS);
+                    let is_plain = pending.get(&to).is_some_and(|(key, ..)| *key == API_VERSIONS);
                     let body = if is_plain { answer.slice(4..) } else { open_answer(answer)?.1 };
-                    if let Some((_, then)) = pending.remove(&to) {
+                    if let Some((.., then)) = pending.remove(&to) {
                         then(Ok(body));
                     }
                     since = Instant::now();
@@ -557,6 +571,28 @@ pub(crate) mod tests {
         };
         let (result, _silent) = tokio::join!(link.call_encoded(27, 1, Bytes::new()), silent);
         assert_eq!(result, Err(PeerError::TimedOut));
+    }
+
+    #[tokio::test]
+    async fn only_a_large_produce_request_gets_time_for_its_transfer() {
+        for (key, bytes, extra_seconds) in
+            [(PRODUCE, 1 << 20, 32), (PRODUCE, 9, 0), (27, 1 << 20, 0)]
+        {
+            let (link, _, listener) = link_to_listener().await;
+            let silent = async {
+                let mut stream = accept(&listener, &[(key, 9)]).await;
+                let before = Instant::now();
+                read_frame(&mut stream).await.expect("a request");
+                tokio::time::pause();
+                (stream, before, Instant::now())
+            };
+            let call = link.call_encoded(key, 9, Bytes::from(vec![0; bytes]));
+            let (result, (_stream, before, received)) = tokio::join!(call, silent);
+            assert_eq!(result, Err(PeerError::TimedOut));
+            let expected = LIMIT + Duration::from_secs(extra_seconds);
+            assert!(before.elapsed() >= expected && received.elapsed() < expected + SILENCE_CHECK);
+            tokio::time::resume();
+        }
     }
 
     async fn moves() {

@@ -13,7 +13,7 @@ use storage::log::Appended;
 
 pub(crate) use self::tail::{TailEvent, TopicTail};
 use crate::core::Core;
-use crate::net::link::PeerError;
+use crate::net::link::{PeerError, transfer_time};
 use crate::net::nodes;
 use crate::net::peer::requests::{EARLIEST, FETCH_BYTES, LATEST};
 use crate::net::peer::{CONSUMER, PeerPartition, ProduceOptions, check};
@@ -23,8 +23,7 @@ use crate::partition::{Partition, reader};
 /// Below the time after which a link gives up.
 pub(crate) const COMMIT_TIMEOUT: Duration = Duration::from_secs(4);
 /// The first flexible version.
-const PRODUCE: ProduceOptions =
-    ProduceOptions { version: 9, awaits_commit: true, timeout: COMMIT_TIMEOUT };
+const PRODUCE_VERSION: i16 = 9;
 
 pub(crate) type OnLeader<T> = Pin<Box<dyn Future<Output = Result<T, ErrorCode>>>>;
 
@@ -70,7 +69,9 @@ pub(crate) async fn append(
                 .await;
         return Ok(outcome.unwrap_or(Err(ErrorCode::RequestTimedOut))?.base_offset);
     }
-    let response = nodes::peer(core, leader).produce(&partition, batch, PRODUCE).await?;
+    let timeout = COMMIT_TIMEOUT + transfer_time(batch.len());
+    let options = ProduceOptions { version: PRODUCE_VERSION, awaits_commit: true, timeout };
+    let response = nodes::peer(core, leader).produce(&partition, batch, options).await?;
     check(response.error_code)?;
     Ok(Offset(response.base_offset))
 }

@@ -34,6 +34,8 @@ use crate::partition_client;
 use crate::produce::append_own;
 use crate::remote_log::read::windows::is_loading;
 use crate::runtime::backoff::Backoff;
+use crate::runtime::clock::monotonic;
+use crate::runtime::log_limiter::Quiet;
 
 /// Bytes of the log that are looked at together.
 const READ_BYTES: u32 = 1 << 20;
@@ -41,6 +43,10 @@ const READ_BYTES: u32 = 1 << 20;
 const LETTERS_MAX: i64 = 10_000;
 /// The pause between two checks whether remote records are loaded.
 const REMOTE_PAUSE: Duration = Duration::from_millis(20);
+
+thread_local! {
+    static RETRY_WARNINGS: Quiet = Quiet::new(5, Duration::from_secs(10));
+}
 
 /// Why there are no letters.
 #[derive(Debug, thiserror::Error)]
@@ -78,10 +84,12 @@ pub(super) async fn write(core: Rc<Core>, held: Rc<Held>, dead: Vec<DeadBatch>) 
                 Err(Undelivered::Refused(topic, code))
                     if code.is_retriable() || code == ErrorCode::TopicAuthorizationFailed =>
                 {
-                    tracing::warn!(
-                        group = %key.group, topic, code = code.name(),
-                        "failed to write records to the dead letter queue: retrying"
-                    );
+                    if let Some(suppressed) = RETRY_WARNINGS.with(|it| it.line(monotonic())) {
+                        tracing::warn!(
+                            group = %key.group, topic, code = code.name(), suppressed,
+                            "failed to write records to the dead letter queue: retrying"
+                        );
+                    }
                 }
                 delivered => break delivered,
             }
