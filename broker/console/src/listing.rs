@@ -1,10 +1,11 @@
 //! Shows a schema's text with line numbers, and the difference between two texts.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use kelda_client::escape;
 use maud::{Markup, html};
-use similar::{ChangeTag, TextDiff};
+use similar::algorithms::{Capture, Compact, Replace, myers};
+use similar::{ChangeTag, group_diff_ops};
 
 use crate::format::{count, plural};
 use crate::html::{self, badge};
@@ -36,11 +37,16 @@ pub(crate) fn difference(query: &Query, old: &str, new: &str) -> Markup {
         let hint = format!("A version has more than {} lines.", count(DIFF_LINES_MAX));
         return html::empty("Too long to compare", &hint);
     }
-    let diff = TextDiff::configure().timeout(DIFF_TIME_MAX).diff_slices(&old, &new);
+    // `TextDiff` would link every algorithm of the library, which takes a megabyte.
+    let mut hook = Compact::new(Replace::new(Capture::new()), &old, &new);
+    let deadline = Some(Instant::now() + DIFF_TIME_MAX);
+    let Ok(()) = myers::diff_deadline(&mut hook, &old, 0..old.len(), &new, 0..new.len(), deadline);
     // `None` separates two groups of changes.
     let mut rows = Vec::new();
-    for group in diff.grouped_ops(CONTEXT_LINES) {
-        rows.extend(group.iter().flat_map(|it| diff.iter_changes(it)).map(Some).chain([None]));
+    for group in group_diff_ops(hook.into_inner().into_inner().into_ops(), CONTEXT_LINES) {
+        rows.extend(
+            group.iter().flat_map(|it| it.iter_changes(&old, &new)).map(Some).chain([None]),
+        );
     }
     if rows.pop().is_none() {
         return html::empty("No differences", "Both versions have the same text and references.");
