@@ -87,17 +87,26 @@ pub(crate) async fn read_chunk(
     Ok(bytes)
 }
 
-/// The offset up to which a restore would have a partition's records.
+/// The offset up to which a restore of the owner's timeline would have a partition's records.
 ///
 /// # Errors
 /// A request failed.
 pub async fn end_offset(
     store: &Store,
+    partition: (TopicId, PartitionIndex),
+    owner: &Owner,
+) -> Result<Offset, Error> {
+    end_offset_on(store, partition, owner.0.branch).await
+}
+
+pub(crate) async fn end_offset_on(
+    store: &Store,
     (topic, index): (TopicId, PartitionIndex),
+    branch: i32,
 ) -> Result<Offset, Error> {
     let objects = store.list(&directory(store, topic, index)).await?;
     let index = read_index(store, &objects, &mut Vec::new()).await?;
-    Ok(index.chains.first().map_or(Offset(0), |chain| chain.end))
+    Ok(index.chain_at(None, branch).map_or(Offset(0), |chain| chain.end))
 }
 
 /// Deletes the copies of deleted topics at once. The caller has saved metadata without them.
@@ -329,5 +338,32 @@ impl Copier {
         let _ = self.store.delete(&keys).await;
         self.is_saved = true;
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kelda_objects::StoreConfig;
+    use protocol_compat::ids::Uuid;
+
+    use super::*;
+    use crate::owner::Claim;
+
+    #[tokio::test]
+    async fn the_end_offset_counts_only_the_timeline_of_the_owner() {
+        let root = tempfile::tempdir().unwrap();
+        let store = Store::open(&StoreConfig::directory(root.path())).unwrap();
+        let partition = (TopicId(Uuid::from_u128(7)), PartitionIndex(0));
+        let key = format!("{}0-0{INDEX}", directory(&store, partition.0, partition.1));
+        let chain = |generation, end| Chain { generation, end: Offset(end), ..Chain::default() };
+        let owner = |branch| Owner(Claim { generation: branch, branch, ..Claim::default() });
+        for (chains, branch, end) in [
+            (vec![chain(1, 40)], 1, 40),
+            (vec![chain(1, 40)], 2, 0),
+            (vec![chain(1, 40), chain(2, 25)], 2, 25),
+        ] {
+            format::put(&store, &key, &Index { chains, ..Index::default() }).await.unwrap();
+            assert_eq!(end_offset(&store, partition, &owner(branch)).await.unwrap(), Offset(end));
+        }
     }
 }

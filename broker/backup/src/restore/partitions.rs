@@ -191,7 +191,9 @@ impl State {
                 let key = (name.topic_id, name.partition);
                 let remote_end =
                     if draft.spans.is_empty() { position.log_start } else { draft.log.end };
-                if remote_end < end && copy::end_offset(&self.store, key).await? > remote_end {
+                if remote_end < end
+                    && copy::end_offset_on(&self.store, key, self.branch()).await? > remote_end
+                {
                     let mut copied = Draft::empty(name.clone(), end, self.now);
                     compacted::plan(self, &mut copied, position, None).await?;
                     if !copied.log.chunks.is_empty() && copied.log.end > remote_end {

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use kelda_backup::metadata::Defaults;
 use kelda_backup::{Error, copy};
-use protocol_compat::ids::{Offset, PartitionIndex, TopicId};
+use protocol_compat::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId};
 use protocol_compat::system_topics;
 use storage::mutation::Protection;
 use tokio::time::{sleep, timeout};
@@ -30,10 +30,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const WAIT_MAX: Duration = Duration::from_secs(20);
 const WAIVER: Duration = Duration::from_secs(60);
 
+/// An end offset of the schemas. It compares only with those of its leader epoch, because another
+/// leader or timeline may have other records at the same offsets.
+type End = ((TopicId, LeaderEpoch), Offset);
+
 /// What a broker knows of the schemas in the bucket.
 #[derive(Debug, Default)]
 pub(super) struct Stored {
-    end: Option<(TopicId, Offset)>,
+    end: Option<End>,
     waived_until: Option<Instant>,
 }
 
@@ -97,22 +101,23 @@ pub(in crate::remote_log) async fn await_stored(core: &Rc<Core>, storage: &Arc<R
 async fn check(
     core: &Rc<Core>,
     storage: &RemoteStorage,
-    target: &mut Option<(TopicId, Offset)>,
-    known: &mut Option<(TopicId, Offset)>,
+    target: &mut Option<End>,
+    known: &mut Option<End>,
 ) -> Result<bool, Error> {
     if target.is_none() {
         *target = high_watermark(core).await;
     }
-    let (topic, end) = target.ok_or(Error::Cancelled)?;
-    let covers = |it: &Option<(TopicId, Offset)>| it.is_some_and(|it| it.0 == topic && it.1 >= end);
+    let (term, end) = target.ok_or(Error::Cancelled)?;
+    let covers = |it: &Option<End>| it.is_some_and(|it| it.0 == term && it.1 >= end);
     if end.0 == 0 || covers(known) || !is_copied(core) {
         return Ok(true);
     }
-    *known = Some((topic, copy::end_offset(storage.store(), (topic, INDEX)).await?));
+    let owner = storage.backup.owner().ok_or(Error::Cancelled)?;
+    *known = Some((term, copy::end_offset(storage.store(), (term.0, INDEX), &owner).await?));
     Ok(covers(known))
 }
 
-async fn high_watermark(core: &Rc<Core>) -> Option<(TopicId, Offset)> {
+async fn high_watermark(core: &Rc<Core>) -> Option<End> {
     let (leader, partition) = partition_client::leader(core, (TOPIC, INDEX)).ok()?;
     let topic = partition.topic_id;
     let end = if leader == core.shared.node_id() {
@@ -124,5 +129,5 @@ async fn high_watermark(core: &Rc<Core>) -> Option<(TopicId, Offset)> {
     } else {
         partition_client::high_watermark_on(core, leader, &partition).await.ok()
     };
-    Some((topic, end?))
+    Some(((topic, partition.leader_epoch), end?))
 }
