@@ -95,7 +95,7 @@ impl Directories {
             _ => Some(Reason::UnfinishedMove),
         });
         self.keep_only_copies_with_records(fs);
-        self.set_copies_aside(|found| directory_of(image, node, found));
+        self.retire_duplicates(|found| directory_of(image, node, found));
         self.find_old_copies(image, node);
         self.tell_missing(assigned(image, node));
         let current = self.found.iter().filter(|(_, it)| it.kind == PartitionDirKind::Current);
@@ -266,6 +266,26 @@ impl Directories {
         }
     }
 
+    /// Leaves one copy of each partition: the one in its assigned directory. A replica that was
+    /// added again has no assigned directory, and keeps the copy that has the others' records.
+    fn retire_duplicates(&mut self, assigned: impl Fn(&FoundPartition) -> Option<DirectoryId>) {
+        let mut unassigned: BTreeMap<&TopicPartition, Vec<(&LogDir, &Path)>> = BTreeMap::new();
+        for (id, found) in self.found.iter().filter(|(_, it)| it.kind == PartitionDirKind::Current)
+        {
+            if let Some(log_dir) = self.online(*id).filter(|_| assigned(found).is_none()) {
+                unassigned.entry(&found.partition).or_default().push((log_dir, &found.path));
+            }
+        }
+        let mut kept = BTreeMap::new();
+        for (name, copies) in unassigned.into_iter().filter(|(_, copies)| copies.len() > 1) {
+            let complete = copies.iter().find(|(_, path)| {
+                copies.iter().all(|(log_dir, at)| at == path || log_dir.is_redundant(name, path))
+            });
+            kept.insert(name.clone(), complete.unwrap_or(&copies[0]).0.id());
+        }
+        self.set_copies_aside(|it| assigned(it).or_else(|| kept.get(&it.partition).copied()));
+    }
+
     /// The directory in which the broker found a partition when it started.
     pub(crate) fn found_in(&self, topic: TopicId, index: PartitionIndex) -> Option<DirectoryId> {
         self.holders.get(&(topic, index)).copied()
@@ -369,7 +389,8 @@ mod tests {
     use std::sync::Arc;
 
     use controller::bootstrap::{BootstrapConfig, prepare};
-    use protocol_compat::ids::{PartitionIndex, Timestamp};
+    use protocol_compat::batch::{BatchBuilder, BatchOptions, NewRecord};
+    use protocol_compat::ids::{Offset, PartitionIndex, Timestamp};
     use storage::disk::OpenMode;
     use storage::disk::sim::SimDisk;
     use storage::log::LogConfig;
@@ -377,6 +398,34 @@ mod tests {
     use super::*;
     use kelda_config::BrokerConfig;
     use kelda_config::bootstrap::bootstrap_config;
+
+    #[test]
+    fn a_replica_without_an_assigned_directory_keeps_only_its_longest_copy() {
+        for (lengths, longest) in [([1, 2], 1), ([2, 1], 0), ([2, 2], 0)] {
+            let disk = SimDisk::new(1);
+            let log_dirs = vec!["/d0".into(), "/d1".into()];
+            let config = BootstrapConfig { log_dirs, ..bootstrap_config(&BrokerConfig::default()) };
+            let identity = prepare(&config, &disk).expect("formatted");
+            for (at, length) in lengths.into_iter().enumerate() {
+                let batch = |offset| {
+                    let options = BatchOptions { base_offset: Offset(offset), ..<_>::default() };
+                    let mut builder = BatchBuilder::new(options);
+                    builder.push(NewRecord::default()).expect("a record");
+                    builder.build().expect("a batch")
+                };
+                let dir = PathBuf::from(format!("/d{at}/t-0"));
+                disk.create_dir_all(&dir).expect("created");
+                let file = disk.open(&dir.join("00000000000000000000.log"), OpenMode::Create);
+                let batches = Vec::from_iter((0..length).map(batch));
+                file.and_then(|file| file.write_all_at(&batches, 0)).expect("written");
+            }
+            let fs: Arc<dyn FileSystem> = Arc::new(disk.clone());
+            Directories::open(&fs, &identity).expect("opened").retire_duplicates(|_| None);
+
+            let remains = [0, 1].map(|at| disk.exists(format!("/d{at}/t-0").as_ref()).ok());
+            assert_eq!(remains, [0, 1].map(|at| Some(at == longest)), "{lengths:?}");
+        }
+    }
 
     #[test]
     fn checkpoints_forget_moved_and_deleted_partitions_but_not_lost_ones() {
