@@ -9,6 +9,7 @@ mod compacted;
 mod downloads;
 mod fill;
 mod groups;
+mod interrupted;
 mod partitions;
 mod plan;
 mod survey;

@@ -1,6 +1,7 @@
 //! Reads the bucket and makes the plan. It changes nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
 
 use controller::MetadataImage;
 use kelda_config::TopicConfig;
@@ -234,10 +235,10 @@ impl Restore<'_> {
             }
             let name = &draft.name;
             let records = segments.into_iter().flat_map(|mut it| {
-                it.state = State::CopyStarted;
-                let finish =
-                    Record::update(name, &it, State::CopyFinished, it.broker, it.event_timestamp);
-                [Record::add(name, &it), finish].map(|record| (None, Some(record.encode())))
+                let state =
+                    mem::replace(&mut it.state, State::CopyStarted).max(State::CopyFinished);
+                let update = Record::update(name, &it, state, it.broker, it.event_timestamp);
+                [Record::add(name, &it), update].map(|record| (None, Some(record.encode())))
             });
             let index =
                 partition_for(name.topic_id, name.partition, self.tiered.metadata_partitions);

@@ -14,6 +14,7 @@ use storage::format::producer_snapshot::ProducerEntry;
 use storage::format::txn_index::AbortedTxn;
 use storage::mutation::Protection;
 
+use super::interrupted;
 use super::plan::{Draft, Span};
 use crate::positions::Position;
 use crate::{Error, intact};
@@ -152,8 +153,8 @@ pub(super) async fn plan(
 ) -> Result<Vec<Segment>, Error> {
     let (name, position, mut segments) = (draft.name.clone(), source.position, Vec::new());
     // Objects without a manifest belong to an unfinished upload or deletion.
-    let finished =
-        listing.into_iter().filter(|(_, sizes)| sizes[Kind::Manifest as usize].is_some());
+    let (finished, unfinished): (Listing, Listing) =
+        listing.into_iter().partition(|(_, sizes)| sizes[Kind::Manifest as usize].is_some());
     let reads = stream::iter(finished)
         .map(async |(id, sizes)| (id, read_segment(store, &name, id, sizes).await));
     let mut results: Vec<_> = reads.buffered(CONCURRENT_READS).collect().await;
@@ -203,7 +204,11 @@ pub(super) async fn plan(
     }
     draft.report_missing(next.max(position.remote_end)..position.high_watermark, "not uploaded");
 
-    // Retention must also learn of expired and redundant segments, to delete them.
+    for (id, sizes) in unfinished.into_iter().take_while(|((start, _), _)| *start < next) {
+        segments.extend(interrupted::describe(store, draft, id, sizes[Kind::Log as usize]).await?);
+    }
+    // Retention must also learn of expired and redundant segments, to delete them. Those that may
+    // hold records which the log lacks stay unrecorded.
     let used: BTreeSet<_> = spans.iter().map(|span| span.segment.id).collect();
     segments.retain(|it| {
         let is_in_gap =

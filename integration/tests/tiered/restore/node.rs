@@ -115,6 +115,40 @@ fn a_restore_keeps_deletions_and_retention_and_reports_what_is_missing() -> Resu
 }
 
 #[test]
+fn a_restored_cluster_finishes_an_interrupted_deletion_and_keeps_an_only_copy() -> Result<()> {
+    let mut it = Single::start(&[]);
+    let mut client = it.create("events", &TIERED)?;
+    fill(&mut client, "events", 54)?;
+    await_uploads(&mut client, "events", 50)?;
+    let logs = it.bucket.objects("events", ".log");
+    let read = |at: usize| fs::read(&logs[at]);
+    let (deleted, replaced) = (read(1)?, read(3)?);
+    let local = it.node().data().join(format!("events-0/{:020}.log", 50));
+    let longer = [read(3)?, read(4)?, fs::read(local)?].concat();
+    assert_eq!(client.delete_records("events", 0, 24), (0, 24));
+    it.bucket.await_objects("events", |bases| bases.iter().all(|base| *base >= 20))?;
+    it.back_up_and_destroy()?;
+
+    // The base offset, the end of the name, the contents, and whether the object must stay.
+    let leftovers = [
+        (0, "A.indexes", &b"indexes"[..], false),
+        (10, "A.log", &deleted, false),
+        (10, "Q.log", &deleted[..deleted.len() - 1], true),
+        (30, "A.log", &replaced, false),
+        (30, "Q.log", &longer, true),
+    ];
+    let path = |base, end| logs[0].with_file_name(format!("{base:020}-{base:A<21}{end}"));
+    leftovers.iter().try_for_each(|(base, end, bytes, _)| fs::write(path(*base, *end), bytes))?;
+    assert_has(&it.restore(&[])?, "events-0: offsets 50 to 53 (not uploaded)");
+    it.bucket.await_objects("events", |bases| bases.len() <= 3 * 3 + 2)?;
+    await_backup(&it.cluster)?;
+    for (base, end, _, stays) in leftovers {
+        assert_eq!(path(base, end).exists(), stays, "{base} {end}");
+    }
+    expect(&mut it.node().connect(), "events", 24..50)
+}
+
+#[test]
 fn a_copy_grows_by_new_records_and_starts_again_after_a_missed_tombstone() -> Result<()> {
     let mut it = Single::start(&[("log.cleaner.backoff.ms", "50")]);
     let configs = [
