@@ -113,7 +113,9 @@ async fn check(
         return Ok(true);
     }
     let owner = storage.backup.owner().ok_or(Error::Cancelled)?;
-    *known = Some((term, copy::end_offset(storage.store(), (term.0, INDEX), &owner).await?));
+    let stored = copy::end_offset(storage.store(), (term.0, INDEX), &owner).await?;
+    // After an unclean election, the copy's records above the high watermark are not the log's.
+    *known = Some((term, stored.min(end)));
     Ok(covers(known))
 }
 
