@@ -70,9 +70,15 @@ impl Attempts {
         let Some(attempt) = self.0.borrow_mut().remove(&key) else { return };
         attempt.is_cancelled.store(true, Ordering::Relaxed);
         let _no_job = attempt.job.lock().await;
-        let Some((request, directory, log)) = lock(&attempt.opened).take() else { return };
+        let Some((request, directory, mut log)) = lock(&attempt.opened).take() else { return };
         let directories = Arc::clone(&core.shared.directories);
-        let close = move || directories.close_log(directory, &request.topic, request.index, log);
+        let close = move || {
+            // No core drives this log, so the work that its recovery has queued is still pending.
+            if !log.is_idle() {
+                log.run_blocking()?;
+            }
+            directories.close_log(directory, &request.topic, request.index, log)
+        };
         if let Ok(Err(error)) = core.shared.pool.call(close).await {
             core.shared.directory_failed(directory, &error);
         }
