@@ -39,7 +39,9 @@ pub fn fetched(
 ) -> Result<(), ErrorCode> {
     {
         let mut replica = partition.replica.borrow_mut();
-        if !replica.fetched(id, epoch, asked.fetch_offset, core.now()) {
+        let image = core.image();
+        let is_registered = || is_active(&image, id, epoch);
+        if !replica.record_fetch((id, epoch), asked.fetch_offset, core.now(), is_registered) {
             let is_replica = replica.isr().is_some_and(|isr| isr.has_follower(id));
             return Err(match asked.current_leader_epoch {
                 // It may have heard earlier than this leader that it is to be one, and asks again.
@@ -49,7 +51,6 @@ pub fn fetched(
         }
         core.shared.contact.replicated(core.now());
         replica.follower_begins(id, Offset(asked.log_start_offset));
-        let image = core.image();
         replica.judge_followers(|id, epoch| is_active(&image, id, epoch));
     }
     partition::progress(core, partition);
