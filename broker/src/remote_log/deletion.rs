@@ -119,14 +119,22 @@ pub(super) async fn delete(
 }
 
 /// Deletes the manifests first, so that a manifest always implies the other objects.
+///
+/// The backup may not have the new log start yet, and a restore reports a gap between manifests as
+/// damage. So the manifests of a topic that it may restore go one at a time, oldest first.
 pub(super) async fn delete_objects(
     core: &Core,
     storage: &RemoteStorage,
     name: &TopicIdPartition,
     segments: &[Segment],
 ) -> Result<(), Error> {
-    let store = storage.store();
-    for kinds in [&[Kind::Manifest][..], &[Kind::Log, Kind::Indexes]] {
+    let (store, mut segments) = (storage.store(), Vec::from_iter(segments));
+    segments.sort_by_key(|it| it.end_offset);
+    let is_restorable = storage.config().backup_interval.is_some()
+        && core.image().topics().by_id(name.topic_id).is_some();
+    let manifests = segments.chunks(if is_restorable { 1 } else { SEGMENTS_MAX });
+    let manifests = manifests.map(|segments| (segments, &[Kind::Manifest][..]));
+    for (segments, kinds) in manifests.chain([(&segments[..], &[Kind::Log, Kind::Indexes][..])]) {
         if !may_write(core) {
             return Err(Error::Cancelled);
         }

@@ -166,6 +166,28 @@ fn uploads_reads_and_deletions_outlast_each_fault() -> Result<()> {
 }
 
 #[test]
+fn a_failed_deletion_leaves_no_gap_between_the_manifests() -> Result<()> {
+    let (server, proxy, mut node) = set_up();
+    let mut client = node.start();
+    let await_objects = |expected| {
+        eventually(|| {
+            let found = objects(&server, "cluster/tiered-")?;
+            ensure!(found == expected, "{found} objects");
+            Ok(())
+        })
+    };
+    fill(&mut client, TOPIC, 52)?;
+    await_local_start(&mut client, TOPIC, 30)?;
+    await_objects(5 * 3)?;
+    proxy.fail_some(Fault::SlowDown, &format!("/0/{:020}-", 10), usize::MAX);
+    assert_eq!(client.delete_records(TOPIC, 0, 40), (0, 40));
+    await_faults(&proxy, 3)?;
+    assert_eq!(objects(&server, "cluster/tiered-")?, 5 * 3 - 1, "only the oldest manifest is gone");
+    proxy.heal();
+    await_objects(3)
+}
+
+#[test]
 fn a_lasting_outage_holds_up_only_remote_work() -> Result<()> {
     let (mut server, proxy, mut node) = set_up();
     let mut client = node.start_filled()?;
