@@ -1,13 +1,16 @@
 //! What the controller's word means for a replica, and what a leader tells the controller of those in sync.
 
+use std::time::Instant;
+
 use controller::MetadataImage;
 use controller::image::PartitionImage;
 use kafka_protocol::messages::BrokerId as WireId;
 use kafka_protocol::messages::alter_partition_request::{BrokerState, PartitionData};
 use kafka_protocol::messages::alter_partition_response::PartitionData as Answer;
 use protocol_compat::ErrorCode;
-use protocol_compat::ids::{BrokerEpoch, BrokerId, LeaderEpoch, PartitionIndex};
+use protocol_compat::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, PartitionIndex};
 
+use super::Replica;
 use super::isr::{Assignment, NewIsr, Outcome};
 
 /// The state of a leader that has all that was committed.
@@ -32,6 +35,28 @@ pub fn is_active(image: &MetadataImage, id: BrokerId, epoch: Option<BrokerEpoch>
     image.broker(id).is_some_and(|broker| {
         broker.is_active() && epoch.is_none_or(|epoch| epoch.0 == broker.epoch.0)
     })
+}
+
+/// Records a follower's log start offset and fetch offset, and returns whether the leader accepts them.
+///
+/// Only the registered broker epoch counts. Another one may belong to a copy of the cluster, whose
+/// records must not raise the high watermark. A follower that has just restarted retries until the
+/// leader has applied its registration. Fetch requests before version 15 have no broker epoch.
+pub(crate) fn record_fetch<T>(
+    replica: &mut Replica<T>,
+    image: &MetadataImage,
+    (id, epoch): (BrokerId, Option<BrokerEpoch>),
+    (log_start, fetch_offset): (Offset, Offset),
+    now: Instant,
+) -> bool {
+    let is_registered =
+        |epoch: BrokerEpoch| image.broker(id).is_some_and(|it| it.epoch.0 == epoch.0);
+    if !epoch.is_none_or(is_registered) || !replica.fetched(id, epoch, fetch_offset, now) {
+        return false;
+    }
+    replica.follower_begins(id, log_start);
+    replica.judge_followers(|id, epoch| is_active(image, id, epoch));
+    true
 }
 
 /// What the controller is told of a partition by its leader, which is given with its run.

@@ -294,20 +294,6 @@ impl Isr {
         true
     }
 
-    /// Forgets the Fetch requests of a follower whose broker epoch was above the `registered` one,
-    /// and returns whether there were any. A copy of the cluster may have sent them.
-    pub(super) fn forget_epoch_above(
-        &mut self,
-        id: BrokerId,
-        registered: Option<BrokerEpoch>,
-    ) -> bool {
-        let found = self.followers.iter_mut().find(|it| it.id == id && it.epoch > registered);
-        let Some(follower) = found else { return false };
-        (follower.epoch, follower.end, follower.asked) = (registered, None, None);
-        follower.replicated = None;
-        true
-    }
-
     /// The lowest start of a log in sync, without the leader's own; `None` where it is alone.
     #[must_use]
     pub fn lowest_start(&self) -> Option<Offset> {
@@ -642,20 +628,6 @@ mod tests {
         assert_eq!(bed.advance(), 0, "that is what it was before");
         bed.isr.update(assignment(&[1], 1));
         assert_eq!(bed.advance(), 9);
-    }
-
-    #[test]
-    fn a_higher_broker_epoch_does_not_lock_out_the_registered_one() {
-        let mut bed = Bed::new(&[1, 2]);
-        bed.own = 9;
-        let (two, registered, now) = (BrokerId(2), Some(BrokerEpoch(5)), bed.at(1));
-        assert!(bed.isr.fetched(two, Some(BrokerEpoch(8)), Offset(9), Offset(9), now));
-        assert!(!bed.isr.fetched(two, registered, Offset(3), Offset(9), now));
-        assert!(bed.isr.forget_epoch_above(two, registered));
-        assert_eq!(bed.isr.high_watermark(Offset(9)), Offset(0));
-        assert!(bed.isr.fetched(two, registered, Offset(3), Offset(9), now));
-        assert!(!bed.isr.forget_epoch_above(two, registered));
-        assert_eq!(bed.isr.high_watermark(Offset(9)), Offset(3));
     }
 
     #[test]

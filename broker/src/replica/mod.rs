@@ -476,20 +476,6 @@ impl<T> Replica<T> {
         }
     }
 
-    /// As [`Self::fetched`]. As in Kafka, a broker epoch is never stale while it `is_registered`.
-    pub(crate) fn record_fetch(
-        &mut self,
-        (id, epoch): (BrokerId, Option<BrokerEpoch>),
-        end: Offset,
-        now: Instant,
-        is_registered: impl FnOnce() -> bool,
-    ) -> bool {
-        self.fetched(id, epoch, end, now)
-            || is_registered()
-                && self.isr_and_ends().is_some_and(|(isr, _)| isr.forget_epoch_above(id, epoch))
-                && self.fetched(id, epoch, end, now)
-    }
-
     /// A follower has said where its log begins.
     pub fn follower_begins(&mut self, id: BrokerId, start: Offset) {
         if let Role::Leader { isr, .. } = &mut self.role {

@@ -17,7 +17,7 @@ use tokio::sync::Notify;
 
 use crate::core::Core;
 use crate::partition::{self, Partition, Place};
-use crate::replica::controlled::{is_active, outcome, proposal};
+use crate::replica::controlled::{is_active, outcome, proposal, record_fetch};
 use crate::replica::isr::{Assignment, Outcome};
 
 /// Partitions of a core that the controller is to hear of.
@@ -30,7 +30,7 @@ pub struct InSync {
 /// A follower asks a leader of this core for what comes after its log.
 ///
 /// # Errors
-/// It is no replica, or of a run that is gone.
+/// The broker is not a replica, or its broker epoch is not the registered one.
 pub fn fetched(
     core: &Rc<Core>,
     partition: &Rc<Partition>,
@@ -39,9 +39,8 @@ pub fn fetched(
 ) -> Result<(), ErrorCode> {
     {
         let mut replica = partition.replica.borrow_mut();
-        let image = core.image();
-        let is_registered = || is_active(&image, id, epoch);
-        if !replica.record_fetch((id, epoch), asked.fetch_offset, core.now(), is_registered) {
+        let offsets = (Offset(asked.log_start_offset), asked.fetch_offset);
+        if !record_fetch(&mut replica, &core.image(), (id, epoch), offsets, core.now()) {
             let is_replica = replica.isr().is_some_and(|isr| isr.has_follower(id));
             return Err(match asked.current_leader_epoch {
                 // It may have heard earlier than this leader that it is to be one, and asks again.
@@ -50,8 +49,6 @@ pub fn fetched(
             });
         }
         core.shared.contact.replicated(core.now());
-        replica.follower_begins(id, Offset(asked.log_start_offset));
-        replica.judge_followers(|id, epoch| is_active(&image, id, epoch));
     }
     partition::progress(core, partition);
     look(core, partition);

@@ -13,8 +13,9 @@ use kafka_protocol::messages::fetch_request::ReplicaState;
 use kafka_protocol::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig,
 };
-use kafka_protocol::messages::{BrokerId, IncrementalAlterConfigsRequest};
+use kafka_protocol::messages::{BrokerId, FetchRequest, IncrementalAlterConfigsRequest};
 use protocol_compat::ErrorCode;
+use uuid::Uuid;
 
 const LIMIT: Duration = Duration::from_secs(60);
 /// Consumers are sent to replicas in their racks.
@@ -98,6 +99,24 @@ fn a_follower_hears_at_once_what_is_committed() {
     what_one_in_sync_lacks_is_not_committed(&mut cluster, &topic);
 }
 
+/// A follower's Fetch request for partition 0.
+fn follower_fetch(topic_id: Uuid, (id, broker_epoch): (i32, i64), offset: i64) -> FetchRequest {
+    let state = ReplicaState::default().with_replica_id(BrokerId(id));
+    let mut request =
+        fetch_request("", 0, offset).with_replica_state(state.with_replica_epoch(broker_epoch));
+    request.topics[0].topic_id = topic_id;
+    request
+}
+
+/// The lowest broker epoch for which the leader accepts a Fetch of this follower.
+fn broker_epoch(leader: &mut Client, topic_id: Uuid, id: i32, offset: i64) -> i64 {
+    let is_accepted = |epoch: &i64| {
+        let response = leader.call(15, &follower_fetch(topic_id, (id, *epoch), offset));
+        response.responses[0].partitions[0].error_code == 0
+    };
+    (0..10_000).find(is_accepted).expect("the follower is registered")
+}
+
 /// The topic has four records, and nobody is taken for out of sync.
 fn what_one_in_sync_lacks_is_not_committed(cluster: &mut Cluster, topic: &str) {
     let leader = cluster.leader(topic, 0);
@@ -120,20 +139,21 @@ fn what_one_in_sync_lacks_is_not_committed(cluster: &mut Cluster, topic: &str) {
     let waits = wait_for(LIMIT, || (reader.fetch(topic, 0, 6).error_code == 0).then_some(()));
     assert!(waits.is_some(), "what is not committed yet is not out of range");
     assert_eq!(reader.fetch(topic, 0, 5).records.map_or(0, |records| records.len()), 0);
-    // Stands for a later run of the silent one.
-    let mut fetch = |offset: i64| {
-        let mut request = fetch_request("", 0, offset).with_replica_state(
-            ReplicaState::default().with_replica_id(BrokerId(silent)).with_replica_epoch(i64::MAX),
-        );
-        request.topics[0].topic_id = topic_id;
+    let registered = broker_epoch(&mut client, topic_id, silent, 4);
+    let mut fetch = |broker_epoch: i64, offset: i64| {
+        let mut request = follower_fetch(topic_id, (silent, broker_epoch), offset);
         request.topics[0].partitions[0].last_fetched_epoch = epoch;
         let answer = client.call(15, &request).responses.remove(0).partitions.remove(0);
         let parted = answer.diverging_epoch.end_offset;
         (answer.error_code, parted, client.fetch(topic, 0, 0).high_watermark)
     };
-    assert_eq!(fetch(7), (0, 6, 4), "O105: who has others has none of them");
+    // A copy of the cluster has the same broker ids, but other broker epochs.
+    for other in [registered + 1, i64::MAX] {
+        assert_eq!(fetch(other, 6), (ErrorCode::NotLeaderOrFollower.code(), -1, 4));
+    }
+    assert_eq!(fetch(registered, 7), (0, 6, 4), "O105: who has others has none of them");
     // The other replicas may still be syncing.
-    let committed = wait_for(LIMIT, || Some(fetch(6)).filter(|it| *it != (0, -1, 4)));
+    let committed = wait_for(LIMIT, || Some(fetch(registered, 6)).filter(|it| *it != (0, -1, 4)));
     assert_eq!(committed, Some((0, -1, 6)));
     assert_eq!(produce(&mut client), (0, 4));
 }
@@ -182,18 +202,16 @@ fn a_throttled_follower_learns_that_its_offset_is_out_of_range() {
     let leader = cluster.leader(&topic, 0);
     let absent = leader % 3 + 1;
     cluster.node(absent).stop();
+    let mut client = cluster.node(leader).connect();
+    let topic_id = client.metadata(12, &[&topic], false).topics[0].topic_id;
+    let follower = (absent, broker_epoch(&mut client, topic_id, absent, 0));
     set_config(&mut cluster, "leader.replication.throttled.rate", "1000");
     for _ in 0..3 {
         cluster.write(&topic, &"x".repeat(900_000));
     }
-    let mut client = cluster.node(leader).connect();
     assert_eq!(client.delete_records(&topic, 0, 1), (0, 1));
-    let topic_id = client.metadata(12, &[&topic], false).topics[0].topic_id;
     let mut fetch = |offset| {
-        let replica = ReplicaState::default().with_replica_id(BrokerId(absent));
-        let mut request =
-            fetch_request("", 0, offset).with_replica_state(replica.with_replica_epoch(i64::MAX));
-        request.topics[0].topic_id = topic_id;
+        let request = follower_fetch(topic_id, follower, offset);
         let response = client.call(15, &request).responses.remove(0).partitions.remove(0);
         (response.error_code, response.records.is_none_or(|records| records.is_empty()))
     };

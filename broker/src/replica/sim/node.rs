@@ -414,15 +414,12 @@ impl Node {
         &mut self,
         at: usize,
         follower: (BrokerId, Option<BrokerEpoch>),
-        (start, end): (Offset, Offset),
+        offsets: (Offset, Offset),
     ) -> Result<(), ErrorCode> {
         let replica = &mut self.replicas[at];
-        if !replica.fetched(follower.0, follower.1, end, self.now) {
+        if !controlled::record_fetch(replica, &self.image, follower, offsets, self.now) {
             return Err(ErrorCode::NotLeaderOrFollower);
         }
-        replica.follower_begins(follower.0, start);
-        let image = Arc::clone(&self.image);
-        replica.judge_followers(|id, epoch| controlled::is_active(&image, id, epoch));
         self.progress(at);
         self.look(at);
         Ok(())
