@@ -61,6 +61,10 @@ enum What {
 
 /// Follows a leader.
 pub(super) async fn run(core: Rc<Core>, feed: Rc<Feed>) {
+    // A leader cannot tell a Fetch without a broker epoch from one of the registered process.
+    while core.shared.broker_epoch() < 0 {
+        sleep(RETRY).await;
+    }
     loop {
         if feed.session.borrow().is_empty() {
             feed.news.notified().await;
@@ -303,6 +307,7 @@ impl<'a> Fetcher<'a> {
             return Ok(());
         }
         let replica = (self.core.shared.node_id(), BrokerEpoch(self.core.shared.broker_epoch()));
+        debug_assert!(replica.1.0 >= 0, "a follower fetches only after its registration");
         let mut fetch = requests::fetch(replica, wanted, plan.forgotten);
         fetch.max_wait_ms = config.replica_fetch_wait_max_ms;
         fetch.min_bytes = config.replica_fetch_min_bytes;
