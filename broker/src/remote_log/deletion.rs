@@ -23,6 +23,8 @@ use crate::runtime::clock::monotonic;
 
 /// The segments that are deleted together.
 pub(super) const SEGMENTS_MAX: usize = 256;
+/// The most segments whose deletion one failed request repeats, if each manifest needs a request.
+const ORDERED_SEGMENTS_MAX: usize = 16;
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(5);
 /// The longest pause after passes that failed, and the failed partitions that end a pass.
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
@@ -100,11 +102,16 @@ pub(super) async fn delete(
         let started = updates(core, name, readable, State::DeleteStarted);
         metadata::append(core, storage, name, &started).await?;
         let due = segments.iter().filter(|it| !is_retained(core, storage, it));
-        let due = Vec::from_iter(due.cloned());
-        delete_objects(core, storage, name, &due).await?;
-        let done = due.iter().filter(|it| storage.lingering.note(it, linger_time(storage)));
-        let finished = updates(core, name, done, State::DeleteFinished);
-        metadata::append(core, storage, name, &finished).await
+        let mut due = Vec::from_iter(due.cloned());
+        due.sort_by_key(|it| it.end_offset);
+        let is_ordered = is_restorable(core, storage, name);
+        for step in due.chunks(if is_ordered { ORDERED_SEGMENTS_MAX } else { SEGMENTS_MAX }) {
+            delete_objects(core, storage, name, step).await?;
+            let done = step.iter().filter(|it| storage.lingering.note(it, linger_time(storage)));
+            let finished = updates(core, name, done, State::DeleteFinished);
+            metadata::append(core, storage, name, &finished).await?;
+        }
+        Ok(())
     };
     count(core, &name.topic, Count::DeleteRequests, segments.len() as u64);
     let result = delete.await;
@@ -116,6 +123,12 @@ pub(super) async fn delete(
         Err(_) => count(core, &name.topic, Count::DeleteErrors, segments.len() as u64),
     }
     result
+}
+
+/// Whether a restore of the latest backup may include this partition.
+fn is_restorable(core: &Core, storage: &RemoteStorage, name: &TopicIdPartition) -> bool {
+    storage.config().backup_interval.is_some()
+        && core.image().topics().by_id(name.topic_id).is_some()
 }
 
 /// Deletes the manifests first, so that a manifest always implies the other objects.
@@ -130,9 +143,8 @@ pub(super) async fn delete_objects(
 ) -> Result<(), Error> {
     let (store, mut segments) = (storage.store(), Vec::from_iter(segments));
     segments.sort_by_key(|it| it.end_offset);
-    let is_restorable = storage.config().backup_interval.is_some()
-        && core.image().topics().by_id(name.topic_id).is_some();
-    let manifests = segments.chunks(if is_restorable { 1 } else { SEGMENTS_MAX });
+    let manifests =
+        segments.chunks(if is_restorable(core, storage, name) { 1 } else { SEGMENTS_MAX });
     let manifests = manifests.map(|segments| (segments, &[Kind::Manifest][..]));
     for (segments, kinds) in manifests.chain([(&segments[..], &[Kind::Log, Kind::Indexes][..])]) {
         if !may_write(core) {

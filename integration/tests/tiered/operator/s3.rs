@@ -176,13 +176,14 @@ fn a_failed_deletion_leaves_no_gap_between_the_manifests() -> Result<()> {
             Ok(())
         })
     };
-    fill(&mut client, TOPIC, 52)?;
-    await_local_start(&mut client, TOPIC, 30)?;
-    await_objects(5 * 3)?;
-    proxy.fail_some(Fault::SlowDown, &format!("/0/{:020}-", 10), usize::MAX);
-    assert_eq!(client.delete_records(TOPIC, 0, 40), (0, 40));
+    fill(&mut client, TOPIC, 212)?;
+    await_local_start(&mut client, TOPIC, 190)?;
+    await_objects(21 * 3)?;
+    proxy.fail_some(Fault::SlowDown, &format!("/0/{:020}-", 170), usize::MAX);
+    assert_eq!(client.delete_records(TOPIC, 0, 200), (0, 200));
     await_faults(&proxy, 3)?;
-    assert_eq!(objects(&server, "cluster/tiered-")?, 5 * 3 - 1, "only the oldest manifest is gone");
+    let left = objects(&server, "cluster/tiered-")?;
+    assert_eq!(left, 5 * 3 - 1, "the 16 oldest segments and the next manifest are gone");
     proxy.heal();
     await_objects(3)
 }
