@@ -130,6 +130,9 @@ pub(super) struct Fetched {
     pub high_watermark: i64,
 }
 
+/// The value of `retention.ms` where records expire by time.
+pub(super) const RETENTION_MS: i64 = 3000;
+
 /// The total retention of a tiered topic.
 #[derive(Clone, Copy)]
 pub(super) enum Retention {

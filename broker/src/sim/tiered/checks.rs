@@ -14,12 +14,14 @@ use tokio::time::sleep;
 use crate::sim::client::{Outcome, ensure};
 use crate::sim::cluster::Cluster;
 use crate::sim::coverage::Case;
-use crate::sim::model::{Fetched, LogModel, Retention};
+use crate::sim::model::{Fetched, LogModel, RETENTION_MS, Retention};
 use crate::sim::node::Node;
 use crate::sim::os::bucket::{BUCKET, Segment};
 use crate::sim::workload::{RETAINED, Workload};
 
 const WATCH_INTERVAL: Duration = Duration::from_millis(50);
+/// A broker with a wrong clock reads the others' to within half a round trip of at most 2 s.
+const REMOTE_CLOCK_ERROR_MS: i64 = 1000;
 
 /// The offsets of one replica.
 #[derive(Clone, Copy, Default, Debug)]
@@ -71,6 +73,19 @@ fn first_not_remote(log: &LogModel, offsets: Range<i64>) -> Option<i64> {
     log.kept_records(offsets).into_iter().find(|it| !remote.contains(it)).map(|(offset, _)| offset)
 }
 
+/// How long a record must stay under time-based retention, given the nodes' clocks.
+fn certain_retention_ms(cluster: &Cluster) -> i64 {
+    let skews = || cluster.nodes.iter().map(|it| it.machine.wall_clock_skew_ms.get());
+    if skews().filter(|skew| *skew > 0).count() > 1 {
+        // A majority of wrong clocks decides what has expired.
+        0
+    } else if skews().any(|skew| skew != 0) {
+        RETENTION_MS - REMOTE_CLOCK_ERROR_MS
+    } else {
+        RETENTION_MS
+    }
+}
+
 /// Checks throughout a run that each replica has every record in one of its tiers.
 pub(super) async fn watch(workload: Rc<Workload>) {
     let cluster = &workload.cluster;
@@ -86,10 +101,8 @@ pub(super) async fn watch(workload: Rc<Workload>) {
                     Case::LeaderChangeInUpload.count();
                 }
             }
-            // A majority of wrong clocks decides what has expired.
-            let ahead = cluster.nodes.iter().filter(|it| it.machine.wall_clock_skew_ms.get() > 0);
-            if ahead.count() > 1 && matches!(log.retention.get(), Some(Retention::Ms(_))) {
-                log.retention.set(Some(Retention::Ms(0)));
+            if let Some(Retention::Ms(ms)) = log.retention.get() {
+                log.retention.set(Some(Retention::Ms(ms.min(certain_retention_ms(cluster)))));
             }
             for node in &cluster.nodes {
                 let Some(now) = offsets(node, log) else { continue };

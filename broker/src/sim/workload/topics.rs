@@ -15,7 +15,7 @@ use super::{
     TIERED_SEGMENT_BYTES, TRANSACTIONAL, UNCLEAN, Workload,
 };
 use crate::sim::client::{Client, Outcome, TIMEOUT_MS, check};
-use crate::sim::model::{LogModel, Retention};
+use crate::sim::model::{LogModel, RETENTION_MS, Retention};
 use crate::sim::random;
 
 /// Creates a topic and adds it to the model.
@@ -47,8 +47,8 @@ pub(super) async fn create(
         ),
     ];
     let mut configs = configs.map(|(name, value)| (name, value.to_owned())).to_vec();
-    let retention =
-        (name == RETAINED).then(|| random::pick(&[Retention::Ms(3000), Retention::Bytes(2500)]));
+    let retention = (name == RETAINED)
+        .then(|| random::pick(&[Retention::Ms(RETENTION_MS), Retention::Bytes(2500)]));
     if workload.cluster.is_tiered {
         configs = tiered_configs(name, retention);
     }
