@@ -9,6 +9,8 @@
 three_cores='^(protocol::|faults::kill_loop::|tools::metrics::'
 three_cores+='|clients::compat::(java_4_4|confluent_kafka|franz_go)$)'
 only_three_cores='^faults::kill_loop::kafkas_own_clients'
+# These tests search seeds for planted faults, which tests the simulation rather than the edit.
+not_quick='^sim::tests::a_disabled_safeguard'
 
 patterns=() queues=() all_needs=()
 while read -r pattern queue needs; do
@@ -83,6 +85,7 @@ plan() {
   local name=$1 all job test tests again
   shift
   "$2" --list > "$work/list"
+  [ "$mode" != --quick ] || sed -i "/$not_quick/d" "$work/list"
   mapfile -t all < <(sed -n 's/: test$//p' "$work/list")
   if [ "$name" != live ]; then
     enqueue "$name" 1 "$@" "${all[@]}"
