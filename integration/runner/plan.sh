@@ -9,8 +9,9 @@
 three_cores='^(protocol::|faults::kill_loop::|tools::metrics::'
 three_cores+='|clients::compat::(java_4_4|confluent_kafka|franz_go)$)'
 only_three_cores='^faults::kill_loop::kafkas_own_clients'
-# These tests search seeds for planted faults, which tests the simulation rather than the edit.
-not_quick='^sim::tests::a_disabled_safeguard'
+# `--quick` leaves out the simulation's tests of itself, and the longest simulations of a cluster.
+not_quick='^sim::tests::(a_disabled_safeguard|the_same_seed|the_bucket_keeps)'
+not_quick+='|^core::cluster_tests::(controllers_fail_over|faults::)'
 
 patterns=() queues=() all_needs=()
 while read -r pattern queue needs; do
@@ -85,7 +86,7 @@ plan() {
   local name=$1 all job test tests again
   shift
   "$2" --list > "$work/list"
-  [ "$mode" != --quick ] || sed -i "/$not_quick/d" "$work/list"
+  [ "$mode" != --quick ] || sed -Ei "/$not_quick/d" "$work/list"
   mapfile -t all < <(sed -n 's/: test$//p' "$work/list")
   if [ "$name" != live ]; then
     enqueue "$name" 1 "$@" "${all[@]}"
