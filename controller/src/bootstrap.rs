@@ -569,7 +569,8 @@ fn format_metadata(
 }
 
 /// A random id that Kafka would make too: none of the reserved small ones, and no leading `-`, which tools take for an option.
-pub(crate) fn random_id() -> Uuid {
+#[must_use]
+pub fn random_id() -> Uuid {
     loop {
         let id = Uuid::new_v4();
         if !to_base64(id).starts_with('-') {

@@ -473,8 +473,11 @@ fn health_checks_of_images_succeed() {
     assert!(versions.status.success() && said.contains("\tProduce(0): 0 to 13"), "{versions:?}");
     assert!(tool("cub", None, &["kafka-ready", "-b", server, "1", "20"]).status.success());
     assert!(!tool("cub", None, &["kafka-ready", "-b", server, "2", "0"]).status.success());
-    let id = tool("kafka-storage.sh", None, &["random-uuid"]);
-    assert_eq!(id.stdout.len(), 23, "{id:?}");
+    // One random id in 64 starts with `-`, and `format` would take it for an option.
+    for _ in 0..200 {
+        let id = tool("kafka-storage.sh", None, &["random-uuid"]);
+        assert!(id.stdout.len() == 23 && !id.stdout.starts_with(b"-"), "{id:?}");
+    }
 }
 
 #[test]

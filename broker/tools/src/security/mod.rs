@@ -9,8 +9,10 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
+use controller::bootstrap::random_id;
 use kelda_client::CliError;
 use kelda_tls::ca::{self, Authority};
+use protocol_compat::ids::to_base64;
 
 use self::plan::{Node, Plan};
 use crate::say;
@@ -173,7 +175,7 @@ impl Init {
             }
             // Existing files are kept, and new ones must agree with them.
             let is_new = !root.join(Plan::node_name(0)).join("server.properties").exists();
-            given.cluster_id = (is_new && given.voters().len() > 1).then(random_cluster_id);
+            given.cluster_id = (is_new && given.voters().len() > 1).then(|| to_base64(random_id()));
             return Ok(given);
         }
         let mut recorded = Plan::from_json(&read(&path)?)
@@ -200,12 +202,6 @@ impl Init {
 
 fn not_issued(name: &str, error: &ca::Error) -> CliError {
     CliError::Failed(format!("cannot issue {name}'s certificate: {error}"))
-}
-
-/// An id without a leading `-`, which Kafka's tools would take for an option.
-fn random_cluster_id() -> String {
-    let mut ids = std::iter::repeat_with(|| protocol_compat::ids::to_base64(uuid::Uuid::new_v4()));
-    ids.find(|id| !id.starts_with('-')).unwrap_or_default()
 }
 
 /// Loads the directory's CA, or creates one.

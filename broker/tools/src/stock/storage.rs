@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use clap::Parser;
+use controller::bootstrap::random_id;
 use kelda_client::error::CliError;
 use kelda_config::properties::parse;
 use protocol_compat::ids::to_base64;
-use uuid::Uuid;
 
 use crate::new_node::NewNode;
 use crate::node_config::load;
@@ -44,7 +44,7 @@ impl Storage {
     pub(super) fn run(self) -> Result<(), CliError> {
         match self {
             Self::RandomUuid => {
-                say!("{}", to_base64(Uuid::new_v4()));
+                say!("{}", to_base64(random_id()));
                 Ok(())
             }
             Self::Info { config } => info(&load(Some(&config), &[])?.log_dirs),
