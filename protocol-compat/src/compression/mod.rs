@@ -153,7 +153,8 @@ pub fn compress(compression: Compression, data: &[u8]) -> Result<Vec<u8>, Compre
         Codec::Gzip => {
             let level = match level {
                 None | Some(-1) => flate2::Compression::default(),
-                Some(level @ 1..=9) => flate2::Compression::new(level.unsigned_abs()),
+                // Level 1 of zlib-rs uses only fixed Huffman codes. Its level 2 is like Java's level 1.
+                Some(level @ 1..=9) => flate2::Compression::new(level.unsigned_abs().max(2)),
                 Some(_) => return Err(bad_level()),
             };
             let mut encoder = flate2::write::GzEncoder::new(Vec::new(), level);
