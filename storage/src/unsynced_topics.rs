@@ -5,16 +5,17 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use protocol_compat::ids::{TopicId, Uuid};
 
-use crate::disk::FileSystem;
+use crate::disk::{FileSystem, OpenMode};
 use crate::durable_offsets::lock;
 use crate::small_files;
 
-/// One topic id per line.
+/// One topic id per line. New topics are appended, and the file is replaced when it has doubled.
 const FILE_NAME: &str = ".kelda_unsynced_topics";
 
 /// The topics of one broker. Every method may block.
@@ -22,7 +23,18 @@ const FILE_NAME: &str = ".kelda_unsynced_topics";
 pub struct UnsyncedTopics {
     fs: Arc<dyn FileSystem>,
     path: PathBuf,
-    stored: Mutex<BTreeSet<TopicId>>,
+    stored: Mutex<Stored>,
+}
+
+#[derive(Debug)]
+struct Stored {
+    topics: BTreeSet<TopicId>,
+    /// The size of the file, and the size up to which it may grow. `None` if it may end in a torn line.
+    room: Option<Range<u64>>,
+}
+
+fn encode<'a>(topics: impl IntoIterator<Item = &'a TopicId>) -> Vec<u8> {
+    topics.into_iter().flat_map(|id| format!("{}\n", id.0).into_bytes()).collect()
 }
 
 impl UnsyncedTopics {
@@ -41,30 +53,52 @@ impl UnsyncedTopics {
         });
         let text = String::from_utf8_lossy(bytes.as_deref().unwrap_or_default());
         let ids = text.lines().filter_map(|line| Uuid::try_parse(line).ok().map(TopicId));
-        Self { fs, path, stored: Mutex::new(ids.collect()) }
+        Self { fs, path, stored: Mutex::new(Stored { topics: ids.collect(), room: None }) }
     }
 
     /// The topics that were added.
     #[must_use]
     pub fn all(&self) -> BTreeSet<TopicId> {
-        lock(&self.stored).clone()
+        lock(&self.stored).topics.clone()
     }
 
-    /// Durably adds topics, and drops those that `exists` rejects.
+    /// Durably adds topics, and from time to time drops those that `exists` rejects.
     ///
     /// # Errors
     /// A failing disk. Nothing is added then.
     pub fn add(&self, topics: &[TopicId], exists: impl Fn(TopicId) -> bool) -> io::Result<()> {
         let mut stored = lock(&self.stored);
-        if topics.iter().all(|id| stored.contains(id)) {
+        let new = BTreeSet::from_iter(topics.iter().filter(|id| !stored.topics.contains(id)));
+        if new.is_empty() {
             return Ok(());
         }
-        let kept = stored.iter().copied().filter(|id| exists(*id));
-        let all: BTreeSet<_> = kept.chain(topics.iter().copied()).collect();
-        let lines: Vec<_> = all.iter().map(|id| id.0.to_string() + "\n").collect();
-        small_files::replace(&*self.fs, &self.path, lines.concat().into_bytes())?;
-        *stored = all;
+        let lines = encode(new);
+        if let Some(room) = stored.room.take()
+            && let end = room.start + lines.len() as u64
+            && end <= room.end
+            && self.append(lines, room.start).is_ok()
+        {
+            stored.topics.extend(topics);
+            stored.room = Some(end..room.end);
+            return Ok(());
+        }
+        let kept = stored.topics.iter().copied().filter(|id| exists(*id));
+        let topics: BTreeSet<_> = kept.chain(topics.iter().copied()).collect();
+        let lines = encode(&topics);
+        let size = lines.len() as u64;
+        small_files::replace(&*self.fs, &self.path, lines)?;
+        *stored = Stored { topics, room: Some(size..2 * size) };
         Ok(())
+    }
+
+    /// Fails also if the file does not end at `position`.
+    fn append(&self, lines: Vec<u8>, position: u64) -> io::Result<()> {
+        let file = self.fs.open(&self.path, OpenMode::ReadWrite)?;
+        if file.size()? != position {
+            return Err(io::ErrorKind::InvalidData.into());
+        }
+        file.write_all_at(&[lines.into()], position)?;
+        file.sync_data()
     }
 }
 
@@ -81,11 +115,44 @@ mod tests {
         };
         let disk = SimDisk::new(1);
         let topics = open(&disk, false);
-        topics.add(&[a, b], |_| true).expect("written");
+        topics.add(&[a], |_| true).expect("written");
+        topics.add(&[b], |_| true).expect("written");
         topics.add(&[c], |id| id != a).expect("written");
         let disk = disk.power_loss(PowerLoss::DropUnsynced);
         assert_eq!(open(&disk, false).all(), [b, c].into());
         assert_eq!(open(&disk, true).all(), [].into());
         assert_eq!(open(&disk, false).all(), [].into());
+    }
+
+    fn reopen(disk: &SimDisk) -> UnsyncedTopics {
+        UnsyncedTopics::open(Arc::new(disk.clone()), Path::new("/"), false)
+    }
+
+    fn topic(number: u128) -> TopicId {
+        TopicId(Uuid::from_u128(number))
+    }
+
+    #[test]
+    fn the_bytes_written_for_a_topic_do_not_grow_with_the_topics() {
+        let disk = SimDisk::new(1);
+        let topics = reopen(&disk);
+        disk.count_transfers(FILE_NAME);
+        (0..1000).for_each(|number| topics.add(&[topic(number)], |_| true).expect("written"));
+        assert!(disk.take_transferred_bytes() <= 3 * encode(&topics.all()).len() as u64);
+    }
+
+    #[test]
+    fn a_torn_append_loses_no_earlier_or_later_topic() {
+        for seed in 0..200 {
+            let (mut disk, mut added) = (SimDisk::new(seed), BTreeSet::new());
+            for round in 0..3 {
+                let topics = reopen(&disk);
+                disk.power_off_at(disk.changes() + seed % 50);
+                let ids = (round * 100..).map(topic);
+                added.extend(ids.take_while(|id| topics.add(&[*id], |_| true).is_ok()));
+                disk = disk.power_loss(PowerLoss::Random);
+                assert!(reopen(&disk).all().is_superset(&added), "seed {seed}");
+            }
+        }
     }
 }
