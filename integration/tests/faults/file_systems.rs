@@ -8,6 +8,8 @@ use integration::harness::damage::files_in;
 use integration::harness::{FileSystem, LoopDisk};
 use integration::wire::router::Router;
 use rustix::fs::{Advice, fadvise};
+use storage::disk::plain::PlainFile;
+use storage::disk::{File, OpenMode};
 
 use super::support::{batch, produce, unstarted, until, values};
 
@@ -28,6 +30,7 @@ fn append(router: &Router, written: &mut Vec<String>, count: usize) -> Result<()
 
 fn check(kind: FileSystem, engine: &str) -> Result<()> {
     let Some(disk) = LoopDisk::of(kind, 320) else { return Ok(()) };
+    check_page_cache_probe(&disk, kind)?;
     let data = disk.path().join("data");
     let mut cluster = unstarted(1, &[("kelda.engine", engine), ("kelda.cores", "1")]);
     let node = cluster.node(1);
@@ -66,6 +69,17 @@ fn check(kind: FileSystem, engine: &str) -> Result<()> {
     disk.make_room();
     append(&router, &mut written, 10)?;
     ensure!(values(&router, TOPIC, 0)? == written, "records differ after a full disk");
+    Ok(())
+}
+
+/// A broker that takes cached records for cold ones reads them from the disk again.
+fn check_page_cache_probe(disk: &LoopDisk, kind: FileSystem) -> Result<()> {
+    let file = PlainFile::open(&disk.path().join("probe"), OpenMode::Create)?;
+    file.write_all_at(&[vec![7; 1 << 18].into()], 0)?;
+    ensure!(file.is_cached(4097, 250_000), "written bytes count as cold");
+    file.sync_data()?;
+    file.drop_cached(0)?;
+    ensure!(kind != FileSystem::Overlay || !file.is_cached(0, 1 << 18), "no bytes count as cold");
     Ok(())
 }
 

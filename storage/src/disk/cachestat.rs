@@ -1,4 +1,5 @@
-//! How much of a file is in the page cache: the system call `cachestat` (Linux 6.5), which no library wraps yet.
+//! How much of a file is in the page cache: the system call `cachestat` (Linux 6.5), which no library wraps yet,
+//! and `mincore` for overlayfs.
 #![allow(unsafe_code, reason = "a bare system call")]
 
 use std::os::fd::{AsRawFd, BorrowedFd};
@@ -40,4 +41,27 @@ pub(super) fn cached_pages(file: BorrowedFd<'_>, pos: u64, len: u64) -> Option<u
         return None;
     }
     Some(counts.cached)
+}
+
+/// As [`cached_pages`], through a mapping. An overlayfs file has no pages of its own, so `cachestat`
+/// counts none, but its mapping is that of the file beneath. A partly written last page may not count.
+pub(super) fn resident_pages(file: BorrowedFd<'_>, pos: u64, len: u32) -> Option<u64> {
+    let page_bytes = rustix::param::page_size();
+    let skip = pos % page_bytes as u64;
+    let (start, span) = ((pos - skip).try_into().ok()?, (skip + u64::from(len)).try_into().ok()?);
+    let mut pages = vec![0_u8; usize::div_ceil(span, page_bytes)];
+    // SAFETY: the new mapping overlaps nothing and is never accessed. `pages` has a byte for each of
+    // its pages.
+    let result = unsafe {
+        let (access, flags) = (libc::PROT_NONE, libc::MAP_SHARED);
+        let mapping =
+            libc::mmap(std::ptr::null_mut(), span, access, flags, file.as_raw_fd(), start);
+        if mapping == libc::MAP_FAILED {
+            return None;
+        }
+        let result = libc::mincore(mapping, span, pages.as_mut_ptr());
+        libc::munmap(mapping, span);
+        result
+    };
+    (result == 0).then(|| pages.iter().map(|page| u64::from(page & 1)).sum())
 }

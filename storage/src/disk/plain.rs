@@ -11,7 +11,7 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex, OnceLock, PoisonError};
 use std::time::UNIX_EPOCH;
 
 use bytes::{Buf, Bytes};
@@ -19,7 +19,7 @@ use protocol_compat::ids::Timestamp;
 use rustix::fs::{Advice, AtFlags, FallocateFlags, FlockOperation, StatxFlags, fadvise};
 use rustix::io::{Errno, ReadWriteFlags};
 
-use super::cachestat::cached_pages;
+use super::cachestat::{cached_pages, resident_pages};
 use super::{DirEntry, File, FileRef, FileSystem, OpenFiles, OpenMode, aligned};
 use crate::format::journal::{BLOCK, aligned_start};
 
@@ -181,6 +181,7 @@ pub struct PlainFile {
     /// Whether `O_DIRECT` was set, so that reads must be aligned.
     is_direct: bool,
     is_synchronous: bool,
+    is_on_overlayfs: OnceLock<bool>,
 }
 
 impl PlainFile {
@@ -212,7 +213,20 @@ impl PlainFile {
             nowait: AtomicBool::new(true),
             is_direct: false,
             is_synchronous: flags & libc::O_DSYNC != 0,
+            is_on_overlayfs: OnceLock::new(),
         })
+    }
+
+    fn cached_pages(&self, pos: u64, len: u32) -> Option<u64> {
+        let is_on_overlayfs = || {
+            rustix::fs::fstatfs(&self.file).is_ok_and(|it| it.f_type == libc::OVERLAYFS_SUPER_MAGIC)
+        };
+        match cached_pages(self.file.as_fd(), pos, len.into()) {
+            None | Some(0) if *self.is_on_overlayfs.get_or_init(is_on_overlayfs) => {
+                resident_pages(self.file.as_fd(), pos, len)
+            }
+            cached => cached,
+        }
     }
 
     /// Reads the aligned blocks around a range, and copies the range out.
@@ -296,7 +310,7 @@ impl File for PlainFile {
             return true;
         }
         let last = pos + u64::from(len) - 1;
-        if let Some(cached) = cached_pages(self.file.as_fd(), pos, u64::from(len)) {
+        if let Some(cached) = self.cached_pages(pos, len) {
             return cached > last / page_bytes() - pos / page_bytes();
         }
         // An older kernel: the ends and three places between.
@@ -333,7 +347,14 @@ impl File for PlainFile {
         let mut options = fs::OpenOptions::new();
         options.read(true).write(true).custom_flags(libc::O_DIRECT | libc::O_DSYNC);
         let (file, nowait) = (options.open(path).ok()?, AtomicBool::new(true));
-        Some(Arc::new(Self { file, nowait, is_direct: true, is_synchronous: true }))
+        let is_on_overlayfs = self.is_on_overlayfs.clone();
+        Some(Arc::new(Self {
+            file,
+            nowait,
+            is_direct: true,
+            is_synchronous: true,
+            is_on_overlayfs,
+        }))
     }
 
     fn sync_data(&self) -> io::Result<()> {
