@@ -10,6 +10,7 @@
 //! Once a call of the disk failed in a directory it is offline: [`LogDir::fail`] notes the first failure, nothing is retried.
 
 mod offline;
+mod queue;
 mod removal;
 mod repair;
 
@@ -23,6 +24,8 @@ use protocol_compat::ids::{
     DirectoryId, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, Uuid,
 };
 
+use self::queue::Queue;
+pub use self::queue::QueuedJob;
 pub use self::removal::Provenance;
 use crate::checkpointer::{Checkpoints, LogPositions};
 use crate::disk::{FileSystem, OpenMode};
@@ -34,7 +37,9 @@ use crate::format::{clean_shutdown, partition_metadata};
 use crate::journal::{self, replay};
 use crate::log::evidence::{self, Evidence};
 use crate::log::tracker::{Home, Tracker};
-use crate::log::{Damage, DirectoryFailed, Log, LogConfig, LogError, OpenArgs, RecoveryReport};
+use crate::log::{
+    Damage, DirectoryFailed, Log, LogConfig, LogError, LogJob, LogJobDone, OpenArgs, RecoveryReport,
+};
 use crate::mutation::Safeguard;
 use crate::set_aside::Reason;
 use crate::small_files;
@@ -104,6 +109,7 @@ pub struct LogDir {
     checkpoints: Arc<Checkpoints>,
     set_aside: Arc<AtomicU64>,
     state: Mutex<State>,
+    queue: Queue<Self>,
     failure: OnceLock<DirectoryFailed>,
     lock: Mutex<Option<Lock>>,
 }
@@ -261,6 +267,7 @@ impl LogDir {
         }
 
         Ok(Self {
+            queue: Queue::new(Arc::clone(&fs), path.join(names::META_PROPERTIES)),
             fs,
             path,
             identity,
@@ -642,15 +649,46 @@ impl LogDir {
     /// # Errors
     /// A failing disk.
     pub fn close_log(&self, partition: &TopicPartition, log: Log) -> Result<(), DirectoryFailed> {
-        let mut positions = log.positions();
-        positions.recovery_point = log.written();
-        log.close().run().into_result()?;
+        let positions = log.closed_positions();
+        log.close().run().into_result().map(|()| self.note_closed(partition, positions))
+    }
+
+    /// Queues a job for which [`LogJob::can_share_syncs`] holds. The thread that runs it calls
+    /// `report`. Never blocks.
+    pub fn queue_job(
+        &self,
+        job: LogJob,
+        report: impl FnOnce(LogJobDone) + Send + 'static,
+    ) -> QueuedJob {
+        self.queue.push(job, Box::new(|_, done| report(done)))
+    }
+
+    /// As [`Self::queue_job`], for the work of [`Self::close_log`].
+    pub fn queue_close(
+        &self,
+        partition: TopicPartition,
+        log: Log,
+        report: impl FnOnce(Result<(), DirectoryFailed>) + Send + 'static,
+    ) -> QueuedJob {
+        let positions = log.closed_positions();
+        let finish = move |dir: &Self, done: LogJobDone| {
+            report(done.into_result().map(|()| dir.note_closed(&partition, positions)));
+        };
+        self.queue.push(log.close(), Box::new(finish))
+    }
+
+    /// Runs a job, unless another thread's group has taken it. If `group_min` jobs are queued, the
+    /// oldest join it, and `progress` is called after each of their steps. Blocks.
+    pub fn run_queued(&self, job: QueuedJob, group_min: usize, progress: impl Fn()) {
+        self.queue.run(self, job, group_min, progress);
+    }
+
+    fn note_closed(&self, partition: &TopicPartition, positions: LogPositions) {
         self.detach(partition);
         self.checkpoints.note(partition.clone(), positions);
         let mut state = self.state();
         state.open.remove(partition);
         state.closed.insert(partition.clone());
-        Ok(())
     }
 
     /// The clean stop, once all logs are closed: checkpoints, the mark with the broker's epoch, and the lock.
@@ -694,6 +732,11 @@ impl LogDir {
 }
 
 impl Log {
+    /// The positions of this log once [`Log::close`] has succeeded.
+    fn closed_positions(&self) -> LogPositions {
+        LogPositions { recovery_point: self.written(), ..self.positions() }
+    }
+
     /// The positions that the directory's checkpoints hold.
     #[must_use]
     pub fn positions(&self) -> LogPositions {

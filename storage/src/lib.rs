@@ -13,6 +13,7 @@ pub mod log;
 pub mod mutation;
 pub mod set_aside;
 mod small_files;
+mod syncs;
 pub mod unreadable;
 pub mod unsynced_topics;
 

@@ -6,9 +6,10 @@ use std::path::Path;
 
 use bytes::Bytes;
 
-use crate::disk::{File, FileSystem, OpenMode};
+use crate::disk::{File, FileRef, FileSystem, OpenMode};
 use crate::failure::{DirectoryFailed, failed};
 use crate::format::names::TMP_SUFFIX;
+use crate::syncs::{self, Syncs};
 use crate::unreadable;
 
 /// Largest file that is taken into memory as a whole.
@@ -42,24 +43,46 @@ pub(crate) fn read_if_present(fs: &dyn FileSystem, path: &Path) -> io::Result<Op
 
 /// Replaces a file: on return the new bytes, and nothing else, survive a power cut.
 pub(crate) fn replace(fs: &dyn FileSystem, path: &Path, bytes: Vec<u8>) -> io::Result<()> {
-    put(fs, path, bytes)?;
-    sync_parent(fs, path)
-}
-
-/// Replaces a file: a power cut leaves the old bytes or the new ones, and these once the directory is synced.
-pub(crate) fn put(fs: &dyn FileSystem, path: &Path, bytes: Vec<u8>) -> io::Result<()> {
-    let mut tmp = path.as_os_str().to_owned();
-    tmp.push(TMP_SUFFIX);
-    let tmp = Path::new(&tmp);
-    write_new(fs, tmp, bytes)?;
-    fs.rename(tmp, path)
+    syncs::alone(async |syncs| syncs.replace(fs, path, bytes).await)
 }
 
 /// Writes and syncs a file; its name is durable only once its directory is synced.
 pub(crate) fn write_new(fs: &dyn FileSystem, path: &Path, bytes: Vec<u8>) -> io::Result<()> {
+    create(fs, path, bytes)?.sync_data()
+}
+
+fn create(fs: &dyn FileSystem, path: &Path, bytes: Vec<u8>) -> io::Result<FileRef> {
     let file = fs.open(path, OpenMode::Truncate)?;
-    file.write_all_at(&[Bytes::from(bytes)], 0)?;
-    file.sync_data()
+    file.write_all_at(&[Bytes::from(bytes)], 0).map(|()| file)
+}
+
+impl Syncs {
+    /// As [`replace`].
+    pub(crate) async fn replace(
+        &self,
+        fs: &dyn FileSystem,
+        path: &Path,
+        bytes: Vec<u8>,
+    ) -> io::Result<()> {
+        self.put(fs, path, bytes).await?;
+        let Some(parent) = path.parent() else { return Ok(()) };
+        self.dir(fs, parent).await
+    }
+
+    /// Replaces a file: a power cut leaves the old bytes or the new ones, and these once the
+    /// directory is synced.
+    pub(crate) async fn put(
+        &self,
+        fs: &dyn FileSystem,
+        path: &Path,
+        bytes: Vec<u8>,
+    ) -> io::Result<()> {
+        let mut tmp = path.as_os_str().to_owned();
+        tmp.push(TMP_SUFFIX);
+        let tmp = Path::new(&tmp);
+        self.file(create(fs, tmp, bytes)?).await?;
+        fs.rename(tmp, path)
+    }
 }
 
 /// Copies a file of any size from `position` on into a new file. Durable on return.

@@ -29,6 +29,12 @@ impl Activity {
         self.completed.fetch_add(1, Ordering::Relaxed);
     }
 
+    /// Shows that a pending operation has finished one of its steps.
+    pub(crate) fn note_progress(&self) {
+        self.start();
+        self.complete();
+    }
+
     pub(super) fn completed(&self) -> u64 {
         self.completed.load(Ordering::Relaxed)
     }

@@ -20,7 +20,7 @@ use controller::bootstrap::NodeIdentity;
 use controller::image::topics::{DIRECTORY_WITHDRAWN, is_directory};
 use protocol_compat::ids::{DirectoryId, PartitionIndex, Timestamp, TopicId, TopicPartition};
 use storage::copy::{CopyError, LogCopy};
-use storage::dirs::{DirError, FoundPartition, LogDir};
+use storage::dirs::{DirError, FoundPartition, LogDir, QueuedJob};
 use storage::disk::FileSystem;
 use storage::format::names::{PartitionDirKind, future_partition_dir};
 use storage::journal::Journal;
@@ -32,7 +32,7 @@ use uuid::Uuid;
 use self::space::Space;
 use crate::core::Core;
 use crate::runtime::background::Background;
-use crate::runtime::host::disk_space;
+use crate::runtime::host::{disk_space, sync_group_min};
 
 #[doc(hidden)]
 pub use crate::runtime::disks::engine;
@@ -621,6 +621,13 @@ impl Directories {
         let Some(directory) = self.get(id) else { return Ok(()) };
         let partition = TopicPartition { topic: Arc::clone(topic), partition: index };
         directory.log_dir.close_log(&partition, log)
+    }
+
+    /// See [`LogDir::run_queued`].
+    pub(crate) fn run_queued(&self, id: DirectoryId, job: QueuedJob, progress: impl Fn()) {
+        if let Some(directory) = self.get(id) {
+            directory.log_dir.run_queued(job, sync_group_min(), progress);
+        }
     }
 
     /// The clean stop, once all logs are closed.

@@ -146,15 +146,28 @@ fn start_job(core: &Core, partition: &Partition, job: LogJob) {
     let (is_slow, blocking) = (job.is_slow(), usize::from(job.blocks_appends()));
     core.partitions.blocking_jobs.update(|count| count + blocking);
     let disk = Arc::clone(partition.activity(core));
+    let report = move |done| {
+        mailbox.answer(move |core| {
+            core.partitions.blocking_jobs.update(|count| count - blocking);
+            core.partitions.job_done(core, slot, done);
+        });
+    };
+    let directory = core.shared.directories.get(partition.directory);
+    if let Some(directory) = directory.filter(|_| job.can_share_syncs()) {
+        let (queued, id) = (directory.log_dir.queue_job(job, report), partition.directory);
+        let directories = Arc::clone(&core.shared.directories);
+        return core.shared.pool.spawn(move || {
+            disk.jobs.start();
+            directories.run_queued(id, queued, || disk.jobs.note_progress());
+            disk.jobs.complete();
+        });
+    }
     let run = move || {
         let activity = if is_slow { &disk.bulk } else { &disk.jobs };
         activity.start();
         let done = job.run();
         activity.complete();
-        mailbox.answer(move |core| {
-            core.partitions.blocking_jobs.update(|count| count - blocking);
-            core.partitions.job_done(core, slot, done);
-        });
+        report(done);
     };
     if is_slow {
         core.shared.pool.spawn_slow(run);

@@ -25,6 +25,7 @@ use controller::image::ConfigResource;
 use controller::{ControllerConfig, ControllerError, MetadataImage, QuorumConfig, QuorumObserver};
 use kelda_config::bootstrap::{bootstrap_config, controller_endpoints};
 use kelda_config::{BrokerConfig, dynamic};
+use protocol_compat::ids::TopicPartition;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::AbortHandle;
 
@@ -469,10 +470,11 @@ async fn leave(core: Rc<Core>, shutdown: Shutdown) {
     shutdown.set_unclean(unclean.unwrap_or_else(|_| vec!["all log directories".to_owned()]));
 }
 
+const CLOSE_STEP: &str = "the disk to sync and close the logs";
+
 /// Ends the connections of a core and closes its logs.
 async fn close_core(core: Rc<Core>, shutdown: Shutdown) {
-    const STEP: &str = "the disk to sync and close the logs";
-    shutdown.wait_for(STEP);
+    shutdown.wait_for(CLOSE_STEP);
     // Who comes now had best go to another broker at once.
     core.accepting.take().iter().for_each(AbortHandle::abort);
     // Logs that are being opened are closed, too.
@@ -484,26 +486,30 @@ async fn close_core(core: Rc<Core>, shutdown: Shutdown) {
     // Side by side: syncs of several files share a commit of the journal.
     let mut closing = tokio::task::JoinSet::new();
     for partition in core.partitions.all() {
-        closing.spawn_local(close_partition(Rc::clone(&core), partition));
+        closing.spawn_local(close_partition(Rc::clone(&core), partition, shutdown.clone()));
     }
     while let Some(closed) = closing.join_next().await {
         if let Err(error) = closed {
             tracing::error!(%error, "failed to close a partition");
         }
-        shutdown.wait_for(STEP);
+        shutdown.wait_for(CLOSE_STEP);
     }
 }
 
-async fn close_partition(core: Rc<Core>, partition: Rc<Partition>) {
-    let (directory, name) = (partition.directory, partition.name());
-    let (topic, index) = (Arc::clone(&partition.topic.name), partition.index);
-    let key = (partition.topic.id, index);
+async fn close_partition(core: Rc<Core>, partition: Rc<Partition>, shutdown: Shutdown) {
+    let (directory, key) = (partition.directory, (partition.topic.id, partition.index));
+    let name =
+        TopicPartition { topic: Arc::clone(&partition.topic.name), partition: partition.index };
     let Some(log) = core.partitions.close(&core, partition, Place::NotLeader).await else {
         return core.partitions.await_last_sync(&core, key).await;
     };
     let directories = Arc::clone(&core.shared.directories);
-    let close = move || directories.close_log(directory, &topic, index, log);
-    if let Ok(Err(error)) = core.shared.pool.call(close).await {
+    let Some(log_dir) = directories.get(directory).map(|it| &it.log_dir) else { return };
+    let (sender, closed) = tokio::sync::oneshot::channel();
+    let queued = log_dir.queue_close(name.clone(), log, |result| drop(sender.send(result)));
+    let progress = move || shutdown.wait_for(CLOSE_STEP);
+    core.shared.pool.spawn(move || directories.run_queued(directory, queued, progress));
+    if let Ok(Err(error)) = closed.await {
         tracing::error!(partition = %name, %error, "failed to close log cleanly");
         core.shared.directory_failed(directory, &error);
     }

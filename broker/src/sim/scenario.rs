@@ -20,6 +20,8 @@ const HUNG_DISK_FAILOVER: Duration = Duration::from_secs(10);
 pub(super) async fn random_faults() -> usize {
     let durability = if random::one_in(5) { Durability::PageCache } else { Durability::Fsync };
     let cluster = Cluster::start(durability);
+    // A shared sync also saves data that a power loss should find unsynced, so one node has none.
+    let _groups = [0, 1].map(|at| cluster.nodes[at].machine.conditions.sync_groups.hold());
     if random::one_in(8) {
         let node = random::pick(&cluster.nodes);
         Faults::new(&cluster).interrupt_start(&node).await;

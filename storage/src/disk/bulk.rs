@@ -13,15 +13,15 @@ use rustix::fs::{OFlags, fcntl_setfl, fstatfs};
 
 use super::aligned;
 use super::cachestat::cached_pages;
+use super::volume::LOCAL_FILE_SYSTEMS;
 use crate::format::journal::{BLOCK, aligned_start};
 
 /// A smaller read gains from the kernel's read-ahead.
 const BYTES_MIN: usize = 768 << 10;
-/// ext4 and XFS. A network file system needs the page cache to hide its latency.
-const LOCAL_FILE_SYSTEMS: [i128; 2] = [0xef53, 0x5846_5342];
 
 /// `None` if the transfer is not possible or fails.
 fn direct<T>(file: &File, transfer: impl FnOnce() -> io::Result<T>) -> Option<T> {
+    // A network file system needs the page cache to hide its latency.
     fstatfs(file).ok().filter(|it| LOCAL_FILE_SYSTEMS.contains(&it.f_type.into()))?;
     fcntl_setfl(file, OFlags::DIRECT).ok()?;
     let result = transfer();

@@ -24,6 +24,7 @@ pub mod sim;
 mod suite;
 mod synchronous;
 pub mod uring;
+mod volume;
 
 use std::any::Any;
 use std::fmt::Debug;
@@ -41,6 +42,7 @@ pub use lent::FilePermits;
 pub use open_files::OpenFiles;
 pub use overlay::parts;
 pub use probe::{EngineReport, EngineSetting, open_engine};
+pub(crate) use volume::Volume;
 
 /// An open file. Positioned reads and writes only; there is no cursor.
 pub trait File: Any + Send + Sync + Debug {
@@ -234,6 +236,12 @@ pub trait FileSystem: Send + Sync + Debug {
     /// Writes the dirty pages of the file system that holds `dir` in one pass, so that the syncs of
     /// many files are quick afterwards. It guarantees nothing: those syncs report any failure.
     fn write_back(&self, _dir: &Path) {}
+
+    /// The file system that holds the regular file at `path`, if a sync of all of it is reliable,
+    /// and cheaper at the moment than the syncs of so many jobs.
+    fn open_volume(&self, _path: &Path, _jobs: usize) -> Option<Box<dyn Volume>> {
+        None
+    }
 
     /// Takes an exclusive lock on a file (made when absent) until the guard is dropped.
     ///

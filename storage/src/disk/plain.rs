@@ -20,6 +20,7 @@ use rustix::fs::{Advice, AtFlags, FallocateFlags, FlockOperation, StatxFlags, fa
 use rustix::io::{Errno, ReadWriteFlags};
 
 use super::cachestat::{cached_pages, resident_pages};
+use super::volume::{PlainVolume, Volume};
 use super::{DirEntry, File, FileRef, FileSystem, OpenFiles, OpenMode, aligned};
 use crate::format::journal::{BLOCK, aligned_start};
 
@@ -145,6 +146,10 @@ impl FileSystem for PlainFs {
         if let Ok(dir) = fs::File::open(dir) {
             let _ = rustix::fs::syncfs(&dir);
         }
+    }
+
+    fn open_volume(&self, path: &Path, jobs: usize) -> Option<Box<dyn Volume>> {
+        Some(Box::new(PlainVolume::open(path, jobs)?))
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {

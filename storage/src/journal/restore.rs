@@ -24,7 +24,7 @@ use crate::log::tracker::replace_epoch_checkpoint;
 use crate::log::{DirectoryFailed, tail};
 use crate::mutation::Protection;
 use crate::set_aside::{self, Reason};
-use crate::{small_files, unreadable};
+use crate::{small_files, syncs, unreadable};
 
 pub(super) fn read(file: &dyn File, position: u64, size: usize) -> io::Result<Vec<u8>> {
     let mut bytes = vec![0; size];
@@ -316,7 +316,7 @@ fn update_epochs(
     let path = dir.join(MANIFEST);
     let replaced = small_files::replace(fs, &path, manifest.encode());
     replaced.map_err(|cause| failed("writing of", &path, cause))?;
-    replace_epoch_checkpoint(fs, dir, &manifest)
+    syncs::alone(async |syncs| replace_epoch_checkpoint(syncs, fs, dir, &manifest).await)
 }
 
 /// Appends journaled records that an earlier replay set aside to their logs, where these have

@@ -2,7 +2,8 @@
 
 use std::fmt;
 use std::io;
-use std::sync::Mutex;
+use std::path::Path;
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 
@@ -13,6 +14,7 @@ use super::load::Loaded;
 use super::start_offsets::Starts;
 use super::write::Opened;
 use crate::disk::FileRef;
+use crate::syncs::{self, Job, Syncs};
 
 /// One piece of work for the shell. At most one write-or-roll, one sync, one background job, one reservation of space and one
 /// slow job of compaction of a log are out at a time; which completion to call is named at each variant.
@@ -85,7 +87,11 @@ pub(super) enum Outcome {
 /// The name of the job that removes renamed segments.
 pub(super) const REMOVE: &str = "remove";
 
-type Run = Box<dyn FnOnce() -> LogJobDone + Send>;
+enum Run {
+    Blocking(Box<dyn FnOnce() -> LogJobDone + Send>),
+    /// It writes only to this partition directory, and can share its syncs with other jobs.
+    Sharing(Arc<Path>, Box<dyn FnOnce(Syncs) -> Job<'static, LogJobDone> + Send>),
+}
 
 /// Work that may block.
 pub struct LogJob {
@@ -105,8 +111,22 @@ impl LogJob {
             name,
             slot,
             is_slow: false,
-            run: Box::new(move || LogJobDone { slot, result: run(), retry: None }),
+            run: Run::Blocking(Box::new(move || LogJobDone { slot, result: run(), retry: None })),
         }
+    }
+
+    /// A job that blocks appends and can run in a group. A log has at most one of these at a time,
+    /// so the jobs of a group never wait for each other's manifests.
+    pub(super) fn sharing(
+        name: &'static str,
+        dir: Arc<Path>,
+        run: impl AsyncFnOnce(&Syncs) -> Result<Outcome, DirectoryFailed> + Send + 'static,
+    ) -> Self {
+        let slot = Slot::Front;
+        let start = move |syncs: Syncs| -> Job<'static, LogJobDone> {
+            Box::pin(async move { LogJobDone { slot, result: run(&syncs).await, retry: None } })
+        };
+        Self { name, slot, is_slow: false, run: Run::Sharing(dir, Box::new(start)) }
     }
 
     /// A job of minutes that nobody waits for.
@@ -132,7 +152,7 @@ impl LogJob {
             }
             result => LogJobDone { slot, result: result.and_then(|()| rest()), retry: None },
         };
-        Self { name, slot, is_slow: false, run: Box::new(run) }
+        Self { name, slot, is_slow: false, run: Run::Blocking(Box::new(run)) }
     }
 
     /// Whether the log's appends wait for this job.
@@ -160,7 +180,28 @@ impl LogJob {
     /// Does the work. Blocks; never panics on what it finds on disk.
     #[must_use]
     pub fn run(self) -> LogJobDone {
-        (self.run)()
+        syncs::alone(async |syncs| self.run_with(syncs.clone()).await)
+    }
+
+    pub(crate) async fn run_with(self, syncs: Syncs) -> LogJobDone {
+        match self.run {
+            Run::Blocking(run) => run(),
+            Run::Sharing(_, start) => start(syncs).await,
+        }
+    }
+
+    /// Whether the job gains from [`crate::dirs::LogDir::queue_job`].
+    #[must_use]
+    pub fn can_share_syncs(&self) -> bool {
+        self.dir().is_some()
+    }
+
+    /// The partition directory of a job that can share its syncs.
+    pub(crate) fn dir(&self) -> Option<&Arc<Path>> {
+        match &self.run {
+            Run::Blocking(_) => None,
+            Run::Sharing(dir, _) => Some(dir),
+        }
     }
 
     /// What it does, for logs and metrics: `roll`, `seal`, `checkpoint`, `delete`, `clean`, ...

@@ -24,6 +24,7 @@ use crate::format::names::{
 use crate::format::producer_snapshot::{self, ProducerEntry};
 use crate::format::{offset_index, time_index, txn_index};
 use crate::small_files::{self, if_present};
+use crate::syncs::{self, Syncs};
 
 /// What a save reached.
 #[derive(Debug)]
@@ -110,41 +111,50 @@ impl Settle {
         {
             return Ok(());
         }
-        self.run()
+        syncs::alone(async |syncs| self.run(syncs).await)
     }
 
-    pub(super) fn run(mut self) -> Result<(), DirectoryFailed> {
+    pub(super) async fn run(mut self, syncs: &Syncs) -> Result<(), DirectoryFailed> {
         let (fs, dir, names) = (self.fs.clone(), self.dir.clone(), self.names);
         let (tracker, rules) = (self.tracker.take(), self.rules.take());
-        tracker.as_deref().map_or(Ok(()), Tracker::sync_epochs)?;
+        if let Some(tracker) = &tracker {
+            tracker.sync_epochs_with(syncs).await?;
+        }
         sync_segments(&self.unsynced)?;
         if let (Some(tracker), Some((recovery_point, end))) = (&tracker, self.limits) {
             tracker.lower_checkpoints(recovery_point, end)?;
         }
         let locked = tracker.as_deref().map(Tracker::lock).transpose()?;
-        self.write()?;
+        self.write(syncs).await?;
         let is_synced = match (locked, rules) {
-            (Some(mut locked), Some(rules)) => locked.update(|manifest| {
-                // Compaction raises this offset from another job.
-                let contiguous_from = manifest.rules.contiguous_from.max(rules.contiguous_from);
-                manifest.rules = HeaderRules { contiguous_from, ..rules };
-            })?,
+            (Some(mut locked), Some(rules)) => {
+                locked
+                    .update_with(syncs, |manifest| {
+                        // Compaction raises this offset from another job.
+                        let contiguous_from =
+                            manifest.rules.contiguous_from.max(rules.contiguous_from);
+                        manifest.rules = HeaderRules { contiguous_from, ..rules };
+                    })
+                    .await?
+            }
             _ => false,
         };
         let parent = dir.parent().filter(|_| names == Unsynced::Directory);
         for dir in [(!is_synced).then_some(&*dir), parent].into_iter().flatten() {
-            small_files::sync_dir(&*fs, dir)?;
+            syncs.dir(&*fs, dir).await.map_err(|cause| failed("sync of", dir, cause))?;
         }
         Ok(())
     }
 
     /// Writes the files; durable once the directory is synced.
-    pub(super) fn write(self) -> Result<(), DirectoryFailed> {
+    async fn write(self, syncs: &Syncs) -> Result<(), DirectoryFailed> {
         for (name, bytes) in [(PARTITION_METADATA, self.identity), (EPOCH_CHECKPOINT, self.epochs)]
         {
             let Some(bytes) = bytes else { continue };
             let path = self.dir.join(name);
-            small_files::put(&*self.fs, &path, bytes)
+            syncs
+                .put(&*self.fs, &path, bytes)
+                .await
                 .map_err(|cause| failed("writing of", &path, cause))?;
         }
         Ok(())
@@ -190,12 +200,16 @@ pub(super) fn extend(file: &dyn File, space: Range<u64>) -> io::Result<()> {
 
 /// Cuts a segment to its data, durably: nothing may come after zeros, for Kafka would cut the log there.
 pub(super) fn cut(files: &SegmentFiles, size: u64) -> Result<(), DirectoryFailed> {
-    let cut = || {
+    syncs::alone(async |syncs| cut_with(syncs, files, size).await)
+}
+
+async fn cut_with(syncs: &Syncs, files: &SegmentFiles, size: u64) -> Result<(), DirectoryFailed> {
+    let cut = async {
         let file = files.open_log()?;
         file.set_len(size)?;
-        file.sync_data()
+        syncs.file(file).await
     };
-    cut().map_err(|cause| failed("truncation of", &files.path(LOG_SUFFIX), cause))
+    cut.await.map_err(|cause| failed("truncation of", &files.path(LOG_SUFFIX), cause))
 }
 
 /// What is to be made durable of a segment whose data is durable.
@@ -213,42 +227,51 @@ pub(super) struct Save {
 }
 
 impl Save {
-    pub(super) fn run(self) -> Result<SavedUpTo, DirectoryFailed> {
+    pub(super) async fn run(self, syncs: &Syncs) -> Result<SavedUpTo, DirectoryFailed> {
         let Self { files, index, mut producers, old_snapshots, release, upto } = self;
         let SavedUpTo { size, max_timestamp, snapshot, .. } = upto;
         let indexes = files.tracker.as_ref().map(|_| index.checksums(&files)).transpose();
         let indexes = indexes.map_err(|cause| failed("reading of", &files.dir, cause))?;
         let is_written = snapshot.is_some() || !index.is_empty();
-        save_index(&files, index)?;
+        save_index(syncs, &files, index).await?;
         let fs = &*files.fs;
         if let Some(offset) = snapshot {
             producers.sort_unstable_by_key(|producer| producer.producer_id);
             let bytes = producer_snapshot::encode(&producers);
             let path = files.dir.join(names::file_name(offset, SNAPSHOT_SUFFIX));
-            small_files::put(fs, &path, bytes)
+            syncs
+                .put(fs, &path, bytes)
+                .await
                 .map_err(|cause| failed("writing of", &path, cause))?;
         }
         let mut is_synced = false;
         // A log that nobody wrote to costs a clean stop nothing.
         if let (Some(tracker), Some(indexes), Offset(1..)) = (&files.tracker, indexes, upto.upto) {
             let entry = SegmentEntry { end: upto.upto, size, max_timestamp, indexes };
-            is_synced = tracker.lock()?.add_segment(files.base, entry)?;
+            is_synced = tracker.lock()?.add_segment(syncs, files.base, entry).await?;
         }
         if is_written && !is_synced {
-            small_files::sync_dir(fs, &files.dir)?;
+            syncs
+                .dir(fs, &files.dir)
+                .await
+                .map_err(|cause| failed("sync of", &files.dir, cause))?;
         }
         for offset in old_snapshots {
             small_files::remove(fs, &files.dir.join(names::file_name(offset, SNAPSHOT_SUFFIX)))?;
         }
         if let Some(size) = release {
-            cut(&files, size)?;
+            cut_with(syncs, &files, size).await?;
         }
         Ok(upto)
     }
 }
 
 /// Appends entries to the index files of a segment and syncs them.
-pub(super) fn save_index(files: &SegmentFiles, index: IndexBytes) -> Result<(), DirectoryFailed> {
+pub(super) async fn save_index(
+    syncs: &Syncs,
+    files: &SegmentFiles,
+    index: IndexBytes,
+) -> Result<(), DirectoryFailed> {
     let IndexBytes { from, points, times, aborted } = index;
     let parts = [
         (INDEX_SUFFIX, from.points * offset_index::ENTRY_BYTES, points),
@@ -260,12 +283,12 @@ pub(super) fn save_index(files: &SegmentFiles, index: IndexBytes) -> Result<(), 
             continue;
         }
         let path = files.path(suffix);
-        let write = || {
+        let write = async {
             let file = files.fs.open(&path, OpenMode::Create)?;
             file.write_all_at(&[Bytes::from(bytes)], position as u64)?;
-            file.sync_data()
+            syncs.file(file).await
         };
-        write().map_err(|cause| failed("writing of", &path, cause))?;
+        write.await.map_err(|cause| failed("writing of", &path, cause))?;
     }
     Ok(())
 }

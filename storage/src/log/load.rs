@@ -37,7 +37,7 @@ use crate::format::names::{
 };
 use crate::format::{epoch_checkpoint, offset_index, time_index, txn_index};
 use crate::mutation::Safeguard;
-use crate::{small_files, unreadable};
+use crate::{small_files, syncs, unreadable};
 
 /// A log as it was found.
 #[derive(Debug)]
@@ -709,7 +709,7 @@ impl Loader<'_> {
                     indexes.map_err(|cause| self.failed("reading of", &self.dir, cause))?;
                 let Segment { base, end, size, max_timestamp, .. } = *segment;
                 self.entries.insert(base, SegmentEntry { end, size, max_timestamp, indexes });
-                jobs::save_index(&segment.files, index)?;
+                syncs::alone(async |syncs| jobs::save_index(syncs, &segment.files, index).await)?;
                 segment.index = Index::of_files(counts);
                 segment.files.close_if_idle();
             } else if let Some(index) = segment.memory_mut() {

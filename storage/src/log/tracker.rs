@@ -27,6 +27,7 @@ use crate::format::names::{self, EPOCH_CHECKPOINT, MANIFEST};
 use crate::mutation::Safeguard;
 use crate::set_aside::{self, Reason};
 use crate::small_files;
+use crate::syncs::{self, Syncs};
 
 /// A log's place in its log directory.
 #[derive(Debug)]
@@ -164,11 +165,16 @@ impl Tracker {
     /// Makes the epochs of [`Locked::add_epoch`] durable. Their batches must not count as flushed
     /// before that.
     pub(super) fn sync_epochs(&self) -> Result<(), DirectoryFailed> {
+        syncs::alone(async |syncs| self.sync_epochs_with(syncs).await)
+    }
+
+    pub(super) async fn sync_epochs_with(&self, syncs: &Syncs) -> Result<(), DirectoryFailed> {
         if !self.has_unsynced_epochs() {
             return Ok(());
         }
         // A detached log's directory is about to be deleted or opened again.
-        self.lock().map_or(Ok(()), |mut locked| locked.sync_epochs())
+        let Ok(mut locked) = self.lock() else { return Ok(()) };
+        locked.sync_epochs(syncs).await
     }
 
     /// Makes the next update leave a file of one line, all of which earlier releases read.
@@ -297,12 +303,20 @@ impl Locked<'_> {
         &mut self,
         edit: impl FnOnce(&mut Manifest),
     ) -> Result<bool, DirectoryFailed> {
+        syncs::alone(async |syncs| self.update_with(syncs, edit).await)
+    }
+
+    pub(super) async fn update_with(
+        &mut self,
+        syncs: &Syncs,
+        edit: impl FnOnce(&mut Manifest),
+    ) -> Result<bool, DirectoryFailed> {
         let State { manifest, is_dirty, .. } = &mut *self.state;
         let before = manifest.clone();
         edit(manifest);
         *is_dirty |= *manifest != before;
         self.state.share_rules();
-        self.replace_if_dirty()
+        self.replace_if_dirty(syncs).await
     }
 
     /// Records the last of `epochs` without a sync, so that a leader change costs no disk write.
@@ -341,21 +355,22 @@ impl Locked<'_> {
         self.tracker.distrust_epochs();
         self.state.manifest.rules.epochs = epochs.to_vec();
         self.state.share_rules();
-        self.sync_epochs()
+        syncs::alone(async |syncs| self.sync_epochs(syncs).await)
     }
 
-    fn sync_epochs(&mut self) -> Result<(), DirectoryFailed> {
+    async fn sync_epochs(&mut self, syncs: &Syncs) -> Result<(), DirectoryFailed> {
         let Tracker { home, has_unsynced_epochs, .. } = self.tracker;
         self.invalidate();
-        self.replace_if_dirty()?;
-        replace_epoch_checkpoint(&*home.fs, &home.dir, self.manifest())?;
+        self.replace_if_dirty(syncs).await?;
+        replace_epoch_checkpoint(syncs, &*home.fs, &home.dir, self.manifest()).await?;
         has_unsynced_epochs.store(false, Ordering::SeqCst);
         Ok(())
     }
 
     /// Durably records a segment, or a longer prefix of one. Returns as [`Locked::update`] does.
-    pub(super) fn add_segment(
+    pub(super) async fn add_segment(
         &mut self,
+        syncs: &Syncs,
         base: Offset,
         entry: SegmentEntry,
     ) -> Result<bool, DirectoryFailed> {
@@ -363,7 +378,7 @@ impl Locked<'_> {
         let State { manifest, file, is_dirty, .. } = &mut *self.state;
         let is_known = manifest.segments.insert(base, entry) == Some(entry);
         if is_known && manifest.offsets.flushed >= entry.end {
-            return self.replace_if_dirty();
+            return self.replace_if_dirty(syncs).await;
         }
         manifest.offsets.flushed = manifest.offsets.flushed.max(entry.end);
         // The file is replaced when it has doubled, so the cost of that is constant per line.
@@ -371,16 +386,16 @@ impl Locked<'_> {
         if let Some(size) = file.as_mut().filter(|it| !was_dirty && it.appended < it.first_line) {
             manifest.offsets = manifest.offsets.merged(offsets.get().offsets);
             if let Some(file) = append(home, size, manifest.encode_addition(base, &entry))? {
-                let synced = file.sync_data();
+                let synced = syncs.file(file).await;
                 synced.map_err(|cause| failed("writing of", &home.dir.join(MANIFEST), cause))?;
                 *is_dirty = false;
                 offsets.raise(manifest.offsets);
             }
         }
-        self.replace_if_dirty()
+        self.replace_if_dirty(syncs).await
     }
 
-    fn replace_if_dirty(&mut self) -> Result<bool, DirectoryFailed> {
+    async fn replace_if_dirty(&mut self, syncs: &Syncs) -> Result<bool, DirectoryFailed> {
         let Tracker { home, offsets, .. } = self.tracker;
         let State { manifest, file, is_dirty, .. } = &mut *self.state;
         if !*is_dirty {
@@ -389,7 +404,9 @@ impl Locked<'_> {
         manifest.offsets = manifest.offsets.merged(offsets.get().offsets);
         let (path, line) = (home.dir.join(MANIFEST), manifest.encode());
         let size = FileSize { first_line: line.len() as u64, appended: 0 };
-        small_files::replace(&*home.fs, &path, line)
+        syncs
+            .replace(&*home.fs, &path, line)
+            .await
             .map_err(|cause| failed("writing of", &path, cause))?;
         (*is_dirty, *file) = (false, Some(size));
         offsets.raise(manifest.offsets);
@@ -422,14 +439,17 @@ fn append(
 
 /// Writes Kafka's copy of the epochs of a durable manifest. In this order, a copy that has the last
 /// epoch proves to the next process that the manifest has it on the disk.
-pub(crate) fn replace_epoch_checkpoint(
+pub(crate) async fn replace_epoch_checkpoint(
+    syncs: &Syncs,
     fs: &dyn FileSystem,
     dir: &Path,
     manifest: &Manifest,
 ) -> Result<(), DirectoryFailed> {
     let (path, text) =
         (dir.join(EPOCH_CHECKPOINT), epoch_checkpoint::encode(&manifest.rules.epochs));
-    small_files::replace(fs, &path, text.into_bytes())
+    syncs
+        .replace(fs, &path, text.into_bytes())
+        .await
         .map_err(|cause| failed("writing of", &path, cause))
 }
 

@@ -15,6 +15,7 @@ use super::truncation_state::Cut;
 use super::write::Front;
 use super::{DirectoryFailed, LogIo, LogJob, LogJobDone, OpenArgs};
 use crate::failure::failed;
+use crate::syncs;
 
 impl Log {
     /// Takes the next work for the shell; call until `None`.
@@ -116,7 +117,8 @@ impl Log {
         let job = match self.recovery.pop_due(self.flushed, self.writer.reservation.is_busy) {
             Some(save) => self.recovery.prepare(save, &self.segments).map(|save| {
                 let name = if save.upto.sealed { "seal" } else { "checkpoint" };
-                LogJob::new(name, Slot::Back, move || save.run().map(Outcome::Saved))
+                let run = async |syncs: &_| save.run(syncs).await.map(Outcome::Saved);
+                LogJob::new(name, Slot::Back, || syncs::alone(run))
             }),
             None => self
                 .replace_job()
@@ -313,26 +315,28 @@ impl Log {
     #[must_use]
     pub fn close(mut self) -> LogJob {
         debug_assert!(self.is_idle(), "a log is closed when it is idle");
-        LogJob::new("close", Slot::Front, move || {
+        LogJob::sharing("close", Arc::clone(&self.dir), async move |syncs| {
             if let Some(error) = self.dead.take() {
                 return Err(error);
             }
             let unwritten = self.writer.take_unwritten(self.writing.0);
             unwritten.map_or(Ok(()), |it| it.write(&self.writing.1))?;
             if self.side_files.begin_close() {
-                Settle { rules: None, ..self.settle() }.run()?;
+                Settle { rules: None, ..self.settle() }.run(syncs).await?;
+            }
+            if let Some(tracker) = self.tracker() {
+                tracker.sync_epochs_with(syncs).await?;
+                tracker.stop_appending();
             }
             let unsynced = self.segments.iter().filter(|segment| segment.end > self.flushed);
             jobs::sync_segments(&Vec::from_iter(unsynced.map(|it| Arc::clone(&it.files))))?;
-            if let Some(tracker) = self.tracker() {
-                tracker.sync_epochs()?;
-                tracker.stop_appending();
-            }
             let active = self.segments.last_mut().expect("a log has a segment");
             active.add_last_time();
             let save = self.recovery.capture(active, self.producers.snapshot(), true);
-            let save = self.recovery.prepare(save, &self.segments);
-            save.map_or(Ok(Outcome::Settled), |save| save.run().map(Outcome::Saved))
+            match self.recovery.prepare(save, &self.segments) {
+                Some(save) => save.run(syncs).await.map(Outcome::Saved),
+                None => Ok(Outcome::Settled),
+            }
         })
     }
 

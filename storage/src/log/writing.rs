@@ -62,8 +62,13 @@ impl Log {
             let is_epoch_only =
                 self.side_files.is_settled_but_for_epochs() && !self.writer.is_direct();
             let settle = self.settle();
-            let run = move || if is_epoch_only { settle.start_epoch() } else { settle.run() };
-            return Some(self.front_job("settle", move || run().map(|()| Outcome::Settled)));
+            if is_epoch_only {
+                let run = move || settle.start_epoch().map(|()| Outcome::Settled);
+                return Some(self.front_job("settle", run));
+            }
+            self.writer.front = Front::Job;
+            let run = async move |syncs: &_| settle.run(syncs).await.map(|()| Outcome::Settled);
+            return Some(LogIo::Job(LogJob::sharing("settle", Arc::clone(&self.dir), run)));
         }
         match (self.writer.is_direct(), can_write) {
             (true, _) => None,

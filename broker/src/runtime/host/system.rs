@@ -94,6 +94,11 @@ pub(crate) fn blocking_jobs_max() -> usize {
     16
 }
 
+/// So many queued jobs of a log directory share their syncs. The pool's threads are quicker for fewer.
+pub(crate) fn sync_group_min() -> usize {
+    32
+}
+
 /// Delivers the result of a pool job. The simulation delays it by the duration of the job's IO.
 pub(crate) fn finish_job(deliver: impl FnOnce() + 'static) {
     deliver();

@@ -70,6 +70,8 @@ pub(in crate::sim) struct Conditions {
     pub flaky_network: Condition,
     /// A slip of the operator allows a node to log errors and to exit.
     pub may_refuse: Condition,
+    /// Any two queued jobs share their syncs.
+    pub sync_groups: Condition,
 }
 
 pub(in crate::sim) struct Machine {

@@ -78,6 +78,13 @@ pub(crate) fn blocking_jobs_max() -> usize {
     if defers { 0 } else { system::blocking_jobs_max() }
 }
 
+/// Simulated nodes have too few partitions for a backlog, so a scenario lowers the threshold.
+pub(crate) fn sync_group_min() -> usize {
+    let shares =
+        Process::try_current().is_some_and(|it| it.machine.conditions.sync_groups.is_held());
+    if shares { 2 } else { system::sync_group_min() }
+}
+
 /// A job runs in one step, so its result waits for as long as its IO would have taken.
 pub(crate) fn finish_job(deliver: impl FnOnce() + 'static) {
     let Some(process) = Process::try_current() else { return system::finish_job(deliver) };

@@ -52,6 +52,7 @@ pub use engine::SimEngine;
 use self::image::{SECTOR, SyncPoint};
 use self::names::{Ino, Tree};
 use self::rng::Rng;
+use super::volume::Volume;
 use super::{DirEntry, File, FileRef, FileSystem, OpenFiles, OpenMode};
 use crate::format::journal::{BLOCK, aligned_start};
 
@@ -412,6 +413,10 @@ impl FileSystem for SimDisk {
         gate.end()
     }
 
+    fn open_volume(&self, path: &Path, _: usize) -> Option<Box<dyn Volume>> {
+        Some(Box::new(SimVolume { disk: self.clone(), path: path.to_owned() }))
+    }
+
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
         let mut state = SimDisk::lock(self);
         state.live()?;
@@ -535,6 +540,25 @@ impl State {
 
     fn free(&self) -> Option<u64> {
         self.capacity.map(|capacity| capacity.saturating_sub(self.tree.space()))
+    }
+}
+
+/// The whole disk. A fault hits its sync as it hits that of the file at `path`.
+struct SimVolume {
+    disk: SimDisk,
+    path: PathBuf,
+}
+
+impl Volume for SimVolume {
+    fn contains(&self, _: &Path) -> bool {
+        true
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        let mut state = self.disk.lock();
+        state.gate(Call::Sync, &self.path)?.end()?;
+        state.tree.sync_all();
+        Ok(())
     }
 }
 

@@ -232,6 +232,17 @@ impl Tree {
         Ok(())
     }
 
+    /// Makes all names and all data durable.
+    pub(super) fn sync_all(&mut self) {
+        std::mem::take(&mut self.pending).iter().for_each(|change| self.make_durable(change));
+        for node in self.nodes.values_mut() {
+            if let Node::File(file) = node {
+                let point = file.begin_sync();
+                file.end_sync(point);
+            }
+        }
+    }
+
     fn make_durable(&mut self, change: &Change) {
         for edit in change {
             if let Some(Node::Dir(dir)) = self.nodes.get_mut(&edit.dir) {

@@ -263,7 +263,8 @@ impl Log {
             }
             swap::replace(&*fs, &dir, &bases)?;
             if let Some(locked) = &mut locked {
-                locked.add_segment(base, SegmentEntry { end, size, max_timestamp, indexes })?;
+                let entry = SegmentEntry { end, size, max_timestamp, indexes };
+                crate::syncs::alone(async |syncs| locked.add_segment(syncs, base, entry).await)?;
             }
             Ok(Outcome::Cleaner(Cleaner::Replaced))
         }))

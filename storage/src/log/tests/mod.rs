@@ -14,5 +14,6 @@ mod node;
 mod power_loss;
 mod recovery;
 mod repair;
+mod shared_syncs;
 mod testkit;
 mod tiered;
