@@ -57,7 +57,7 @@ run_job() (
   cd "${3%/*}"
   select_job "$1"
   # A job that declares no needs fails if it downloads something.
-  [ -n "$needs" ] || [ "${KELDA_TEST_BROKER:-}" = kafka ] || export KELDA_CACHE=/dev/null/see-jobs.txt
+  [ -n "${needs%time}" ] || [ "${KELDA_TEST_BROKER:-}" = kafka ] || export KELDA_CACHE=/dev/null/see-jobs.txt
   CARGO_MANIFEST_DIR=$PWD KELDA_TEST_CORES=$2 TMPDIR=$work/tmp "$runner/watch.sh" "${@:4}"
 )
 
@@ -200,5 +200,5 @@ awk -v broken="$(wc -l < "$work/failed")" '
   END {
     if (failed < broken) failed = broken
     printf "%d passed, %d failed, %d skipped\n", passed - skipped, failed, skipped + ignored
-    exit !(passed > 0 && failed == 0)
+    exit !(passed > skipped && failed == 0)
   }' "$work"/*.log
