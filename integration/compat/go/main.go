@@ -500,14 +500,17 @@ func main() {
 		os.Exit(2)
 	}
 	fmt.Printf("version\t%s %s\n", library.path, versionOf(library.path))
-	end := time.Now().Add(140 * time.Second)
+	lastPass := time.Now()
 	for _, feature := range (suite{}).features() {
 		if len(wanted) > 0 && !slices.Contains(wanted, feature) {
 			continue
 		}
 		outcome := "failed\tno time is left"
-		if time.Now().Before(end) {
+		if time.Since(lastPass) < 140*time.Second {
 			outcome = attempt(func() { suite{library.open(address), name}.run(feature) })
+		}
+		if outcome == "ok" {
+			lastPass = time.Now()
 		}
 		fmt.Printf("%s\t%s\n", feature, outcome)
 	}

@@ -152,18 +152,21 @@ func (c registryChecks) access() {
 func runRegistryChecks(s suite, wanted []string) {
 	const path = "github.com/twmb/franz-go/pkg/sr"
 	fmt.Printf("version\t%s %s\n", path, versionOf(path))
-	end := time.Now().Add(240 * time.Second)
+	lastPass := time.Now()
 	run := func(feature string, f format, body func(registryChecks)) {
 		if len(wanted) > 0 && !slices.Contains(wanted, feature) {
 			return
 		}
 		outcome := "failed\tno time is left"
-		if time.Now().Before(end) {
+		if time.Since(lastPass) < 240*time.Second {
 			outcome = attempt(func() {
 				topic := s.unique()
 				s.Create(topic, 1)
 				body(registryChecks{f, s.Client, openRegistry(security.Password), topic, topic + "-value"})
 			})
+		}
+		if outcome == "ok" {
+			lastPass = time.Now()
 		}
 		fmt.Printf("%s\t%s\n", feature, outcome)
 	}

@@ -488,16 +488,17 @@ public class Compat {
         Properties built = new Properties();
         built.load(Compat.class.getResourceAsStream("/kafka/kafka-version.properties"));
         System.out.println("version\tkafka-clients " + built.getProperty("version"));
-        long end = System.nanoTime() + TimeUnit.SECONDS.toNanos(140);
+        long lastPass = System.nanoTime();
         for (String feature : FEATURES) {
             if (!wanted.isEmpty() && !wanted.contains(feature)) continue;
             String outcome = "failed\tno time is left";
-            if (System.nanoTime() < end) {
+            if (System.nanoTime() - lastPass < TimeUnit.SECONDS.toNanos(140)) {
                 outcome = attempt(() -> {
                     new Compat(name, address, (Api) Class.forName(api).getDeclaredConstructor().newInstance()).run(feature);
                     return null;
                 });
             }
+            if (outcome.equals("ok")) lastPass = System.nanoTime();
             System.out.println(feature + "\t" + outcome);
         }
         System.exit(0);

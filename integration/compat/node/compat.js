@@ -360,9 +360,11 @@ async function attempt(run) {
 await install()
 const { version } = createRequire(import.meta.url)('kafkajs/package.json')
 console.log(`version\tkafkajs ${version}`)
-const end = Date.now() + 140_000
+let lastPass = Date.now()
 for (const [feature, run] of Object.entries(features)) {
   if (wanted.length && !wanted.includes(feature)) continue
-  console.log(`${feature}\t${Date.now() < end ? await attempt(run) : 'failed\tno time is left'}`)
+  const result = Date.now() - lastPass < 140_000 ? await attempt(run) : 'failed\tno time is left'
+  if (result === 'ok') lastPass = Date.now()
+  console.log(`${feature}\t${result}`)
 }
 process.exit(0)

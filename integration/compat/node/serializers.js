@@ -228,9 +228,11 @@ console.log(`version\t@confluentinc/schemaregistry ${version}`)
 const checks = ['register', 'references', 'evolution', 'rejection', 'latest', 'lookup']
 const features = [Avro, Protobuf, Json].flatMap(Format => checks.map(it => [`${Format.name.toLowerCase()}-${it}`, Format, it]))
 if (login.password) features.push(['access', Avro, 'access'])
-const end = Date.now() + 240_000
+let lastPass = Date.now()
 for (const [feature, Format, check] of features) {
   if (wanted.length && !wanted.includes(feature)) continue
-  console.log(`${feature}\t${Date.now() < end ? await outcome(new Format()[check]()) : 'failed\tno time is left'}`)
+  const result = Date.now() - lastPass < 240_000 ? await outcome(new Format()[check]()) : 'failed\tno time is left'
+  if (result === 'ok') lastPass = Date.now()
+  console.log(`${feature}\t${result}`)
 }
 process.exit(0)

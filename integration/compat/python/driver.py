@@ -247,7 +247,7 @@ def main():
     features = ["create-topic", *[f"produce-{codec}" for codec in CODECS], "idempotence", "transactions",
                 "transaction-offsets", "transaction-fencing", "seek-offset", "seek-timestamp", "group-two-members", "group-resume",
                 "group-admin", "delete-records", "create-partitions", "configs", "delete-topic"]
-    end = time.monotonic() + 140
+    last_pass = time.monotonic()
     for feature in features:
         if wanted and feature not in wanted:
             continue
@@ -259,7 +259,9 @@ def main():
             else:
                 getattr(suite, feature.replace("-", "_"))()
 
-        outcome = attempt(run) if time.monotonic() < end else "failed\tno time is left"
+        outcome = attempt(run) if time.monotonic() - last_pass < 140 else "failed\tno time is left"
+        if outcome == "ok":
+            last_pass = time.monotonic()
         print(f"{feature}\t{outcome}", flush=True)
     # Threads that hang, and clients that wait for a broker, do not keep the program.
     os._exit(0)

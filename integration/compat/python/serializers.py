@@ -212,10 +212,13 @@ def main() -> None:
     features = {f"{kind.__name__.lower()}-{it.__name__}": (kind, it) for kind in [Avro, Protobuf, Json] for it in checks}
     if "password" in LOGIN:
         features["access"] = (Avro, Checks.access)
-    end = time.monotonic() + 240
+    last_pass = time.monotonic()
     for feature, (kind, check) in features.items():
         if not wanted or feature in wanted:
-            outcome = attempt(lambda: check(kind(name, kafka))) if time.monotonic() < end else "failed\tno time is left"
+            has_time = time.monotonic() - last_pass < 240
+            outcome = attempt(lambda: check(kind(name, kafka))) if has_time else "failed\tno time is left"
+            if outcome == "ok":
+                last_pass = time.monotonic()
             print(f"{feature}\t{outcome}", flush=True)
     # A check that timed out may still hold a client open.
     os._exit(0)

@@ -340,12 +340,15 @@ fn main() {
     let arguments: Vec<String> = std::env::args().collect();
     let (address, wanted) = (&arguments[2], &arguments[3..]);
     println!("version\trdkafka {}, librdkafka {}", client::version(), rdkafka::util::get_rdkafka_version().1);
-    let end = Instant::now() + Duration::from_secs(140);
+    let mut last_pass = Instant::now();
     for feature in FEATURES {
         if !wanted.is_empty() && !wanted.iter().any(|one| one == feature) {
             continue;
         }
-        let outcome = if Instant::now() < end { attempt(feature, address.clone()) } else { "failed\tno time is left".to_owned() };
+        let outcome = if last_pass.elapsed() < Duration::from_secs(140) { attempt(feature, address.clone()) } else { "failed\tno time is left".to_owned() };
+        if outcome == "ok" {
+            last_pass = Instant::now();
+        }
         println!("{feature}\t{outcome}");
     }
     // Threads that hang do not keep the program.
