@@ -11,6 +11,8 @@ pub mod journal;
 pub mod log;
 #[doc(hidden)]
 pub mod mutation;
+#[doc(hidden)]
+pub mod prefetch;
 pub mod set_aside;
 mod small_files;
 mod syncs;

@@ -26,7 +26,7 @@ use crate::core::alarms::Alarm;
 use crate::net::connection::{CloseReason, Connection};
 use crate::net::pending_produce::Unwritten;
 use crate::net::{addresses, link};
-use crate::partition::{Place, Topic};
+use crate::partition::{Place, Topic, prefetch};
 #[doc(hidden)]
 pub use crate::produce::append_own;
 use crate::produce::{Sent, append_at, invalid_acks, rules};
@@ -144,7 +144,14 @@ pub fn handle(
             Err(code) => Err(code.into()),
         };
         let rules = topic.as_ref().ok().map(|topic| rules(core, topic, version));
-        for (at, part) in span.partitions.clone().zip(parts.by_ref()) {
+        for at in span.partitions.clone() {
+            if let Ok(topic) = &topic
+                && (at - span.partitions.start).is_multiple_of(prefetch::GROUP_MAX)
+            {
+                let count = prefetch::GROUP_MAX.min(span.partitions.end - at);
+                topic.prefetch(parts.as_slice().iter().take(count).map(|part| part.index));
+            }
+            let Some(part) = parts.next() else { break };
             let at = u32::try_from(at).unwrap_or(u32::MAX);
             let (topic, acks) = match (&topic, acks) {
                 (Err(error), _) => {

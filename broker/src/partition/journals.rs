@@ -9,7 +9,7 @@ use storage::disk::{Completion, Ticket};
 use storage::journal::{GrowJob, Journal, JournalIo};
 use storage::log::{DirectoryFailed, Log};
 
-use super::{Partition, progress};
+use super::{Partition, prefetch, progress};
 use crate::core::Core;
 use crate::core::shared::Shared;
 use crate::health::watchdog::DiskActivity;
@@ -115,10 +115,12 @@ impl Journals {
         let id = ticket & ((1 << ID_BITS) - 1);
         let done = hosted.journal.borrow_mut().write_done(id, completion.result.map(drop));
         let owners = done.inspect_err(|error| hosted.fail(core, error)).ok()?;
-        for partition in owners.iter().filter_map(Weak::upgrade) {
-            if !partition.replica.borrow().is_offline() {
+        let owners: Vec<_> = owners.into_iter().filter_map(|owner| owner.upgrade()).collect();
+        for group in owners.chunks(prefetch::GROUP_MAX) {
+            prefetch::group(group.iter().map(Rc::as_ref));
+            for partition in group.iter().filter(|it| !it.replica.borrow().is_offline()) {
                 hosted.journal.borrow().acknowledge(partition.replica.borrow_mut().log_mut());
-                progress(core, &partition);
+                progress(core, partition);
                 partition.stepped.notify_waiters();
             }
         }

@@ -19,6 +19,7 @@ pub(crate) mod offline;
 pub(crate) mod origin;
 pub(crate) mod outcome;
 pub mod place;
+pub(crate) mod prefetch;
 pub(crate) mod read_error;
 pub(crate) mod reader;
 pub(crate) mod refused;
@@ -505,9 +506,12 @@ impl Partitions {
         }
         let dirty = std::mem::take(&mut *self.dirty.borrow_mut());
         let any = !dirty.is_empty();
-        for partition in dirty {
-            partition.dirty.set(false);
-            log_io::start_io(core, &partition);
+        for group in dirty.chunks(prefetch::GROUP_MAX) {
+            prefetch::group(group.iter().map(Rc::as_ref));
+            for partition in group {
+                partition.dirty.set(false);
+                log_io::start_io(core, partition);
+            }
         }
         any
     }

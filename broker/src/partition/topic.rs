@@ -123,6 +123,13 @@ impl Topic {
         *self.config.borrow_mut() = config;
     }
 
+    /// Prefetches those of the partitions that are open on this core.
+    pub(crate) fn prefetch(&self, indexes: impl Iterator<Item = PartitionIndex> + Clone) {
+        let places = self.places.borrow();
+        let here = |index: PartitionIndex| places.get(usize::try_from(index.0).ok()?)?.here();
+        super::prefetch::group(indexes.filter_map(here).map(Rc::as_ref));
+    }
+
     /// Where a partition is.
     #[must_use]
     pub fn place(&self, index: PartitionIndex) -> Place {

@@ -301,6 +301,12 @@ impl<T> Replica<T> {
         Ok(appended)
     }
 
+    /// See [`Log::prefetch`].
+    pub(crate) fn prefetch(&self) {
+        self.log.prefetch();
+        self.waiting_committed.prefetch();
+    }
+
     fn want_sync(&mut self) {
         if self.log.config().durability == Durability::Fsync {
             self.log.request_durability();

@@ -37,6 +37,10 @@ impl<T> AppendWaiters<T> {
         self.queue.push_back((end, waiter));
     }
 
+    pub(super) fn prefetch(&self) {
+        storage::prefetch::ends(&self.queue);
+    }
+
     /// Moves out, in order, everyone whose end the position has passed.
     pub fn release(&mut self, position: Offset, out: &mut Vec<T>) {
         out.extend(self.passed(position));

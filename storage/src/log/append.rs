@@ -12,11 +12,25 @@ use super::producers::{Verdict, heard_before};
 use super::segment::Segment;
 use super::{AppendError, Appended, LeaderAppend, StageOutcome};
 use crate::format::marker::{self, EndTxnMarker};
+use crate::prefetch;
 
 /// Batch boundaries above the high watermark that are remembered; below them a position is looked up in the index.
 const BOUNDARIES_MAX: usize = 8192;
 
 impl Log {
+    /// Starts to load the memory outside the log itself that a small append touches.
+    #[doc(hidden)]
+    #[inline]
+    pub fn prefetch(&self) {
+        self.segments.last().into_iter().for_each(prefetch::value);
+        prefetch::ends(&self.boundaries);
+        self.writer.prefetch();
+        if let Some(tracker) = self.tracker() {
+            prefetch::line(&raw const tracker.home.partition.partition);
+            prefetch::value(&*tracker.offsets);
+        }
+    }
+
     /// Appends as the leader: checks the producer, gives offsets, keeps the bytes for the next write.
     ///
     /// Nothing is readable or kept before [`Log::written`] or [`Log::flushed`] pass the last offset.

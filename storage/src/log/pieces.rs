@@ -57,6 +57,11 @@ fn end_of(((segment, start), bytes): &(Position, Bytes)) -> Position {
 }
 
 impl Pieces {
+    #[inline]
+    pub(super) fn prefetch(&self) {
+        crate::prefetch::ends(&self.list);
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.list.is_empty()
     }

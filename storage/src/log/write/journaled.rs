@@ -56,6 +56,13 @@ pub(in crate::log) struct Journaled {
 }
 
 impl Journaled {
+    #[inline]
+    pub(super) fn prefetch(&self) {
+        crate::prefetch::line(self.batches.as_ptr());
+        crate::prefetch::ends(&self.pending);
+        crate::prefetch::ends(&self.pins);
+    }
+
     pub(in crate::log) fn is_pinned(&self) -> bool {
         !self.pins.is_empty()
     }

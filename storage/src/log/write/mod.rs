@@ -88,6 +88,13 @@ impl Writer {
         writer
     }
 
+    #[inline]
+    pub(super) fn prefetch(&self) {
+        self.staging.prefetch();
+        self.journaled.prefetch();
+        self.tail.prefetch();
+    }
+
     /// How the staged batches are to be written if the write buffer may hold `buffer_bytes`.
     pub(super) fn strategy(&self, log: LogState, buffer_bytes: usize) -> Strategy {
         strategy::choose(Facts {

@@ -47,6 +47,11 @@ pub(in crate::log) struct Staging {
 }
 
 impl Staging {
+    #[inline]
+    pub(super) fn prefetch(&self) {
+        crate::prefetch::ends(&self.units);
+    }
+
     /// Bytes that wait.
     pub(in crate::log) fn bytes(&self) -> usize {
         self.bytes
