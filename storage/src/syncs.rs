@@ -88,3 +88,26 @@ async fn next_round(failure: &OnceCell<i32>) -> io::Result<()> {
     std::future::poll_fn(wait).await;
     failure.get().map_or(Ok(()), |errno| Err(io::Error::from_raw_os_error(*errno)))
 }
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    #[test]
+    fn a_panic_of_one_job_resumes_after_the_others_have_ended() {
+        let (syncs, rounds, has_ended) = (Syncs::of_group(), Cell::new(0), Cell::new(false));
+        let failure = syncs.0.as_ref().expect("a group");
+        let healthy = async {
+            has_ended.set(next_round(failure).await.is_ok() && next_round(failure).await.is_ok());
+        };
+        let jobs: Vec<Job<'_, ()>> = vec![Box::pin(async { panic!("planted") }), Box::pin(healthy)];
+        let sync_all = || {
+            rounds.update(|count| count + 1);
+            Ok(())
+        };
+        assert!(catch_unwind(AssertUnwindSafe(|| syncs.run_group(jobs, sync_all, || ()))).is_err());
+        assert_eq!((has_ended.get(), rounds.get()), (true, 2));
+    }
+}
