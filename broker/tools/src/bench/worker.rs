@@ -140,10 +140,12 @@ impl Worker {
                 due += interval;
                 if !self.set.has_answers {
                     self.done(1);
+                    continue;
                 }
-                continue;
             }
-            let wait = if stopping { ANSWER_WITHIN } else { due - now };
+            // A generator that is behind must still read, or both sides wait for a full socket.
+            let wait = due.saturating_duration_since(Instant::now());
+            let wait = if stopping { ANSWER_WITHIN } else { wait };
             let wait = Timespec {
                 tv_sec: i64::try_from(wait.as_secs()).unwrap_or(1),
                 tv_nsec: wait.subsec_nanos().into(),
