@@ -16,6 +16,8 @@ use super::Options;
 pub(crate) enum Kind {
     /// Apache Kafka, as its own start script runs it.
     Kafka,
+    /// Apache Kafka with Kelda's guarantee: it syncs each append before it responds.
+    KafkaSync,
     /// Kelda that answers acks=all once the kernel has the data, as Kafka does.
     PageCache,
     /// Kelda as it is by default: on the disk first.
@@ -26,7 +28,13 @@ pub(crate) enum Kind {
 
 impl Kind {
     pub(crate) const ALL: &'static [Self] =
-        &[Self::Kafka, Self::Fsync, Self::Plain, Self::PageCache];
+        &[Self::Kafka, Self::KafkaSync, Self::Fsync, Self::Plain, Self::PageCache];
+    /// The entrants of the benchmark page.
+    pub(crate) const PUBLISHED: &'static [Self] = &[Self::Kafka, Self::KafkaSync, Self::Fsync];
+
+    pub(crate) fn is_kafka(self) -> bool {
+        matches!(self, Self::Kafka | Self::KafkaSync)
+    }
 
     pub(crate) fn is_durable(self) -> bool {
         matches!(self, Self::Fsync | Self::Plain)
@@ -35,16 +43,18 @@ impl Kind {
     pub(crate) fn parse(text: &str) -> anyhow::Result<Self> {
         Ok(match text {
             "kafka" => Self::Kafka,
+            "kafka-sync" => Self::KafkaSync,
             "page-cache" => Self::PageCache,
             "fsync" => Self::Fsync,
             "plain" => Self::Plain,
-            _ => bail!("{text}: expected kafka, fsync, plain or page-cache"),
+            _ => bail!("{text}: expected kafka, kafka-sync, fsync, plain or page-cache"),
         })
     }
 
     pub(crate) fn title(self) -> &'static str {
         match self {
             Self::Kafka => "Apache Kafka 4.4.0",
+            Self::KafkaSync => "Kafka with a sync",
             Self::PageCache => "Kelda, page cache",
             Self::Fsync => "Kelda, default",
             Self::Plain => "Kelda, no io_uring",
@@ -54,6 +64,7 @@ impl Kind {
     pub(crate) fn key(self) -> &'static str {
         match self {
             Self::Kafka => "kafka",
+            Self::KafkaSync => "kafka-sync",
             Self::PageCache => "kelda-page-cache",
             Self::Fsync => "kelda-fsync",
             Self::Plain => "kelda-fsync-plain",
@@ -140,12 +151,13 @@ impl Broker {
         self.kill()?;
         let _ = std::fs::remove_dir_all(&self.directory);
         std::fs::create_dir_all(&self.directory)?;
-        if self.kind == Kind::Kafka {
+        if self.kind.is_kafka() {
             let status = Command::new(&self.kafka)
                 .arg("configure")
                 .arg(&self.directory)
                 .arg(self.port.to_string())
                 .args(&self.settings)
+                .args((self.kind == Kind::KafkaSync).then_some("log.flush.interval.messages=1"))
                 .status()
                 .context("kafka.sh configure")?;
             if !status.success() {
@@ -170,7 +182,7 @@ impl Broker {
     }
 
     pub(crate) fn is_jvm(&self) -> bool {
-        self.kind == Kind::Kafka
+        self.kind.is_kafka()
     }
 
     /// Where clients find it.
@@ -194,7 +206,7 @@ impl Broker {
     pub(crate) fn spawn(&mut self) -> anyhow::Result<()> {
         let log = File::options().create(true).append(true).open(self.log())?;
         let mut command = match self.kind {
-            Kind::Kafka => {
+            Kind::Kafka | Kind::KafkaSync => {
                 let mut command = Command::new(&self.kafka);
                 // A compiler thread that exits would take its CPU time out of `compiler_cpu_seconds`.
                 command.env("KAFKA_OPTS", "-XX:-UseDynamicNumberOfCompilerThreads");

@@ -3,6 +3,7 @@
 use std::time::Instant;
 
 use super::broker::{Broker, Kind};
+use super::curve;
 use super::loads::Session;
 use super::produce::{Workload, workload};
 
@@ -51,6 +52,9 @@ impl Session<'_> {
             if self.options.wants(load.name) {
                 self.produce(kind, &pids, load)?;
             }
+        }
+        if self.options.wants(curve::THREE_NODES.name) {
+            self.curve(&pids, &curve::THREE_NODES)?;
         }
         Ok(())
     }

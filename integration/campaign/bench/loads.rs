@@ -8,7 +8,7 @@ use anyhow::{Context, bail};
 use serde_json::Value;
 
 use super::broker::{Broker, Kind};
-use super::{Options, cluster, groups, java, produce, security};
+use super::{Options, cluster, curve, groups, java, produce, security};
 
 /// Numbers of one broker: one a round.
 type Values = BTreeMap<String, Vec<f64>>;
@@ -60,6 +60,10 @@ struct Load {
 }
 
 const LOADS: &[Load] = &[
+    Load {
+        name: curve::ONE_NODE.name,
+        run: |session| session.curve(&[session.broker.pid()?], &curve::ONE_NODE),
+    },
     Load { name: "cold", run: |session| session.cold() },
     Load { name: "keyed-librdkafka", run: |session| session.keyed_librdkafka() },
     Load { name: "keyed-java", run: |session| session.keyed_java() },
@@ -297,17 +301,18 @@ impl Session<'_> {
     }
 
     pub(crate) fn bench_for(&self, seconds: f64, arguments: &[&str]) -> anyhow::Result<Value> {
-        self.bench_on(&self.broker.pid()?.to_string(), seconds, arguments)
+        self.bench_on(&[self.broker.pid()?], seconds, arguments)
     }
 
     /// As [`Self::bench`], on brokers that have these process ids.
     pub(crate) fn bench_on(
         &self,
-        pids: &str,
+        pids: &[u32],
         seconds: f64,
         arguments: &[&str],
     ) -> anyhow::Result<Value> {
         let seconds = seconds.to_string();
+        let pids = &pids.iter().map(u32::to_string).collect::<Vec<_>>().join(",");
         let warm_up = &self.warm_up_seconds().to_string();
         let mut all = vec!["bench"];
         all.extend(arguments);
@@ -335,9 +340,9 @@ impl Session<'_> {
 
     /// A JVM compiles what runs often: it is measured only after it had the time.
     fn warm_up(&self, kind: Kind) -> anyhow::Result<()> {
-        let seconds = match (kind, self.options.is_quick) {
-            (Kind::Kafka, false) => 8.0,
-            (Kind::Kafka, true) => 3.0,
+        let seconds = match (kind.is_kafka(), self.options.is_quick) {
+            (true, false) => 8.0,
+            (true, true) => 3.0,
             _ => return Ok(()),
         };
         for load in [
@@ -401,7 +406,7 @@ impl Session<'_> {
                 eprintln!("  {name}: failed: {error:#}");
             }
         }
-        if kind != Kind::Kafka && self.options.wants(produce::TWO_CORES.name) {
+        if !kind.is_kafka() && self.options.wants(produce::TWO_CORES.name) {
             self.broker.empty()?;
             self.broker.set("kelda.cores=2");
             self.broker.start()?;
@@ -414,7 +419,9 @@ impl Session<'_> {
             eprintln!("  {}: failed: {error:#}", security::NAME);
         }
         self.broker.stop()?;
-        if cluster::WORKLOADS.iter().any(|load| self.options.wants(load.name))
+        let mut names =
+            cluster::WORKLOADS.iter().map(|it| it.name).chain([curve::THREE_NODES.name]);
+        if names.any(|name| self.options.wants(name))
             && let Err(error) = self.cluster(kind)
         {
             eprintln!("  cluster: failed: {error:#}");

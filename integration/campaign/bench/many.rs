@@ -89,7 +89,7 @@ impl Session<'_> {
         std::thread::sleep(IDLE);
         let used = self.broker.cpu_seconds()? - before;
         self.note("many.idle", 100.0 * used / IDLE.as_secs_f64());
-        if kind != Kind::Kafka {
+        if !kind.is_kafka() {
             let mut took = Vec::new();
             for _ in 0..11 {
                 let start = Instant::now();

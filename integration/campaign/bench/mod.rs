@@ -8,7 +8,7 @@
 //!   java.rs     Kafka's own performance tools as loads      many.rs   thousands of partitions and connections
 //!   groups.rs   offsets that are committed, members that join and leave      cluster.rs   three brokers, three replicas
 //!   limits.rs   what loopback and disk of the machine can do      bare.rs   the least that a server can do on it
-//!   report.rs   docs/bench/README.md and results.json      plot.rs   the picture
+//!   report.rs   docs/bench/README.md and results.json      plot.rs   the ratios      curve.rs   p99 against the rate
 //!   store/      `make bench-store`, which `--before` selects      store/tiered/   `make bench-tiered`
 //! ```
 //!
@@ -19,6 +19,7 @@ mod bare;
 mod broker;
 mod cluster;
 mod cold;
+mod curve;
 mod device;
 mod groups;
 mod java;
@@ -60,7 +61,7 @@ struct Options {
 }
 
 const USAGE: &str =
-    "usage: bench [--quick] [--tiered] [--rounds N] [--brokers kafka,fsync,plain,page-cache] [--loads NAME,...]
+    "usage: bench [--quick] [--tiered] [--rounds N] [--brokers kafka,kafka-sync,fsync,plain,page-cache] [--loads NAME,...]
              [--once NAME,...] [--kelda BINARY] [--before BINARY] [--port N] [--out DIR] [--scratch DIR]";
 
 impl Options {
@@ -69,7 +70,7 @@ impl Options {
             is_quick: false,
             is_tiered: false,
             rounds: 0,
-            brokers: Kind::ALL.to_vec(),
+            brokers: Vec::new(),
             loads: None,
             once: Vec::new(),
             is_first_round: true,
@@ -109,6 +110,10 @@ impl Options {
                 _ => bail!("{word}: unknown option\n{USAGE}"),
             }
         }
+        if options.brokers.is_empty() {
+            options.brokers =
+                if options.before.is_some() { Kind::ALL } else { Kind::PUBLISHED }.to_vec();
+        }
         if options.rounds == 0 {
             options.rounds = if options.is_quick {
                 1
@@ -136,7 +141,7 @@ type Results = BTreeMap<Kind, BTreeMap<String, Vec<f64>>>;
 
 pub(crate) fn main() -> anyhow::Result<()> {
     let options = Options::parse(crate::arguments())?;
-    if options.brokers.iter().any(|kind| *kind != Kind::Kafka) && !options.kelda.exists() {
+    if options.brokers.iter().any(|kind| !kind.is_kafka()) && !options.kelda.exists() {
         bail!(
             "{} is not there: build it first with cargo build --release",
             options.kelda.display()

@@ -68,6 +68,7 @@ pub(crate) const WORKLOADS: &[Workload] = &[
         seconds: 2.0,
         ..workload("alone", "1 partition, 1 per batch, 1 x 1", 1, "produce -r 1")
     },
+    workload("gzip", "6 partitions, 150 per batch, gzip", 6, "produce -r 150 -z gzip"),
     PACED,
     workload("wide-1000", "1,000 partitions, 100 per request, 10 per batch", 1000, WIDE_100),
 ];
@@ -82,7 +83,7 @@ pub(crate) const WIDEST: Workload = Workload {
     ..workload("wide-10000", "10,000 partitions, 100 per request, 10 per batch", 10_000, WIDE_100)
 };
 
-fn number(found: &Value, pointer: &str) -> Result<f64> {
+pub(crate) fn number(found: &Value, pointer: &str) -> Result<f64> {
     found
         .pointer(pointer)
         .and_then(Value::as_f64)
@@ -109,8 +110,7 @@ impl Session<'_> {
         let command = format!(
             "{command} -a all --topic {name} -p {partitions} -n {connections} -i {in_flight}"
         );
-        let pids: Vec<_> = pids.iter().map(u32::to_string).collect();
-        self.bench_on(&pids.join(","), load.seconds, &command.split(' ').collect::<Vec<_>>())
+        self.bench_on(pids, load.seconds, &command.split(' ').collect::<Vec<_>>())
     }
 
     /// Repeats a workload until no JVM compiles any more, and returns that window.

@@ -7,7 +7,7 @@ use serde_json::json;
 use super::broker::Kind;
 use super::limits::Limits;
 use super::metrics::{METRICS, Metric, workloads};
-use super::{Options, Results, plot};
+use super::{Options, Results, curve, plot};
 
 /// Writes what was measured so far.
 pub(crate) fn write(
@@ -19,6 +19,9 @@ pub(crate) fn write(
     std::fs::create_dir_all(&options.out)?;
     std::fs::write(options.out.join("README.md"), page(options, rounds, limits, results))?;
     std::fs::write(options.out.join("ratios.svg"), plot::ratios(results))?;
+    if let Some(svg) = curve::plot(results) {
+        std::fs::write(options.out.join("latency.svg"), svg)?;
+    }
     let raw: serde_json::Map<_, _> =
         results.iter().map(|(kind, values)| (kind.key().to_owned(), json!(values))).collect();
     let raw =
@@ -54,14 +57,18 @@ fn page(options: &Options, rounds: usize, limits: &Limits, results: &Results) ->
     let mut text = format!(
         "# Benchmark results\n\n`make bench BENCH='{}'` generated this page. Values are medians of \
          {rounds} round(s), except for what `--once` names. The [method](method.md) explains the workloads.\n\n\
-         **Kelda syncs to disk before it acknowledges `acks=all`, and Kafka does not.** Each ratio \
-         is to Kafka in the same run. Above 1 Kelda is better; its losses are bold.\n\n",
+         **Kelda syncs to disk before it acknowledges `acks=all`, and Kafka by default does not.** \
+         Each ratio is to Kafka's defaults in the same run. Above 1 is better; losses are bold.\n\n",
         arguments.join(" "),
     );
     if options.is_quick {
         text += "**A quick run**: Kafka was not warmed up, so the ratios are only indicative.\n\n";
     }
-    let _ = writeln!(text, "Machine: {}.\n\n## Ratios to Kafka\n", limits.summary());
+    let _ = writeln!(text, "Machine: {}.\n", limits.summary());
+    if curve::plot(results).is_some() {
+        text += "## Latency\n\n![p99 latency against the offered rate](latency.svg)\n\n";
+    }
+    text += "## Ratios to Kafka\n\n";
     let kinds: Vec<_> = Kind::ALL.iter().copied().filter(|it| results.contains_key(it)).collect();
     let rows = METRICS.iter().map(|metric| {
         let cells = kinds.iter().map(|kind| cell(results, *kind, metric)).collect();

@@ -57,7 +57,7 @@ impl Session<'_> {
         self.kelda(&["topic", "delete", "app-produce"])?;
         let found = self.steady(&pids, "handshakes", SECONDS, || self.load(app, "handshakes"))?;
         self.note_from("handshakes.cpu", &found, "/broker/requests_per_cpu_s")?;
-        if kind != Kind::Kafka {
+        if !kind.is_kafka() {
             self.failing_logins(&clients)?;
             self.many_acls(app)?;
         }

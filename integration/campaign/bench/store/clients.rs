@@ -67,9 +67,22 @@ impl Consumer {
         (0..partitions).map(|index| self.client.try_offset(self.topic, index, -1)).collect()
     }
 
-    /// Fetches the partitions that are before their `limits`. Returns the bytes of whole batches.
+    pub(super) fn offsets(&self) -> &[i64] {
+        &self.offsets
+    }
+
+    /// One long poll of all partitions, with the wait of a stock consumer.
+    pub(super) fn poll(&mut self) -> Result<usize> {
+        self.fetch_within(&vec![i64::MAX; self.offsets.len()], 500)
+    }
+
     fn fetch(&mut self, limits: &[i64]) -> Result<usize> {
-        let mut request = fetch_request(self.topic, 0, 0).with_max_wait_ms(20);
+        self.fetch_within(limits, 20)
+    }
+
+    /// Fetches the partitions that are before their `limits`. Returns the bytes of whole batches.
+    fn fetch_within(&mut self, limits: &[i64], wait_ms: i32) -> Result<usize> {
+        let mut request = fetch_request(self.topic, 0, 0).with_max_wait_ms(wait_ms);
         let template = request.topics[0].partitions.remove(0);
         let wanted = (0..).zip(&self.offsets).zip(limits).filter(|((_, at), limit)| at < limit);
         request.topics[0].partitions.extend(

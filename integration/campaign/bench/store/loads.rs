@@ -15,9 +15,10 @@ use integration::wire::unique;
 use serde_json::Value;
 
 use super::clients::{Consumer, client, throughput};
-use super::{BARE, BEFORE, Contest, Entrant, KAFKA, Measures, PLAIN, RING, bare};
+use super::{BARE, BEFORE, Contest, Entrant, KAFKA, Measures, PLAIN, RING, bare, small};
 use crate::bench::broker::kafka_script;
 use crate::bench::cold::{consume, read_cold};
+use crate::bench::produce::number;
 
 pub(super) struct Load {
     pub(super) name: &'static str,
@@ -44,6 +45,7 @@ const fn on_three(load: Load) -> Load {
 const LARGE: &str = "produce -a all -r 500 -p 6";
 const PACED: &str = "paced -a all --rate 125 -r 10 -p 100 --partitions-per-request 10";
 const WIDE: &str = "produce -a all -r 10 -p 100 --partitions-per-request 50";
+pub(super) const WIDEST: &str = "produce -a all -r 10 -p 1000 --partitions-per-request 100";
 const FETCH: &str = "fetch --partition-max-bytes 1048576 --preload-mb 128";
 
 pub(super) const ALL: &[Load] = &[
@@ -59,22 +61,32 @@ pub(super) const ALL: &[Load] = &[
         "paced -a all --rate 1000 -r 500 -p 6",
         lagging,
     ),
-    load("batch-150", "6 partitions, 150 records a batch", "produce -a all -r 150 -p 6", other),
+    load(
+        "batch-150",
+        "6 partitions, 150 records a batch",
+        "produce -a all -r 150 -p 6",
+        small::beside_kafka,
+    ),
+    load("gzip", "the same, with gzip", "produce -a all -r 150 -p 6 -z gzip", small::beside_kafka),
     load(
         "batch-1",
         "6 partitions, 1 record a batch, 2 x 20",
         "produce -a all -r 1 -p 6 -i 20",
         other,
     ),
-    load("alone", "1 record a batch, 1 x 1", "produce -a all -r 1 -p 1 -n 1 -i 1", other),
+    load(
+        "alone",
+        "1 record a batch, 1 x 1",
+        "produce -a all -r 1 -p 1 -n 1 -i 1",
+        small::round_trip,
+    ),
+    load("commit", "offset commits, 1 x 1", "commits -g 1 -n 1 -i 1", small::round_trip),
+    load("groups", "50 groups at the tail of one topic", "", small::groups),
+    load("burst", "25,000 records/s after a burst on 1,000 partitions", PACED, small::after_burst),
     load("acks-1", "500 records a batch, `acks=1`", "produce -a 1 -r 500", other),
     load("wide-100", "100 partitions, 10 records a batch", WIDE, other),
-    load(
-        "wide-1000",
-        "1,000 partitions, 10 records a batch",
-        "produce -a all -r 10 -p 1000 --partitions-per-request 100",
-        other,
-    ),
+    load("wide-1000", "1,000 partitions, 10 records a batch", WIDEST, other),
+    load("new-10000", "10,000 new partitions", "", small::new_partitions),
     load("fetch-1m", "fetch from the page cache, 1 MiB", FETCH, other),
     load(
         "fetch-64k",
@@ -110,25 +122,18 @@ pub(super) const ALL: &[Load] = &[
 
 const ALL_ENTRANTS: &[&str] = &[KAFKA, BEFORE, RING, PLAIN, BARE];
 const BROKERS: &[&str] = &[KAFKA, BEFORE, RING, PLAIN];
-const WINDOW: Duration = Duration::from_secs(1);
+pub(super) const WINDOW: Duration = Duration::from_secs(1);
 const LAG: Duration = Duration::from_secs(5);
 /// After this pause, a reader of the same records no longer counts as a second reader.
 const COLD_PAUSE: Duration = Duration::from_millis(3200);
 
-fn number(found: &Value, pointer: &str) -> Result<f64> {
-    found
-        .pointer(pointer)
-        .and_then(Value::as_f64)
-        .with_context(|| format!("no {pointer} in {found}"))
-}
-
 impl Load {
-    fn run_on(&self, entrant: &Entrant, time: Duration, more: &str) -> Result<Value> {
+    pub(super) fn run_on(&self, entrant: &Entrant, time: Duration, more: &str) -> Result<Value> {
         entrant.bench(time.as_secs_f64(), &format!("{} --topic {}{more}", self.command, self.name))
     }
 
     /// The megabytes and the seconds of one run.
-    fn transfer(&self, entrant: &Entrant) -> Result<(f64, f64)> {
+    pub(super) fn transfer(&self, entrant: &Entrant) -> Result<(f64, f64)> {
         let found = self.run_on(entrant, WINDOW, "")?;
         let seconds = number(&found, "/seconds")?;
         Ok((number(&found, "/mb_per_s")? * seconds, seconds))
@@ -147,7 +152,7 @@ impl Load {
     }
 
     /// Deletes the topic, and waits until its files have left the disk.
-    fn end(&self, contest: &Contest<'_>) -> Result<()> {
+    pub(super) fn end(&self, contest: &Contest<'_>) -> Result<()> {
         contest.each(&format!("topic delete {} --if-exists", self.name))?;
         thread::sleep(2 * WINDOW);
         rustix::fs::sync();

@@ -3,8 +3,10 @@
 
 mod bare;
 mod clients;
+mod fan_out;
 mod loads;
 mod page;
+mod small;
 pub(crate) mod tiered;
 
 use std::collections::BTreeMap;
@@ -26,6 +28,8 @@ const BARE: &str = "bare";
 /// A JVM is steady when its compilers use less than this share of a CPU.
 const COMPILER_SHARE_MAX: f64 = 0.05;
 const WARM_UPS_MAX: usize = 200;
+/// No entrant of a contest has the ports of this number.
+const TWIN_NUMBER: u16 = 9;
 
 /// The measures of one short run.
 type Measures = Vec<(&'static str, f64)>;
@@ -62,6 +66,17 @@ impl Entrant {
         }
         brokers.iter_mut().try_for_each(|it| it.wait_until_it_answers(start).map(drop))?;
         Ok(Self { name, options: own, brokers })
+    }
+
+    /// A second entrant of the same kind, on an empty directory and with other ports.
+    fn twin(&self, options: &Options) -> Result<Self> {
+        let scratch = options.scratch.join("twin");
+        std::fs::create_dir_all(&scratch)?;
+        let link = scratch.join("security");
+        if !link.exists() {
+            std::os::unix::fs::symlink(options.scratch.join("security"), link)?;
+        }
+        Self::start(&Options { scratch, ..options.clone() }, TWIN_NUMBER, self.name, 1)
     }
 
     fn bootstrap(&self) -> String {

@@ -2,8 +2,9 @@
 
 use std::fmt::Write;
 use std::io::ErrorKind;
+use std::process::Command;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 
 use super::{BARE, BEFORE, KAFKA, PLAIN, RING, Results, loads};
 use crate::bench::Options;
@@ -11,11 +12,17 @@ use crate::bench::Options;
 /// The table replaces what stands between these lines of the page.
 const MARKS: [&str; 2] = ["<!-- results -->\n", "<!-- end of results -->\n"];
 /// Each measure's name, its label, and whether more is better.
-const MEASURES: [(&str, &str, bool); 8] = [
+const MEASURES: [(&str, &str, bool); 14] = [
     ("rate", "MB/s", true),
     ("cpu", "MB per CPU-second", true),
     ("memory", "resident MB", false),
+    ("deliveries", "batches delivered per CPU-second", true),
+    ("p50", "median ms", false),
     ("p99", "p99 ms", false),
+    ("quiet-p99", "p99 ms before the burst", false),
+    ("slowdown", "p99 after to p99 before", false),
+    ("first-write", "s for the first write", false),
+    ("shutdown", "s from SIGTERM to the exit", false),
     ("publish-p50", "publish p50 ms", false),
     ("publish-p99", "publish p99 ms", false),
     ("delivery-p50", "end-to-end p50 ms", false),
@@ -77,7 +84,14 @@ fn rows(results: &Results, load: &loads::Load) -> Result<String> {
 
 /// Writes both files, and prints the rows of `latest`.
 pub(super) fn write(options: &Options, results: &Results, latest: &str) -> Result<()> {
-    let mut table = "| Load | Measure | Kelda | to 0.2.0 | to Kafka | to the bare program | plain engine to io_uring |\n".to_owned();
+    let before = Command::new(options.before.as_ref().context("--before is missing")?)
+        .arg("--version")
+        .output()?;
+    let before = String::from_utf8(before.stdout)?;
+    let mut table = format!(
+        "| Load | Measure | Kelda | to {} | to Kafka | to the bare program | plain engine to io_uring |\n",
+        before.split_whitespace().nth(1).context("--before prints no version")?
+    );
     table += "| --- | --- | ---: | ---: | ---: | ---: | ---: |\n";
     for load in loads::ALL {
         let rows = rows(results, load)?;
