@@ -4,6 +4,9 @@
 //! broker's leaders on few cores whenever the numbers of brokers and cores have a common factor.
 //! Here the replicas that have the same preferred leader go round the cores. That spreads leaders
 //! and followers evenly, and also the leaderships that the broker takes over from a failed one.
+//!
+//! Each core that a request touches costs several wake-ups and a journal write on every replica.
+//! On a large machine, a topic therefore takes further cores only as its partitions fill them.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -12,9 +15,41 @@ use protocol_compat::ids::{BrokerId, PartitionIndex, TopicId};
 
 use super::placement::{CoreId, Placement};
 
+/// A topic's replicas with one preferred leader share this many cores,
+const FIRST_CORES: usize = 16;
+/// until each of those has this many replicas. Each further core then gets as many.
+const REPLICAS_PER_CORE: usize = 4;
+
+/// The replicas of one topic that have the same preferred leader.
+#[derive(Debug, Default)]
+struct Spread {
+    replicas: usize,
+    /// The cores that they have taken, in that order.
+    cores: Vec<CoreId>,
+}
+
+impl Spread {
+    /// The core of one more replica: one that the topic has, or else `next_core`.
+    fn add(&mut self, core_count: usize, next_core: impl FnOnce() -> CoreId) -> CoreId {
+        let number = self.replicas;
+        if number >= core_count * REPLICAS_PER_CORE {
+            return next_core();
+        }
+        self.replicas += 1;
+        let is_early = number < FIRST_CORES * REPLICAS_PER_CORE;
+        let at = if is_early { number % FIRST_CORES } else { number / REPLICAS_PER_CORE };
+        if at == self.cores.len() {
+            self.cores.push(next_core());
+        }
+        self.cores[at]
+    }
+}
+
 #[derive(Debug, Default)]
 struct TopicOwners {
     by_index: Vec<Option<CoreId>>,
+    /// By preferred leader. Empty on a broker of up to [`FIRST_CORES`] cores.
+    spreads: BTreeMap<Option<BrokerId>, Spread>,
     /// The cores that have applied the topic's deletion.
     released: usize,
 }
@@ -47,16 +82,21 @@ impl Owners {
         preferred_leader: Option<BrokerId>,
     ) -> CoreId {
         let State { topics, turns } = &mut *self.lock();
-        let (owners, at) = (&mut topics.entry(topic).or_default().by_index, position(index));
-        if owners.len() <= at {
-            owners.resize(at + 1, None);
+        let TopicOwners { by_index, spreads, .. } = topics.entry(topic).or_default();
+        let (at, core_count) = (position(index), self.placement.count());
+        if by_index.len() <= at {
+            by_index.resize(at + 1, None);
         }
-        *owners[at].get_or_insert_with(|| {
+        let mut next_core = || {
             // Each leader's round starts 5/13 of the cores further, which keeps the rounds apart.
-            let start = (turns.len() * self.placement.count() * 5 / 13) as u64;
+            let start = (turns.len() * core_count * 5 / 13) as u64;
             let turn = turns.entry(preferred_leader).or_insert(start);
             *turn += 1;
             self.placement.in_turn(*turn - 1)
+        };
+        *by_index[at].get_or_insert_with(|| match core_count {
+            ..=FIRST_CORES => next_core(),
+            _ => spreads.entry(preferred_leader).or_default().add(core_count, next_core),
         })
     }
 
@@ -108,6 +148,27 @@ mod tests {
                 assert!(spread <= 1, "{brokers} brokers of {cores} cores: {of_leader:?}");
             }
         }
+    }
+
+    /// The replicas of each core that has any, after topics of these sizes were created.
+    fn replicas_by_core(cores: u16, sizes: &[i32]) -> Vec<usize> {
+        let (owners, mut counts) = (Owners::new(Placement::new(cores)), BTreeMap::new());
+        for (topic, size) in (1..).map(|it| TopicId(Uuid::from_u128(it))).zip(sizes) {
+            for index in (0..*size).map(PartitionIndex) {
+                *counts.entry(owners.assign(topic, index, Some(BrokerId(1)))).or_default() += 1;
+            }
+        }
+        counts.into_values().collect()
+    }
+
+    #[test]
+    fn a_topic_takes_further_cores_of_a_large_machine_only_as_it_fills_them() {
+        assert_eq!(replicas_by_core(100, &[16]), [1; 16]);
+        assert_eq!(replicas_by_core(100, &[64]), [4; 16]);
+        assert_eq!(replicas_by_core(100, &[200]), [4; 50]);
+        assert_eq!(replicas_by_core(100, &[1000]), [10; 100]);
+        assert_eq!(replicas_by_core(96, &[64; 6]), [4; 96]);
+        assert_eq!(replicas_by_core(100, &[1; 300]), [3; 100]);
     }
 
     #[test]
