@@ -2,9 +2,13 @@
 //!
 //! A direct transfer passes each discontiguous page to the device separately, which is slow on a
 //! virtual disk: see `docs/decisions/0001`. A huge page is divided into slots of one size.
+//!
+//! All threads begin with one pool of pages. A thread that finds its pool locked moves to the next,
+//! so further pools hold memory only while threads contend.
 
 #![allow(unsafe_code, reason = "the allocator cannot ask for huge pages; see the SAFETY notes")]
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::ptr::{NonNull, null_mut};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -18,22 +22,40 @@ const MAPPED_BYTES: usize = 2 * PAGE_BYTES;
 const SPARE_PAGES_MAX: usize = 32;
 /// A spare page is unmapped after this many calls of [`release_idle_buffers`].
 const IDLE_TICKS_MAX: u8 = 3;
+const POOL_COUNT: usize = 16;
 
-static POOL: Mutex<Pool> = Mutex::new(Pool { divided: BTreeMap::new(), spare: Vec::new() });
+static POOLS: [SharedPool; POOL_COUNT] = [const { SharedPool::new() }; POOL_COUNT];
+thread_local! {
+    /// The index of this thread's pool.
+    static HOME: Cell<usize> = const { Cell::new(0) };
+}
 /// The bytes of all pages, and their limit. One slot keeps its whole page in memory, although its
 /// holder is charged only for the slot.
 static RESIDENT_BYTES: AtomicUsize = AtomicUsize::new(0);
 static LIMIT_BYTES: AtomicUsize = AtomicUsize::new(SPARE_PAGES_MAX * PAGE_BYTES);
 
-fn pool() -> MutexGuard<'static, Pool> {
-    POOL.lock().unwrap_or_else(PoisonError::into_inner)
+/// Aligned so that no two pools share a cache line.
+#[derive(Debug)]
+#[repr(align(128))]
+struct SharedPool(Mutex<Pool>);
+
+impl SharedPool {
+    const fn new() -> Self {
+        Self(Mutex::new(Pool { divided: BTreeMap::new(), spare: Vec::new() }))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Pool> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 /// Returns the idle buffers of direct transfers to the operating system. Call once a second.
 /// While huge pages take `limit_bytes`, further buffers come from the heap.
 pub fn release_idle_buffers(limit_bytes: usize) {
     LIMIT_BYTES.store(limit_bytes, Relaxed);
-    let _unmapped_without_the_lock = pool().tick();
+    for pool in &POOLS {
+        let _unmapped_without_the_lock = pool.lock().tick();
+    }
 }
 
 /// The size of the slot for `len` bytes, unless they are too few or too many for one.
@@ -168,19 +190,39 @@ impl Pool {
 
 /// A buffer with the bytes of its previous use.
 #[derive(Debug)]
-pub(super) struct Slot(Part);
+pub(super) struct Slot {
+    part: Part,
+    pool: &'static SharedPool,
+}
 
 impl Slot {
     /// A slot of [`slot_bytes`]. `None` also if no page is available.
     pub(super) fn take(len: usize) -> Option<Self> {
-        let bytes = slot_bytes(len)?;
-        let free = pool().take(bytes);
-        let map = || Mapping::new(LIMIT_BYTES.load(Relaxed));
-        free.or_else(|| map().map(|new| pool().divide(new.into(), bytes))).map(Self)
+        Self::take_from(&POOLS, slot_bytes(len)?, || Mapping::new(LIMIT_BYTES.load(Relaxed)))
+    }
+
+    fn take_from(
+        pools: &'static [SharedPool; POOL_COUNT],
+        bytes: usize,
+        map: impl FnOnce() -> Option<Mapping>,
+    ) -> Option<Self> {
+        let mut home = pools[HOME.get()].0.try_lock().unwrap_or_else(|_| {
+            HOME.set((HOME.get() + 1) % POOL_COUNT);
+            pools[HOME.get()].lock()
+        });
+        let (pool, free) = (&pools[HOME.get()], home.take(bytes));
+        drop(home);
+        let part = free.or_else(|| map().map(|new| pool.lock().divide(new.into(), bytes)));
+        // At the limit, other pools may have all pages.
+        let borrow = |pool: &'static SharedPool| {
+            let part = pool.0.try_lock().ok()?.take(bytes)?;
+            Some(Self { part, pool })
+        };
+        part.map(|part| Self { part, pool }).or_else(|| pools.iter().find_map(borrow))
     }
 
     fn bytes(&self) -> *mut [u8] {
-        let Part { mapping, bytes, index } = &self.0;
+        let Part { mapping, bytes, index } = &self.part;
         let start = mapping.page().wrapping_add(*index as usize * bytes);
         std::ptr::slice_from_raw_parts_mut(start, *bytes)
     }
@@ -202,13 +244,27 @@ impl AsMut<[u8]> for Slot {
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        pool().free(&self.0);
+        self.pool.lock().free(&self.part);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_thread_leaves_a_locked_pool_and_borrows_from_it_at_the_limit() {
+        static OWN: [SharedPool; POOL_COUNT] = [const { SharedPool::new() }; POOL_COUNT];
+        let take = |limit| Slot::take_from(&OWN, SLOT_BYTES_MAX, || Mapping::new(limit));
+        let index = |slot: &Slot| OWN.iter().position(|it| std::ptr::eq(it, slot.pool));
+        let first = take(usize::MAX).expect("memory");
+        let locked = OWN[0].lock();
+        let second = take(usize::MAX).expect("memory");
+        drop(locked);
+        let [third, fourth] = [take(0), take(0)].map(|it| it.expect("a free slot"));
+        assert_eq!([&first, &second, &third, &fourth].map(index), [0, 1, 1, 0].map(Some));
+        assert!(take(0).is_none());
+    }
 
     #[test]
     fn slots_never_overlap_and_idle_pages_are_unmapped() {
