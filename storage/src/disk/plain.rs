@@ -36,7 +36,8 @@ const DIR_MODE: u32 = 0o750;
 pub(super) const IOV_MAX: usize = 1024;
 /// Most bytes of one `pwritev`. The kernel sizes the page-cache folios that a write makes by its length, and large ones
 /// may have to be scraped together (or faulted in by a host): single writes of 256 KiB to 1 MiB took 0.23 ms for each
-/// MiB in the median and up to 3.4 ms, in steps of 64 KiB 0.23 and at most 0.28.
+/// MiB in the median and up to 3.4 ms, in steps of 64 KiB 0.23 and at most 0.28. A folio is aligned to its size, so
+/// each step ends at a multiple of this size.
 const STEP_BYTES: usize = 64 << 10;
 /// Vectored writes up to this many pieces need no allocation.
 const IOV_ON_STACK: usize = 32;
@@ -393,6 +394,12 @@ impl File for PlainFile {
     }
 }
 
+/// The most bytes of the next `pwritev` of a write that has `left` bytes from `pos` on.
+fn step_bytes(pos: u64, left: usize) -> usize {
+    let skipped = if left > STEP_BYTES { pos % STEP_BYTES as u64 } else { 0 };
+    STEP_BYTES - usize::try_from(skipped).unwrap_or(0)
+}
+
 /// `pwritev` until all has arrived, in steps of at most [`IOV_MAX`] pieces and [`STEP_BYTES`].
 pub(super) fn write_chunks(fd: BorrowedFd<'_>, chunks: &[Bytes], mut pos: u64) -> io::Result<()> {
     let mut cursor = ChunkCursor::new(chunks);
@@ -404,8 +411,9 @@ pub(super) fn write_chunks(fd: BorrowedFd<'_>, chunks: &[Bytes], mut pos: u64) -
         on_heap.resize(chunks.len().min(IOV_MAX), IoSlice::new(&[]));
         &mut on_heap
     };
+    let mut left: usize = chunks.iter().map(Bytes::len).sum();
     loop {
-        let count = cursor.fill(window);
+        let count = cursor.fill(window, step_bytes(pos, left));
         if count == 0 {
             return Ok(());
         }
@@ -413,7 +421,7 @@ pub(super) fn write_chunks(fd: BorrowedFd<'_>, chunks: &[Bytes], mut pos: u64) -
             Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
             Ok(written) => {
                 cursor.advance(written);
-                pos += written as u64;
+                (pos, left) = (pos + written as u64, left - written);
             }
             Err(Errno::INTR) => {}
             Err(error) => return Err(error.into()),
@@ -434,11 +442,10 @@ impl<'a> ChunkCursor<'a> {
         Self { chunks, skip: 0 }
     }
 
-    /// Fills `window` with the next pieces, at most [`STEP_BYTES`]; how many it used (0 at the end).
-    fn fill(&self, window: &mut [IoSlice<'a>]) -> usize {
+    /// Fills `window` with the next pieces, at most `left` bytes; how many it used (0 at the end).
+    fn fill(&self, window: &mut [IoSlice<'a>], mut left: usize) -> usize {
         let mut count = 0;
         let mut skip = self.skip;
-        let mut left = STEP_BYTES;
         for chunk in self.chunks {
             if count == window.len() || left == 0 {
                 break;
