@@ -222,7 +222,8 @@ impl Loader<'_> {
         if self.names != Unsynced::Nothing && segments.iter().all(|segment| segment.size == 0) {
             self.names = Unsynced::Directory;
         }
-        if !self.args.clean_shutdown
+        // The previous process may have reserved space.
+        if !(self.args.clean_shutdown || self.report.created)
             && let Some(active) = segments.last_mut()
         {
             active.overallocated = true;
