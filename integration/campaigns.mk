@@ -159,9 +159,12 @@ damage-matrix: $(if $(KELDA_BIN),,campaign-binaries) ## Damage each kind of file
 bench: bench-binaries setup-clients ## Compare Kelda with Kafka, and regenerate docs/bench/README.md [BENCH PROFILE]
 	$(BENCHMARK) bench $(BENCH)
 
-BENCH_BEFORE ?= $(BUILD_DIR)/released/26cfba5/$(if $(filter optimized,$(PROFILE)),without-lto,optimized)/kelda
-bench-store: bench-binaries setup-clients $(BENCH_BEFORE) ## Measure large batches and reads from the disk [BENCH PROFILE]
-	$(BENCHMARK) bench --before "$(BENCH_BEFORE)" $(BENCH)
+# BENCH_BEFORE is the binary to compare with. The default is 0.2.0, and 0.3.0 for `bench-store`.
+released = $(BUILD_DIR)/released/$1/$(if $(filter optimized,$(PROFILE)),without-lto,optimized)/kelda
+STORE_BEFORE := $(or $(BENCH_BEFORE),$(call released,504feda))
+BENCH_BEFORE ?= $(call released,26cfba5)
+bench-store: bench-binaries setup-clients $(STORE_BEFORE) ## Compare writes and reads with the last release and bare programs [BENCH PROFILE]
+	$(BENCHMARK) bench --before "$(STORE_BEFORE)" $(BENCH)
 
 bench-tiered: bench-binaries setup-clients $(BENCH_BEFORE) ## Measure tiered storage against Aiven's plugin and on MinIO [BENCH]
 	$(BENCHMARK) bench --tiered --before "$(BENCH_BEFORE)" $(BENCH)

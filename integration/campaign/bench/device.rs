@@ -2,14 +2,13 @@
 
 use std::fs::File;
 use std::io::{self, Read, Write};
-use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use protocol_compat::batch::crc32c;
-use storage::disk::FileSystem;
 use storage::disk::plain::PlainFs;
+use storage::disk::{FileRef, FileSystem};
 
 use super::bare;
 use super::limits::{pair, quantile_ms};
@@ -26,23 +25,30 @@ pub(crate) struct Device {
     pub(crate) served_p50_ms: f64,
 }
 
+fn step() -> Bytes {
+    let memory = Bytes::from(vec![0x5a; STEP_BYTES + BLOCK]);
+    memory.slice(memory.as_ptr().align_offset(BLOCK)..).slice(..STEP_BYTES)
+}
+
+/// A file without a name whose writes are direct and durable, and need no new blocks.
+pub(crate) fn written_file(directory: &Path, bytes: u64) -> io::Result<FileRef> {
+    let (path, chunks) = (directory.join("device"), [step()]);
+    let file = PlainFs.open_synchronous(&path)?;
+    std::fs::remove_file(path)?;
+    (0..bytes).step_by(STEP_BYTES).try_for_each(|position| file.write_all_at(&chunks, position))?;
+    rustix::fs::sync();
+    Ok(file)
+}
+
 /// Overwrites a file with O_DIRECT and O_DSYNC for a second, `write_mb` at a time.
 pub(crate) fn measure(directory: &Path, write_mb: f64) -> anyhow::Result<Device> {
     let size = ((write_mb * 1e6) as usize).next_multiple_of(BLOCK).clamp(BLOCK, STEP_BYTES);
-    let memory = Bytes::from(vec![0x5a; STEP_BYTES + BLOCK]);
-    let aligned = memory.slice(memory.as_ptr().align_offset(BLOCK)..);
-    let path = directory.join("device");
-    let file = PlainFs.open_synchronous(&path)?;
-    for position in (0..FILE_BYTES).step_by(STEP_BYTES) {
-        file.write_all_at(&[aligned.slice(..STEP_BYTES)], position as u64)?;
-    }
-    rustix::fs::sync();
+    let (file, aligned) = (written_file(directory, FILE_BYTES as u64)?, step());
     let mut positions = (0..FILE_BYTES / size).cycle().map(|index| (index * size) as u64);
     let mut write = || file.write_all_at(&[aligned.slice(..size)], positions.next().unwrap_or(0));
     let times = repeat(&mut write)?;
     let mb_per_s = write_mb * times.len() as f64 / times.iter().sum::<Duration>().as_secs_f64();
     let served_p50_ms = quantile_ms(serve(write)?, 500);
-    std::fs::remove_file(path)?;
     Ok(Device { mb_per_s, p50_ms: quantile_ms(times, 500), served_p50_ms })
 }
 
@@ -81,17 +87,13 @@ fn repeat(mut operation: impl FnMut() -> io::Result<()>) -> io::Result<Vec<Durat
     Ok(times)
 }
 
-/// The latencies of one-byte requests to a thread that calls `write` before each response.
-fn serve(mut write: impl FnMut() -> io::Result<()> + Send) -> io::Result<Vec<Duration>> {
-    let listener = TcpListener::bind("127.0.0.1:0")?;
-    let mut client = TcpStream::connect(listener.local_addr()?)?;
-    let (mut server, _) = listener.accept()?;
-    std::thread::scope(|scope| {
-        scope.spawn(move || {
-            while server.read_exact(&mut [0]).is_ok() && write().is_ok() {
-                let _ = server.write_all(&[0]);
-            }
-        });
-        repeat(move || client.write_all(&[0]).and_then(|()| client.read_exact(&mut [0])))
-    })
+/// The latencies of one-byte requests to this thread, which calls `write` before each response.
+pub(crate) fn serve(mut write: impl FnMut() -> io::Result<()>) -> anyhow::Result<Vec<Duration>> {
+    let (mut client, mut server) = pair()?;
+    let request = move || client.write_all(&[0]).and_then(|()| client.read_exact(&mut [0]));
+    let requests = std::thread::spawn(move || repeat(request));
+    while server.read_exact(&mut [0]).is_ok() {
+        write().and_then(|()| server.write_all(&[0]))?;
+    }
+    Ok(requests.join().map_err(|_| anyhow::anyhow!("the client panicked"))??)
 }

@@ -8,7 +8,7 @@
 //!   java.rs     Kafka's own performance tools as loads      many.rs   thousands of partitions and connections
 //!   groups.rs   offsets that are committed, members that join and leave      cluster.rs   three brokers, three replicas
 //!   limits.rs   what loopback and disk of the machine can do      bare.rs   the least that a server can do on it
-//!   report.rs   docs/bench/README.md and results.json      plot.rs   the ratios      curve.rs   p99 against the rate
+//!   report.rs   docs/bench/README.md and results.json      plot/   its pictures      curve.rs   p99 against the rate
 //!   store/      `make bench-store`, which `--before` selects      store/tiered/   `make bench-tiered`
 //! ```
 //!

@@ -90,6 +90,14 @@ pub(crate) fn number(found: &Value, pointer: &str) -> Result<f64> {
         .with_context(|| format!("no {pointer} in {found}"))
 }
 
+/// The commands that create a topic of up to twice [`PARTITIONS_PER_REQUEST`] partitions.
+pub(crate) fn creation_commands(topic: &str, partitions: u32) -> [String; 2] {
+    [
+        format!("topic create {topic} -p {PARTITIONS_PER_REQUEST}"),
+        format!("topic alter {topic} --partitions {partitions}"),
+    ]
+}
+
 fn journal_metric(name: &str) -> Option<f64> {
     Scrape::parse(&http::get(ADMIN, "/metrics").ok()?.body).ok()?.value(name)
 }
@@ -140,8 +148,9 @@ impl Session<'_> {
     pub(crate) fn produce(&mut self, kind: Kind, pids: &[u32], load: &Workload) -> Result<()> {
         let name = load.name;
         if load.partitions > PARTITIONS_PER_REQUEST {
-            self.kelda(&["topic", "create", name, "-p", &PARTITIONS_PER_REQUEST.to_string()])?;
-            self.kelda(&["topic", "alter", name, "--partitions", &load.partitions.to_string()])?;
+            for command in creation_commands(name, load.partitions) {
+                self.kelda(&command.split(' ').collect::<Vec<_>>())?;
+            }
         }
         // The first append to a partition syncs several files, which would outlast the warm-up.
         if load.partitions >= 100 {

@@ -7,7 +7,7 @@ use serde_json::json;
 use super::broker::Kind;
 use super::limits::Limits;
 use super::metrics::{METRICS, Metric, workloads};
-use super::{Options, Results, curve, plot};
+use super::{Options, Results, plot};
 
 /// Writes what was measured so far.
 pub(crate) fn write(
@@ -17,9 +17,11 @@ pub(crate) fn write(
     results: &Results,
 ) -> anyhow::Result<()> {
     std::fs::create_dir_all(&options.out)?;
-    std::fs::write(options.out.join("README.md"), page(options, rounds, limits, results))?;
+    let latency = plot::latency(results);
+    let page = page(options, rounds, limits, results, latency.is_some());
+    std::fs::write(options.out.join("README.md"), page)?;
     std::fs::write(options.out.join("ratios.svg"), plot::ratios(results))?;
-    if let Some(svg) = curve::plot(results) {
+    if let Some(svg) = latency {
         std::fs::write(options.out.join("latency.svg"), svg)?;
     }
     let raw: serde_json::Map<_, _> =
@@ -52,7 +54,13 @@ pub(crate) fn ratio(results: &Results, kind: Kind, metric: &Metric) -> Option<f6
     ratio.is_finite().then_some(ratio)
 }
 
-fn page(options: &Options, rounds: usize, limits: &Limits, results: &Results) -> String {
+fn page(
+    options: &Options,
+    rounds: usize,
+    limits: &Limits,
+    results: &Results,
+    has_latency: bool,
+) -> String {
     let arguments: Vec<_> = crate::arguments().collect();
     let mut text = format!(
         "# Benchmark results\n\n`make bench BENCH='{}'` generated this page. Values are medians of \
@@ -65,7 +73,7 @@ fn page(options: &Options, rounds: usize, limits: &Limits, results: &Results) ->
         text += "**A quick run**: Kafka was not warmed up, so the ratios are only indicative.\n\n";
     }
     let _ = writeln!(text, "Machine: {}.\n", limits.summary());
-    if curve::plot(results).is_some() {
+    if has_latency {
         text += "## Latency\n\n![p99 latency against the offered rate](latency.svg)\n\n";
     }
     text += "## Ratios to Kafka\n\n";

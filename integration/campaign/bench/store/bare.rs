@@ -21,7 +21,7 @@ use storage::disk::{
 use super::clients::client;
 use crate::bench::limits::{pair, quantile_ms};
 
-const BLOCK: usize = 4096;
+pub(super) const BLOCK: usize = 4096;
 /// About 500 records of 100 bytes.
 const BATCH_BYTES: usize = 55_000;
 const PARTITIONS: usize = 6;
@@ -40,7 +40,7 @@ fn direct(path: &Path, mode: OpenMode) -> Result<FileRef> {
 }
 
 /// Waits until the engine has a completion, or the socket has bytes. Returns whether it has.
-fn wait(
+pub(super) fn wait(
     engine: &mut dyn Engine,
     socket: Option<&TcpStream>,
     done: &mut Vec<Completion>,
@@ -55,6 +55,22 @@ fn wait(
     watched.extend(socket.map(|socket| PollFd::new(socket, PollFlags::IN)));
     while poll(&mut watched, None).is_err_and(|error| error == rustix::io::Errno::INTR) {}
     Ok(watched.get(1).is_some_and(|socket| !socket.revents().is_empty()))
+}
+
+/// Sends a batch for each byte of a response. Returns megabytes and seconds.
+pub(super) fn keep_in_flight(
+    mut socket: TcpStream,
+    batch_bytes: usize,
+    in_flight: usize,
+    time: Duration,
+) -> Result<(f64, f64)> {
+    let (start, batch, mut count) = (Instant::now(), vec![0x5a; batch_bytes], 0);
+    (0..in_flight).try_for_each(|_| socket.write_all(&batch))?;
+    while start.elapsed() < time {
+        socket.read_exact(&mut [0]).and_then(|()| socket.write_all(&batch))?;
+        count += 1;
+    }
+    Ok(((count * batch_bytes) as f64 / 1e6, start.elapsed().as_secs_f64()))
 }
 
 struct Partition {
@@ -93,7 +109,7 @@ pub(super) fn produce(
         })
     };
     let mut partitions = (0..PARTITIONS).map(partition).collect::<Result<Vec<_>>>()?;
-    let (mut producer, mut socket) = pair()?;
+    let (producer, mut socket) = pair()?;
     thread::scope(|scope| {
         let mut sinks = Vec::new();
         for _ in 0..readers {
@@ -106,15 +122,8 @@ pub(super) fn produce(
             drop(if replicas > 1 { scope.spawn(drain) } else { scope.spawn(client(drain)) });
             sinks.push(sink);
         }
-        let sender = scope.spawn(client(move || {
-            let (start, batch, mut count) = (Instant::now(), vec![0x5a; BATCH_BYTES], 0);
-            (0..in_flight).try_for_each(|_| producer.write_all(&batch))?;
-            while start.elapsed() < time {
-                producer.read_exact(&mut [0]).and_then(|()| producer.write_all(&batch))?;
-                count += 1;
-            }
-            anyhow::Ok(((count * BATCH_BYTES) as f64 / 1e6, start.elapsed().as_secs_f64()))
-        }));
+        let sender =
+            scope.spawn(client(move || keep_in_flight(producer, BATCH_BYTES, in_flight, time)));
         let (mut received, mut acknowledged, mut done) = (0, 0, Vec::new());
         loop {
             if wait(&mut *engine, Some(&socket), &mut done)? {

@@ -23,8 +23,8 @@ pub(super) const PARTITIONS: i32 = 6;
 const BATCHES: u32 = 300;
 const BATCH_RECORDS: u32 = 10;
 const INTERVAL: Duration = Duration::from_millis(10);
-/// Each group commits every five seconds, as a stock consumer does.
-const BATCHES_PER_COMMIT: u32 = 10;
+/// Each group commits once in the three seconds of a window.
+const BATCHES_PER_COMMIT: u32 = BATCHES / GROUPS;
 /// Time for the consumers to send their first Fetch.
 const LEAD: Duration = Duration::from_millis(100);
 
@@ -54,9 +54,9 @@ fn commit(mut client: Client, start: Instant) -> Result<()> {
         .with_name(topic_name(TOPIC))
         .with_partitions((0..PARTITIONS).map(partition).collect());
     let mut request = OffsetCommitRequest::default().with_topics(vec![topic]);
-    for number in 0..BATCHES / BATCHES_PER_COMMIT {
+    for number in 0..GROUPS {
         sleep_until(start + INTERVAL * number * BATCHES_PER_COMMIT + INTERVAL / 2);
-        request.group_id = GroupId(text(&format!("{TOPIC}-{}", number % GROUPS)));
+        request.group_id = GroupId(text(&format!("{TOPIC}-{number}")));
         let mut parts =
             client.try_call(8, &request)?.topics.into_iter().flat_map(|it| it.partitions);
         parts.try_for_each(|part| success("OffsetCommit", part.error_code))?;
@@ -96,10 +96,10 @@ pub(super) fn window(entrant: &Entrant) -> Result<Measures> {
             threads.into_iter().map(|it| it.join().map_err(|_| anyhow!("a client panicked"))?);
         joined.collect::<Result<Vec<_>>>()
     })?;
-    let cpu = (broker.cpu_seconds()? - cpu).max(0.01);
+    let (cpu, delays) = ((broker.cpu_seconds()? - cpu).max(0.01), delays.concat());
     Ok(vec![
         ("deliveries", f64::from(GROUPS * BATCHES) / cpu),
-        ("delivery-p50", quantile_ms(delays.concat(), 500)),
-        ("delivery-p99", quantile_ms(delays.concat(), 990)),
+        ("delivery-p50", quantile_ms(delays.clone(), 500)),
+        ("delivery-p99", quantile_ms(delays, 990)),
     ])
 }

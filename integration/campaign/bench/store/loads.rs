@@ -43,6 +43,8 @@ const fn on_three(load: Load) -> Load {
 }
 
 const LARGE: &str = "produce -a all -r 500 -p 6";
+/// About the 16 KB of the Java producer's default batch.
+const DEFAULT: &str = "produce -a all -r 150 -p 6";
 const PACED: &str = "paced -a all --rate 125 -r 10 -p 100 --partitions-per-request 10";
 const WIDE: &str = "produce -a all -r 10 -p 100 --partitions-per-request 50";
 pub(super) const WIDEST: &str = "produce -a all -r 10 -p 1000 --partitions-per-request 100";
@@ -61,13 +63,9 @@ pub(super) const ALL: &[Load] = &[
         "paced -a all --rate 1000 -r 500 -p 6",
         lagging,
     ),
-    load(
-        "batch-150",
-        "6 partitions, 150 records a batch",
-        "produce -a all -r 150 -p 6",
-        small::beside_kafka,
-    ),
-    load("gzip", "the same, with gzip", "produce -a all -r 150 -p 6 -z gzip", small::beside_kafka),
+    load("batch-150", "6 partitions, 150 records a batch", DEFAULT, small::default_batches),
+    load("tail-150", "the same, with a consumer at the tail", DEFAULT, with_consumer),
+    load("gzip", "150 records a batch, gzip", "produce -a all -r 150 -p 6 -z gzip", beside_kafka),
     load(
         "batch-1",
         "6 partitions, 1 record a batch, 2 x 20",
@@ -183,18 +181,36 @@ fn large(contest: &mut Contest<'_>, load: &Load) -> Result<()> {
                 if load.nodes == 1 { (10, has_consumer.into()) } else { (15, 2) };
             throughput(|| bare::produce(&options.scratch, WINDOW, in_flight, (load.nodes, readers)))
         }
-        Some(entrant) if has_consumer => {
-            let consumer = eventually(|| Consumer::at_end(&entrant.bootstrap(), load.name, 6))?;
-            throughput(|| Ok(beside(|| load.transfer(entrant), |it| consumer.follow(it))?.0))
-        }
+        Some(entrant) if has_consumer => followed(entrant, load),
         Some(entrant) => throughput(|| load.transfer(entrant)),
+    })?;
+    load.end(contest)
+}
+
+fn followed(entrant: &Entrant, load: &Load) -> Result<Measures> {
+    let consumer = eventually(|| Consumer::at_end(&entrant.bootstrap(), load.name, 6))?;
+    throughput(|| Ok(beside(|| load.transfer(entrant), |it| consumer.follow(it))?.0))
+}
+
+fn with_consumer(contest: &mut Contest<'_>, load: &Load) -> Result<()> {
+    contest.each(&format!("topic create {} -p 6 --config file.delete.delay.ms=0", load.name))?;
+    contest.interleave(load.name, (&[KAFKA, BEFORE, RING], contest.options.rounds), |entrant| {
+        followed(entrant.context("no broker")?, load)
     })?;
     load.end(contest)
 }
 
 /// A load for which the earlier release is the only yardstick.
 fn other(contest: &mut Contest<'_>, load: &Load) -> Result<()> {
-    contest.interleave(load.name, (&[BEFORE, RING], contest.options.rounds), |entrant| {
+    among(&[BEFORE, RING], contest, load)
+}
+
+fn beside_kafka(contest: &mut Contest<'_>, load: &Load) -> Result<()> {
+    among(&[KAFKA, BEFORE, RING], contest, load)
+}
+
+fn among(names: &[&str], contest: &mut Contest<'_>, load: &Load) -> Result<()> {
+    contest.interleave(load.name, (names, contest.options.rounds), |entrant| {
         let entrant = entrant.context("no broker")?;
         if load.command.starts_with("fetch") {
             return load.fetch(entrant, "");

@@ -2,6 +2,7 @@
 //! each ratio has a confidence interval. All brokers stay up, and only one has work at a time.
 
 mod bare;
+mod bare_small;
 mod clients;
 mod fan_out;
 mod loads;
@@ -29,7 +30,7 @@ const BARE: &str = "bare";
 const COMPILER_SHARE_MAX: f64 = 0.05;
 const WARM_UPS_MAX: usize = 200;
 /// No entrant of a contest has the ports of this number.
-const TWIN_NUMBER: u16 = 9;
+const FRESH_NUMBER: u16 = 9;
 
 /// The measures of one short run.
 type Measures = Vec<(&'static str, f64)>;
@@ -45,8 +46,10 @@ struct Entrant {
 }
 
 impl Entrant {
+    /// The number selects the entrant's ports and directory.
     fn start(options: &Options, number: u16, name: &'static str, nodes: usize) -> Result<Self> {
-        let (port, scratch) = (options.port + 40 * number, options.scratch.join(name));
+        let (port, scratch) =
+            (options.port + 40 * number, options.scratch.join(number.to_string()));
         let own = Options { port, scratch, ..options.clone() };
         let (kind, kelda) = match name {
             KAFKA => (Kind::Kafka, options.kelda.clone()),
@@ -66,17 +69,6 @@ impl Entrant {
         }
         brokers.iter_mut().try_for_each(|it| it.wait_until_it_answers(start).map(drop))?;
         Ok(Self { name, options: own, brokers })
-    }
-
-    /// A second entrant of the same kind, on an empty directory and with other ports.
-    fn twin(&self, options: &Options) -> Result<Self> {
-        let scratch = options.scratch.join("twin");
-        std::fs::create_dir_all(&scratch)?;
-        let link = scratch.join("security");
-        if !link.exists() {
-            std::os::unix::fs::symlink(options.scratch.join("security"), link)?;
-        }
-        Self::start(&Options { scratch, ..options.clone() }, TWIN_NUMBER, self.name, 1)
     }
 
     fn bootstrap(&self) -> String {
@@ -155,16 +147,29 @@ impl Contest<'_> {
             let steady = (0..WARM_UPS_MAX).map(|_| is_steady()).find(|it| !matches!(it, Ok(false)));
             steady.context("the JVM is still compiling")??;
         }
-        let mut order: Vec<_> = entrants.map(Some).collect();
-        order.extend(names.contains(&BARE).then_some(None));
-        let mut measured = Vec::new();
-        for _ in 0..rounds {
-            for entrant in &order {
-                let name = entrant.map_or(BARE, |it| it.name);
-                measured.push((name, window(*entrant)?));
-            }
-            order.rotate_left(1);
-        }
+        let mut order: Vec<_> = entrants.map(|it| (it.name, Some(it))).collect();
+        order.extend(names.contains(&BARE).then_some((BARE, None)));
+        let measured = take_turns(order, rounds, window)?;
+        self.publish(load, measured)
+    }
+
+    /// As [`Self::interleave`] for long windows, each of which gets a new broker.
+    fn interleave_fresh(
+        &mut self,
+        load: &str,
+        mut window: impl FnMut(Option<Entrant>) -> Result<Measures>,
+    ) -> Result<()> {
+        let (options, order) = (self.options, [BEFORE, RING, BARE].map(|name| (name, name)));
+        let measured = take_turns(order.into(), options.rounds.div_ceil(3).max(2), |name| {
+            let start = || Entrant::start(options, FRESH_NUMBER, name, 1);
+            let measures = window((name != BARE).then(start).transpose()?);
+            rustix::fs::sync();
+            measures
+        })?;
+        self.publish(load, measured)
+    }
+
+    fn publish(&mut self, load: &str, measured: Vec<(&str, Measures)>) -> Result<()> {
         self.forget(load);
         for (name, measures) in measured {
             self.note(load, name, measures);
@@ -186,6 +191,22 @@ impl Contest<'_> {
     fn each(&self, command: &str) -> Result<()> {
         self.entrants.iter().try_for_each(|entrant| entrant.kelda(command).map(drop))
     }
+}
+
+/// Runs `window` for each of `order` in every round. Each round starts with the next one.
+fn take_turns<T: Copy>(
+    mut order: Vec<(&'static str, T)>,
+    rounds: usize,
+    mut window: impl FnMut(T) -> Result<Measures>,
+) -> Result<Vec<(&'static str, Measures)>> {
+    let mut measured = Vec::new();
+    for _ in 0..rounds {
+        for (name, entrant) in &order {
+            measured.push((*name, window(*entrant)?));
+        }
+        order.rotate_left(1);
+    }
+    Ok(measured)
 }
 
 pub(crate) fn run(options: &Options) -> Result<()> {

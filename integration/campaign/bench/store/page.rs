@@ -2,9 +2,8 @@
 
 use std::fmt::Write;
 use std::io::ErrorKind;
-use std::process::Command;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 
 use super::{BARE, BEFORE, KAFKA, PLAIN, RING, Results, loads};
 use crate::bench::Options;
@@ -12,12 +11,14 @@ use crate::bench::Options;
 /// The table replaces what stands between these lines of the page.
 const MARKS: [&str; 2] = ["<!-- results -->\n", "<!-- end of results -->\n"];
 /// Each measure's name, its label, and whether more is better.
-const MEASURES: [(&str, &str, bool); 14] = [
+const MEASURES: [(&str, &str, bool); 16] = [
     ("rate", "MB/s", true),
     ("cpu", "MB per CPU-second", true),
     ("memory", "resident MB", false),
     ("deliveries", "batches delivered per CPU-second", true),
     ("p50", "median ms", false),
+    ("ring-p50", "the same, if the bare program uses io_uring", false),
+    ("requests", "requests per CPU-second", true),
     ("p99", "p99 ms", false),
     ("quiet-p99", "p99 ms before the burst", false),
     ("slowdown", "p99 after to p99 before", false),
@@ -84,14 +85,9 @@ fn rows(results: &Results, load: &loads::Load) -> Result<String> {
 
 /// Writes both files, and prints the rows of `latest`.
 pub(super) fn write(options: &Options, results: &Results, latest: &str) -> Result<()> {
-    let before = Command::new(options.before.as_ref().context("--before is missing")?)
-        .arg("--version")
-        .output()?;
-    let before = String::from_utf8(before.stdout)?;
-    let mut table = format!(
-        "| Load | Measure | Kelda | to {} | to Kafka | to the bare program | plain engine to io_uring |\n",
-        before.split_whitespace().nth(1).context("--before prints no version")?
-    );
+    let mut table = "| Load | Measure | Kelda | to the earlier release | to Kafka | \
+                     to the bare program | plain engine to io_uring |\n"
+        .to_owned();
     table += "| --- | --- | ---: | ---: | ---: | ---: | ---: |\n";
     for load in loads::ALL {
         let rows = rows(results, load)?;

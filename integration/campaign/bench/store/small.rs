@@ -4,20 +4,32 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use integration::wire::Client;
+use integration::wire::batch::{Batch, Record, now_ms};
+use integration::wire::requests::topic_name;
+use integration::wire::router::success;
+use kafka_protocol::messages::ProduceRequest;
+use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 
 use super::clients::throughput;
 use super::loads::{Load, WIDEST, WINDOW};
-use super::{BARE, BEFORE, Contest, KAFKA, RING, fan_out};
-use crate::bench::device;
-use crate::bench::produce::number;
+use super::{BARE, BEFORE, Contest, Entrant, KAFKA, Measures, RING, bare, bare_small, fan_out};
+use crate::bench::produce::{creation_commands, number};
 
 const BURST: Duration = Duration::from_secs(10);
 /// Time for the work of the first writes to end.
 const REST: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(300);
+const NEW_PARTITIONS: u32 = 10_000;
 
-pub(super) fn beside_kafka(contest: &mut Contest<'_>, load: &Load) -> Result<()> {
-    contest.interleave(load.name, (&[KAFKA, BEFORE, RING], contest.options.rounds), |entrant| {
-        throughput(|| load.transfer(entrant.context("no broker")?))
+pub(super) fn default_batches(contest: &mut Contest<'_>, load: &Load) -> Result<()> {
+    let options = contest.options;
+    contest.interleave(load.name, (&[KAFKA, BEFORE, RING, BARE], options.rounds), |entrant| {
+        let Some(entrant) = entrant else {
+            let mut server = bare_small::Journaled::create(&options.scratch)?;
+            return throughput(|| server.serve(WINDOW));
+        };
+        throughput(|| load.transfer(entrant))
     })?;
     load.end(contest)
 }
@@ -25,11 +37,19 @@ pub(super) fn beside_kafka(contest: &mut Contest<'_>, load: &Load) -> Result<()>
 pub(super) fn round_trip(contest: &mut Contest<'_>, load: &Load) -> Result<()> {
     let options = contest.options;
     contest.interleave(load.name, (&[KAFKA, BEFORE, RING, BARE], options.rounds), |entrant| {
-        let p50 = match entrant {
-            Some(entrant) => number(&load.run_on(entrant, WINDOW, "")?, "/latency_ms/p50")?,
-            None => device::measure(&options.scratch, 0.0)?.served_p50_ms,
+        let Some(entrant) = entrant else {
+            let inline = bare_small::round_trip_ms(&options.scratch, true)?;
+            let ring = bare_small::round_trip_ms(&options.scratch, false)?;
+            return Ok(vec![("p50", inline), ("ring-p50", ring)]);
         };
-        Ok(vec![("p50", p50)])
+        let pid = entrant.brokers[0].pid()?;
+        let found = load.run_on(entrant, WINDOW, &format!(" --pid {pid}"))?;
+        let p50 = number(&found, "/latency_ms/p50")?;
+        let mut measures =
+            vec![("p50", p50), ("requests", number(&found, "/broker/requests_per_cpu_s")?)];
+        measures.extend((entrant.name == RING).then_some(("ring-p50", p50)));
+        rustix::fs::sync();
+        Ok(measures)
     })?;
     load.end(contest)
 }
@@ -43,39 +63,70 @@ pub(super) fn groups(contest: &mut Contest<'_>, load: &Load) -> Result<()> {
     load.end(contest)
 }
 
+/// Measures a light load's p99 before and after `burst`.
+fn around(
+    p99: impl Fn(Duration) -> Result<f64>,
+    burst: impl Fn() -> Result<()>,
+) -> Result<Measures> {
+    p99(WINDOW)?;
+    thread::sleep(REST);
+    let quiet = p99(BURST)?;
+    burst()?;
+    let after = p99(BURST)?;
+    Ok(vec![("p99", after), ("quiet-p99", quiet), ("slowdown", after / quiet)])
+}
+
 pub(super) fn after_burst(contest: &mut Contest<'_>, load: &Load) -> Result<()> {
-    let (options, burst) = (contest.options, format!("{WIDEST} --topic {}-wide", load.name));
-    contest.interleave(load.name, (&[BEFORE, RING], options.rounds.div_ceil(3).max(2)), |it| {
-        let entrant = it.context("no broker")?.twin(options)?;
-        let p99 = |time| number(&load.run_on(&entrant, time, "")?, "/latency_ms/p99");
-        p99(WINDOW)?;
-        thread::sleep(REST);
-        let quiet = p99(BURST)?;
-        entrant.bench(BURST.as_secs_f64(), &burst)?;
-        let after = p99(BURST)?;
-        drop(entrant);
-        rustix::fs::sync();
-        Ok(vec![("p99", after), ("quiet-p99", quiet), ("slowdown", after / quiet)])
+    let (dir, burst) = (&contest.options.scratch, format!("{WIDEST} --topic {}-wide", load.name));
+    contest.interleave_fresh(load.name, |entrant| match entrant {
+        Some(entrant) => around(
+            |time| number(&load.run_on(&entrant, time, "")?, "/latency_ms/p99"),
+            || entrant.bench(BURST.as_secs_f64(), &burst).map(drop),
+        ),
+        None => {
+            let files = bare_small::Directories::create(dir, 1000)?;
+            around(|time| bare::write_p99(dir, time), || files.burst(BURST))
+        }
     })
 }
 
+/// Sends one record to each partition, in one request.
+fn write_to_all(entrant: &Entrant, topic: &str) -> Result<()> {
+    let records = Some(Batch::of(vec![Record::value("x").at(now_ms())]).bytes().into());
+    let part =
+        |index| PartitionProduceData::default().with_index(index).with_records(records.clone());
+    let parts = (0..NEW_PARTITIONS.cast_signed()).map(part).collect();
+    let topic = TopicProduceData::default().with_name(topic_name(topic)).with_partition_data(parts);
+    let request = ProduceRequest::default()
+        .with_acks(-1)
+        .with_timeout_ms(TIMEOUT.as_millis().try_into()?)
+        .with_topic_data(vec![topic]);
+    let mut client = Client::connect(&entrant.bootstrap())?.with_patience(TIMEOUT)?;
+    let response = client.try_call(9, &request)?;
+    let mut parts = response.responses.into_iter().flat_map(|it| it.partition_responses);
+    parts.try_for_each(|part| success("Produce", part.error_code))
+}
+
+fn seconds(step: impl FnOnce() -> Result<()>) -> Result<f64> {
+    let start = Instant::now();
+    step().map(|()| start.elapsed().as_secs_f64())
+}
+
 pub(super) fn new_partitions(contest: &mut Contest<'_>, load: &Load) -> Result<()> {
-    let (options, topic) = (contest.options, load.name);
-    contest.interleave(load.name, (&[BEFORE, RING], options.rounds.div_ceil(3).max(2)), |it| {
-        let mut entrant = it.context("no broker")?.twin(options)?;
-        // A controller rejects a request that needs more than 10,000 metadata records.
-        entrant.kelda(&format!("topic create {topic} -p 5000"))?;
-        entrant.kelda(&format!("topic alter {topic} --partitions 10000"))?;
-        kelda_tools::bench::wait_until_served(&entrant.bootstrap(), topic)
-            .map_err(|error| anyhow::anyhow!("{error}"))?;
-        rustix::fs::sync();
-        let start = Instant::now();
-        // The run ends with the responses to its first ten requests.
-        let shape = "-p 10000 --partitions-per-request 1000 -n 1 -i 10";
-        entrant.bench(0.01, &format!("produce -a all -r 1 --topic {topic} {shape}"))?;
-        let written = start.elapsed();
-        entrant.brokers[0].stop()?;
-        let stopped = start.elapsed() - written;
-        Ok(vec![("first-write", written.as_secs_f64()), ("shutdown", stopped.as_secs_f64())])
+    let (dir, topic) = (&contest.options.scratch, load.name);
+    contest.interleave_fresh(load.name, |entrant| {
+        let (written, stopped) = if let Some(mut entrant) = entrant {
+            for command in creation_commands(topic, NEW_PARTITIONS) {
+                entrant.kelda(&command)?;
+            }
+            kelda_tools::bench::wait_until_served(&entrant.bootstrap(), topic)
+                .map_err(|error| anyhow::anyhow!("{error}"))?;
+            rustix::fs::sync();
+            (seconds(|| write_to_all(&entrant, topic))?, seconds(|| entrant.brokers[0].stop())?)
+        } else {
+            let files = bare_small::Directories::create(dir, NEW_PARTITIONS)?;
+            (seconds(|| files.first_write())?, seconds(|| files.close())?)
+        };
+        Ok(vec![("first-write", written), ("shutdown", stopped)])
     })
 }

@@ -2,10 +2,11 @@
 
 use std::fmt::Write;
 
-use super::Results;
-use super::broker::Kind;
-use super::metrics::METRICS;
-use super::report::ratio;
+use super::share;
+use crate::bench::Results;
+use crate::bench::broker::Kind;
+use crate::bench::metrics::METRICS;
+use crate::bench::report::ratio;
 
 const LABELS: f64 = 470.0;
 const BARS: f64 = 470.0;
@@ -16,8 +17,7 @@ const LEAST: f64 = 0.0625;
 const MOST: f64 = 256.0;
 
 fn x(ratio: f64) -> f64 {
-    let clamped = ratio.clamp(LEAST, MOST);
-    LABELS + BARS * (clamped / LEAST).ln() / (MOST / LEAST).ln()
+    LABELS + BARS * share(ratio, LEAST, MOST)
 }
 
 /// Bars of both disk engines for every number that both brokers have.
