@@ -85,7 +85,7 @@ const ROOTS: [&str; 5] = ["core", "lib", "main", "memory", "compat"];
 const STORAGE: [&str; 2] = [
     "copy dirs journal log set_aside checkpointer unsynced_topics durable_offsets small_files syncs unreadable \
         failure disk format mutation prefetch",
-    "checkpointer>log journal>dirs set_aside>dirs set_aside>log",
+    "journal>dirs set_aside>dirs set_aside>log",
 ];
 const CONTROLLER: [&str; 2] = [
     "restore repair requests controller driver core not_controller bootstrap identity observer peers raft mixed \

@@ -44,6 +44,18 @@ mod compat {
     }
 
     impl Pace {
+        /// Requests the checkpoints of [`Pace::select`] at once, and returns their number.
+        pub fn request_under_load<'a>(
+            &self,
+            call: u32,
+            load: Load,
+            logs: impl Iterator<Item = &'a mut Log>,
+        ) -> usize {
+            let mut due = self.select(call, load, logs.map(|log| (log.checkpoint_bytes(), log)));
+            due.iter_mut().for_each(|log| log.request_checkpoint());
+            due.len()
+        }
+
         /// As [`Pace::request_under_load`] without a load.
         pub fn request<'a>(&self, call: u32, logs: impl Iterator<Item = &'a mut Log>) -> usize {
             self.request_under_load(call, Load::default(), logs)

@@ -6,8 +6,11 @@ use std::time::Duration;
 
 use protocol_compat::ids::TopicPartition;
 use storage::checkpointer::{Load, Pace};
+use storage::log::Log;
 
 use crate::core::Core;
+use crate::partition::Partition;
+use crate::partition::steps::start_in_steps;
 use crate::runtime::stats::counters::Flow;
 
 /// Advances the recovery points in the background and writes the checkpoint files. Runs on the first core.
@@ -58,15 +61,10 @@ fn request_checkpoints(core: &Rc<Core>, call: u32, before: Load) -> Load {
     let mut unscanned = core.partitions.unscanned();
     // The files of many checkpoints could take the last free blocks.
     unscanned.retain(|partition| !partition.space.is_low());
-    let mut replicas: Vec<_> = unscanned.iter().map(|it| it.replica.borrow_mut()).collect();
-    pace.request_under_load(call, load, replicas.iter_mut().map(|replica| replica.log_mut()));
-    let unscanned_bytes = replicas.iter().map(|it| it.log().unscanned_bytes()).sum();
-    for (partition, replica) in unscanned.iter().zip(replicas) {
-        if !replica.log().is_idle() {
-            core.partitions.mark_dirty(core, partition);
-        }
-    }
-    pace.visited(load, unscanned_bytes)
+    let bytes_of = |it: &Rc<Partition>| it.replica.borrow().log().checkpoint_bytes();
+    let due = pace.select(call, load, unscanned.iter().map(|it| (bytes_of(it), Rc::downgrade(it))));
+    start_in_steps(core, due, Log::request_checkpoint);
+    pace.visited(load, unscanned.iter().map(|it| it.replica.borrow().log().unscanned_bytes()).sum())
 }
 
 fn note_positions(core: &Core) {

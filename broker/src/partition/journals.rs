@@ -116,13 +116,10 @@ impl Journals {
         let done = hosted.journal.borrow_mut().write_done(id, completion.result.map(drop));
         let owners = done.inspect_err(|error| hosted.fail(core, error)).ok()?;
         let owners: Vec<_> = owners.into_iter().filter_map(|owner| owner.upgrade()).collect();
-        for group in owners.chunks(prefetch::GROUP_MAX) {
-            prefetch::group(group.iter().map(Rc::as_ref));
-            for partition in group.iter().filter(|it| !it.replica.borrow().is_offline()) {
-                hosted.journal.borrow().acknowledge(partition.replica.borrow_mut().log_mut());
-                progress(core, partition);
-                partition.stepped.notify_waiters();
-            }
+        for partition in prefetch::each(&owners).filter(|it| !it.replica.borrow().is_offline()) {
+            hosted.journal.borrow().acknowledge(partition.replica.borrow_mut().log_mut());
+            progress(core, partition);
+            partition.stepped.notify_waiters();
         }
         None
     }

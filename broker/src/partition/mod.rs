@@ -28,6 +28,7 @@ mod repair;
 mod restoring;
 mod schema_ids;
 pub(crate) mod scrubber;
+pub(crate) mod steps;
 pub mod topic;
 mod write_pacing;
 mod write_rounds;
@@ -506,12 +507,9 @@ impl Partitions {
         }
         let dirty = std::mem::take(&mut *self.dirty.borrow_mut());
         let any = !dirty.is_empty();
-        for group in dirty.chunks(prefetch::GROUP_MAX) {
-            prefetch::group(group.iter().map(Rc::as_ref));
-            for partition in group {
-                partition.dirty.set(false);
-                log_io::start_io(core, partition);
-            }
+        for partition in prefetch::each(&dirty) {
+            partition.dirty.set(false);
+            log_io::start_io(core, partition);
         }
         any
     }

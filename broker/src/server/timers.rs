@@ -7,6 +7,7 @@ use crate::coordination::host;
 use crate::core::Core;
 use crate::core::alarms::Alarm;
 use crate::net::CloseReason;
+use crate::partition::steps::start_in_steps;
 use crate::remote_log;
 use crate::runtime::clock::monotonic;
 use crate::runtime::placement::CoreId;
@@ -139,15 +140,21 @@ fn expire_produces(core: &Rc<Core>) {
 }
 
 fn tick_partitions(core: &Rc<Core>) {
-    let mut removed = Vec::new();
+    let (mut removed, mut buffered) = (Vec::new(), Vec::new());
     core.partitions.tick(|partition| {
         partition.check_clock(core);
         partition.replica.borrow_mut().log_mut().tick(core.wall_clock());
-        core.partitions.poll_log(core, partition);
+        if partition.replica.borrow().log().has_idle_write_buffer() {
+            buffered.push(Rc::downgrade(partition));
+        } else {
+            core.partitions.poll_log(core, partition);
+        }
         remote_log::replicas::visit(core, partition);
         removed.extend(partition.removed());
         crate::replication::alter_partition::check_lag(core, partition);
     });
+    // The end of a burst leaves thousands of buffers, whose writes would stall the core.
+    start_in_steps(core, buffered, |_| ());
     host::tell_removed(core, removed);
 }
 

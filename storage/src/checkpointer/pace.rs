@@ -1,8 +1,6 @@
 //! Says which logs should advance their recovery points.
 
-use crate::log::Log;
-
-/// When a log should be checkpointed in the background ([`Log::request_checkpoint`]).
+/// When a log should be checkpointed in the background (`Log::request_checkpoint`).
 ///
 /// A restart after a crash verifies what stands above the recovery points, at about 2 GB/s a thread when it is in the page
 /// cache. The bound on that is shared by the logs that have something unscanned, so that a restart stays within 0.3 s also
@@ -13,7 +11,7 @@ pub struct Pace {
     pub total_bytes: u64,
     /// No log is checkpointed for less than this, unless the total is exceeded...
     pub log_bytes_min: u64,
-    /// ... or so many calls of [`Pace::request_under_load`] have passed.
+    /// ... or so many calls of [`Pace::select`] have passed.
     pub idle_calls: u32,
 }
 
@@ -21,6 +19,10 @@ pub struct Pace {
 const SMALL_LOGS_MAX: usize = 128;
 /// How many logs below the threshold are checkpointed at a time while the total is exceeded.
 const EXCESS_LOGS_MAX: usize = 1024;
+/// Under a light load, a call checkpoints this many of them,
+const PACED_LOGS_MIN: usize = 32;
+/// or this fraction of all logs with unscanned bytes.
+const PACED_LOGS_DIVISOR: usize = 64;
 /// Up to this many logs with unscanned bytes are visited at every call.
 const VISITED_LOGS_MAX: usize = 1000;
 
@@ -29,6 +31,8 @@ const VISITED_LOGS_MAX: usize = 1000;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Load {
     appended_bytes: u64,
+    /// The bytes that were appended between the last two calls.
+    recent_bytes: u64,
     allowed_bytes: u64,
     /// No checkpoint is urgent before `appended_bytes` reaches this.
     next_visit_bytes: u64,
@@ -43,10 +47,12 @@ impl Load {
     /// that an idle core is soon within [`Pace::total_bytes`] again.
     #[must_use]
     pub fn next(self, appended_bytes: u64) -> Self {
-        let recent = appended_bytes.saturating_sub(self.appended_bytes).saturating_mul(Self::CALLS);
+        let recent_bytes = appended_bytes.saturating_sub(self.appended_bytes);
+        let allowed_bytes = recent_bytes.saturating_mul(Self::CALLS);
         Self {
             appended_bytes,
-            allowed_bytes: recent.clamp(self.allowed_bytes / 4, Self::BYTES_MAX),
+            recent_bytes,
+            allowed_bytes: allowed_bytes.clamp(self.allowed_bytes / 4, Self::BYTES_MAX),
             ..self
         }
     }
@@ -74,41 +80,35 @@ impl Pace {
         Load { next_visit_bytes: load.appended_bytes.saturating_add(room), ..load }
     }
 
-    /// Asks the logs of a core for the checkpoints that are due; how many. Call about once a second with a counter of the
-    /// calls. Small logs may together leave as much unscanned as the load allows.
-    pub fn request_under_load<'a>(
-        &self,
-        call: u32,
-        load: Load,
-        logs: impl Iterator<Item = &'a mut Log>,
-    ) -> usize {
-        // The journal decides when deferred appends are written.
-        let logs =
-            logs.filter(|log| !log.has_deferred_appends()).map(|log| (log.unscanned_bytes(), log));
-        let mut dirty: Vec<(u64, &mut Log)> = logs.filter(|(bytes, _)| *bytes > 0).collect();
+    /// The logs of a core whose checkpoints are due, given each with its `Log::checkpoint_bytes`.
+    /// Call about once a second with a counter of the calls.
+    ///
+    /// Small logs may together leave as much unscanned as the load allows. Their checkpoints cover
+    /// twice the recent appends, so they keep up with a load, and follow a burst at a slow pace.
+    pub fn select<T>(&self, call: u32, load: Load, logs: impl Iterator<Item = (u64, T)>) -> Vec<T> {
+        let mut dirty: Vec<(u64, T)> = logs.filter(|(bytes, _)| *bytes > 0).collect();
         let share = self.total_bytes / (dirty.len().max(1) as u64);
         let threshold = share.max(self.log_bytes_min);
         let large = dirty.iter().filter(|(bytes, _)| *bytes >= threshold).count();
         let small = if call.is_multiple_of(self.idle_calls.max(1)) { SMALL_LOGS_MAX } else { 0 };
-        let mut left: u64 = dirty.iter().map(|it| it.0).filter(|bytes| *bytes < threshold).sum();
+        let total: u64 = dirty.iter().map(|it| it.0).filter(|bytes| *bytes < threshold).sum();
         // Going well below the total leaves room for what arrives until the next call.
         let allowed = self.total_bytes.max(load.allowed_bytes);
-        let target = if left > allowed { allowed / 2 } else { left };
-        if large + small == 0 && left == target {
-            return 0;
+        let surplus = if total > allowed { total - allowed / 2 } else { 0 };
+        if large + small == 0 && surplus == 0 {
+            return Vec::new();
         }
         // A checkpoint takes several syncs, so the largest logs take turns.
         dirty.sort_by_key(|(bytes, _)| std::cmp::Reverse(*bytes));
-        let mut excess = 0;
+        let paced = PACED_LOGS_MIN.max(dirty.len() / PACED_LOGS_DIVISOR);
+        let (mut covered, mut excess) = (0, 0);
         for (bytes, _) in dirty[large..].iter().take(EXCESS_LOGS_MAX) {
-            if left <= target {
+            if covered >= surplus || (excess >= paced && covered / 2 >= load.recent_bytes) {
                 break;
             }
-            (left, excess) = (left - bytes, excess + 1);
+            (covered, excess) = (covered + bytes, excess + 1);
         }
-        dirty.truncate(large + small.max(excess));
-        dirty.iter_mut().for_each(|(_, log)| log.request_checkpoint());
-        dirty.len()
+        dirty.into_iter().take(large + small.max(excess)).map(|(_, log)| log).collect()
     }
 }
 
@@ -125,6 +125,36 @@ mod tests {
         assert!(pace.is_visit_due(1, load, VISITED_LOGS_MAX));
         assert!(pace.is_visit_due(pace.idle_calls, load, many));
         assert!(pace.is_visit_due(1, pace.visited(load, pace.total_bytes), many));
+    }
+
+    /// The checkpoints of each call for 1,000 logs that each get these appends, and the most
+    /// bytes that were unscanned.
+    fn checkpoints(appended_kib: impl Iterator<Item = u64>) -> (Vec<usize>, u64) {
+        let (pace, mut load, mut total) = (Pace::default(), Load::default(), 0);
+        let (mut logs, mut counts, mut peak) = ([0_u64; 1000], Vec::new(), 0);
+        for kib in appended_kib {
+            logs = logs.map(|bytes| bytes + (kib << 10));
+            total += 1000 * (kib << 10);
+            load = load.next(total);
+            peak = peak.max(logs.iter().sum());
+            let due = pace.select(1, load, logs.into_iter().zip(0..));
+            due.iter().for_each(|at: &usize| logs[*at] = 0);
+            counts.push(due.len());
+        }
+        (counts, peak)
+    }
+
+    #[test]
+    fn checkpoints_follow_a_burst_slowly_and_then_end() {
+        let (counts, _) = checkpoints([100; 10].into_iter().chain([0; 40]));
+        assert_eq!(counts.iter().max(), Some(&PACED_LOGS_MIN));
+        assert!(counts.iter().sum::<usize>() > 860 && counts.ends_with(&[0; 5]), "{counts:?}");
+    }
+
+    #[test]
+    fn checkpoints_keep_up_with_a_lasting_load() {
+        let (_, peak) = checkpoints([200; 200].into_iter());
+        assert!(peak <= Load::BYTES_MAX + 1000 * (200 << 10), "{peak}");
     }
 
     #[test]

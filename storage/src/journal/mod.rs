@@ -310,6 +310,7 @@ impl<O> Journal<O> {
         let mut owners = Vec::new();
         while let Some(mut frame) = self.in_flight.pop_front_if(|frame| frame.is_written) {
             self.durable += 1;
+            self.backlog.note_durable_frame();
             owners.append(&mut frame.owners);
         }
         Ok(owners)

@@ -19,10 +19,6 @@ use crate::format::names::LOG_SUFFIX;
 use crate::set_aside::{Reason, create_for_entries, warn_unreplayed};
 
 impl Log {
-    pub(crate) fn has_deferred_appends(&self) -> bool {
-        self.writer.is_deferred()
-    }
-
     /// The size of the staged batches, if they may join a deferred buffer of at most `limit` bytes.
     pub(crate) fn deferrable_bytes(&self, limit: usize) -> Option<usize> {
         let is_allowed = self.writer.staging.next_segment() == Some(self.writing.0)

@@ -277,6 +277,14 @@ impl Log {
         self.sync.want(upto, self.flushed);
     }
 
+    /// The unscanned bytes that a background checkpoint may cover. The journal decides when deferred
+    /// appends are written.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn checkpoint_bytes(&self) -> u64 {
+        if self.writer.is_deferred() { 0 } else { self.unscanned_bytes() }
+    }
+
     /// Asks for a checkpoint: data, indexes and producers durable up to what is staged now, after
     /// which [`Log::recovery_point`] stands there. See [`crate::checkpointer`].
     pub fn request_checkpoint(&mut self) {

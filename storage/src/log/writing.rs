@@ -189,6 +189,13 @@ impl Log {
         buffered.map(|appended| self.advance_written(appended)).is_some()
     }
 
+    /// Whether the next work is to write a buffer that no append has used for a whole tick.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_idle_write_buffer(&self) -> bool {
+        self.writer.has_buffer() && !self.writer.is_deferred() && self.writer.is_unused()
+    }
+
     /// The write that empties the buffer. No other write may be in flight.
     pub(super) fn buffer_write(&mut self) -> Option<LogIo> {
         if !self.writer.has_buffer() {

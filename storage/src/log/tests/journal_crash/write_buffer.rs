@@ -38,6 +38,7 @@ fn an_idle_log_and_an_early_response_empty_the_write_buffer() {
     process.commit(1);
     for expected in [5, 6] {
         process.logs[0].tick(NOW);
+        assert_eq!(process.logs[0].has_idle_write_buffer(), expected == 6);
         process.finish_work().expect("written");
         assert_eq!(batches_in_segment(&process), expected);
     }
