@@ -16,32 +16,35 @@ use protocol_compat::ids::{BrokerId, PartitionIndex, TopicId};
 use super::placement::{CoreId, Placement};
 
 /// A topic's replicas with one preferred leader share this many cores,
-const FIRST_CORES: usize = 16;
+const FIRST_CORES: usize = 12;
 /// until each of those has this many replicas. Each further core then gets as many.
-const REPLICAS_PER_CORE: usize = 4;
+const REPLICAS_PER_CORE: usize = 6;
 
-/// The replicas of one topic that have the same preferred leader.
-#[derive(Debug, Default)]
-struct Spread {
-    replicas: usize,
-    /// The cores that they have taken, in that order.
-    cores: Vec<CoreId>,
+/// The replicas that have the same preferred leader.
+#[derive(Debug)]
+struct Round {
+    /// The core that wins a tie.
+    first: usize,
+    /// How many replicas each core has got.
+    replicas: Vec<u64>,
 }
 
-impl Spread {
-    /// The core of one more replica: one that the topic has, or else `next_core`.
-    fn add(&mut self, core_count: usize, next_core: impl FnOnce() -> CoreId) -> CoreId {
-        let number = self.replicas;
-        if number >= core_count * REPLICAS_PER_CORE {
-            return next_core();
-        }
-        self.replicas += 1;
-        let is_early = number < FIRST_CORES * REPLICAS_PER_CORE;
-        let at = if is_early { number % FIRST_CORES } else { number / REPLICAS_PER_CORE };
-        if at == self.cores.len() {
-            self.cores.push(next_core());
-        }
-        self.cores[at]
+/// How many of one topic's replicas in a [`Round`] each core has.
+type Spread = BTreeMap<CoreId, usize>;
+
+impl Round {
+    /// Chooses the core with the fewest replicas of the topic, and then of all topics.
+    fn add(&mut self, placement: Placement, spread: &mut Spread) -> CoreId {
+        let may_widen = spread.len() < FIRST_CORES
+            || spread.values().all(|replicas| *replicas >= REPLICAS_PER_CORE);
+        let cores = (self.first as u64..).take(placement.count()).map(|it| placement.in_turn(it));
+        let core = cores
+            .filter(|core| may_widen || spread.contains_key(core))
+            .min_by_key(|core| (spread.get(core).copied(), self.replicas[core.index()]))
+            .expect("a broker has a core");
+        self.replicas[core.index()] += 1;
+        *spread.entry(core).or_default() += 1;
+        core
     }
 }
 
@@ -57,8 +60,8 @@ struct TopicOwners {
 #[derive(Debug, Default)]
 struct State {
     topics: BTreeMap<TopicId, TopicOwners>,
-    /// The turn of the next replica, by preferred leader.
-    turns: BTreeMap<Option<BrokerId>, u64>,
+    /// By preferred leader.
+    rounds: BTreeMap<Option<BrokerId>, Round>,
 }
 
 /// A replica keeps its core until its topic is deleted or the process ends. Each core caches the
@@ -81,22 +84,21 @@ impl Owners {
         index: PartitionIndex,
         preferred_leader: Option<BrokerId>,
     ) -> CoreId {
-        let State { topics, turns } = &mut *self.lock();
+        let State { topics, rounds } = &mut *self.lock();
         let TopicOwners { by_index, spreads, .. } = topics.entry(topic).or_default();
         let (at, core_count) = (position(index), self.placement.count());
         if by_index.len() <= at {
             by_index.resize(at + 1, None);
         }
-        let mut next_core = || {
+        *by_index[at].get_or_insert_with(|| {
             // Each leader's round starts 5/13 of the cores further, which keeps the rounds apart.
-            let start = (turns.len() * core_count * 5 / 13) as u64;
-            let turn = turns.entry(preferred_leader).or_insert(start);
-            *turn += 1;
-            self.placement.in_turn(*turn - 1)
-        };
-        *by_index[at].get_or_insert_with(|| match core_count {
-            ..=FIRST_CORES => next_core(),
-            _ => spreads.entry(preferred_leader).or_default().add(core_count, next_core),
+            let first = rounds.len() * core_count * 5 / 13;
+            let new_round = || Round { first, replicas: vec![0; core_count] };
+            let round = rounds.entry(preferred_leader).or_insert_with(new_round);
+            match core_count {
+                ..=FIRST_CORES => round.add(self.placement, &mut Spread::new()),
+                _ => round.add(self.placement, spreads.entry(preferred_leader).or_default()),
+            }
         })
     }
 
@@ -135,7 +137,7 @@ mod tests {
 
     #[test]
     fn the_replicas_of_each_leader_are_spread_evenly_for_any_counts() {
-        for (brokers, cores) in (1..=12).flat_map(|it| (1..=16).map(move |cores| (it, cores))) {
+        for (brokers, cores) in (1..=12).flat_map(|it| (1..=12).map(move |cores| (it, cores))) {
             let owners = Owners::new(Placement::new(cores));
             let mut counts = vec![vec![0; usize::from(cores)]; brokers];
             for index in 0..100_u8 {
@@ -163,12 +165,22 @@ mod tests {
 
     #[test]
     fn a_topic_takes_further_cores_of_a_large_machine_only_as_it_fills_them() {
-        assert_eq!(replicas_by_core(100, &[16]), [1; 16]);
-        assert_eq!(replicas_by_core(100, &[64]), [4; 16]);
-        assert_eq!(replicas_by_core(100, &[200]), [4; 50]);
+        assert_eq!(replicas_by_core(100, &[12]), [1; 12]);
+        assert_eq!(replicas_by_core(100, &[72]), [6; 12]);
+        assert_eq!(replicas_by_core(100, &[300]), [6; 50]);
         assert_eq!(replicas_by_core(100, &[1000]), [10; 100]);
-        assert_eq!(replicas_by_core(96, &[64; 6]), [4; 96]);
-        assert_eq!(replicas_by_core(100, &[1; 300]), [3; 100]);
+    }
+
+    #[test]
+    fn many_topics_of_any_sizes_load_all_cores_alike() {
+        for cores in [13, 16, 24, 32, 96, 100] {
+            for sizes in [[1, 1], [13, 13], [17, 17], [64, 12], [72, 1], [80, 200]] {
+                let counts = replicas_by_core(cores, &sizes.repeat(60));
+                let spread = counts.iter().max().unwrap() - counts.iter().min().unwrap();
+                assert_eq!(counts.len(), usize::from(cores));
+                assert!(spread <= REPLICAS_PER_CORE, "{sizes:?}: {counts:?}");
+            }
+        }
     }
 
     #[test]
