@@ -27,10 +27,13 @@ pub(crate) fn start_in_steps(core: &Rc<Core>, due: Vec<Weak<Partition>>, prepare
             }
             for partition in step.iter().filter_map(Weak::upgrade) {
                 let mut replica = partition.replica.borrow_mut();
-                if !replica.is_offline() && !core.shared.is_stopping() {
-                    prepare(replica.log_mut());
-                    core.partitions.mark_dirty(&core, &partition);
+                if replica.is_offline() {
+                    continue;
                 }
+                if !core.shared.is_stopping() {
+                    prepare(replica.log_mut());
+                }
+                core.partitions.mark_dirty(&core, &partition);
             }
         }
     });

@@ -4,7 +4,7 @@
 //! virtual disk: see `docs/decisions/0001`. A huge page is divided into slots of one size.
 //!
 //! All threads begin with one pool of pages. A thread that finds its pool locked moves to the next,
-//! so further pools hold memory only while threads contend.
+//! so a broker without contention uses only the first.
 
 #![allow(unsafe_code, reason = "the allocator cannot ask for huge pages; see the SAFETY notes")]
 

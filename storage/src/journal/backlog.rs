@@ -67,8 +67,8 @@ pub(super) struct Backlog<O> {
     ticks: u64,
     /// Replaces the usual number of concurrent syncs until the next tick.
     forced_syncs: Option<u64>,
-    /// The largest target since the lag was last within its target. Only a lag above this is urgent.
-    peak_target: u64,
+    /// The next sync is urgent once the journal has consumed this much.
+    urgent_bytes: u64,
     pacer: Pacer,
 }
 
@@ -79,7 +79,7 @@ impl<O> Default for Backlog<O> {
             waiting: VecDeque::new(),
             ticks: 0,
             forced_syncs: None,
-            peak_target: 0,
+            urgent_bytes: 0,
             pacer: Pacer::default(),
         }
     }
@@ -109,25 +109,30 @@ impl<O> Backlog<O> {
     }
 
     /// The next log that should sync its segment. Syncs delay frames, so they run one at a time
-    /// until they fall behind. The target falls with each log that a finished burst has left, but
-    /// that alone makes no sync urgent.
+    /// until they fall behind. New frames make twice as many syncs urgent as they need themselves.
+    /// The others are paced, unless the journal is nearly full.
     pub(super) fn next(&mut self, consumed_bytes: u64, capacity: u64, is_idle: bool) -> Option<O> {
         let (oldest, _) = self.waiting.front()?;
-        let logs = self.len() as u64;
-        let (lag, lag_max) = (consumed_bytes - oldest.consumed_bytes, (capacity / 2).max(1));
-        let target = (logs * BYTES_PER_SYNC).max(LAG_BYTES_MIN).min(lag_max);
-        let is_behind = lag >= target;
-        let peak = if is_behind { self.peak_target.clamp(target, lag_max) } else { target };
-        self.peak_target = peak;
-        let is_old = self.ticks - oldest.tick >= AGE_TICKS_MAX;
-        let allowed = match lag.checked_sub(peak) {
-            Some(excess) => (1 + SYNCS_MAX * excess / peak).min(SYNCS_MAX),
-            None => u64::from(is_idle || ((is_behind || is_old) && self.pacer.is_due())),
+        let (logs, lag) = (self.len() as u64, consumed_bytes - oldest.consumed_bytes);
+        let target = (logs * BYTES_PER_SYNC).max(LAG_BYTES_MIN).min(capacity / 2).max(1);
+        let excess = lag.checked_sub(target);
+        if excess.is_none() {
+            self.urgent_bytes = consumed_bytes;
+        }
+        let is_urgent = consumed_bytes >= self.urgent_bytes || lag >= capacity / 4 * 3;
+        let is_old = excess.is_some() || self.ticks - oldest.tick >= AGE_TICKS_MAX;
+        let allowed = match excess.filter(|_| is_urgent) {
+            Some(excess) => (1 + SYNCS_MAX * excess / target).min(SYNCS_MAX),
+            None => u64::from(is_idle || (is_old && self.pacer.is_due())),
         };
         let is_due = (self.syncing.len() as u64) < self.forced_syncs.unwrap_or(allowed);
         let (pinned, owner) = self.waiting.pop_front_if(|_| is_due)?;
         self.syncing.push(pinned);
         self.pacer.sync_started();
+        // A slow disk saves up for one round of concurrent syncs, and a paced sync leaves no debt.
+        let step = target / logs / 2;
+        let least = consumed_bytes.saturating_sub(SYNCS_MAX * step);
+        self.urgent_bytes = self.urgent_bytes.clamp(least, consumed_bytes) + step;
         Some(owner)
     }
 
@@ -152,51 +157,69 @@ mod tests {
     use super::*;
 
     const CAPACITY: u64 = 1 << 30;
-    const LOGS: u64 = 1000;
-    const BURST_BYTES: u64 = LOGS * BYTES_PER_SYNC;
+    const FRAMES_PER_TICK: u64 = 250;
 
-    /// Each log has written in turn, until the first one was due.
-    fn after_burst() -> (Backlog<u64>, Vec<Option<Pin>>) {
-        let mut backlog = Backlog::default();
-        let pins = (0..LOGS).map(|log| Some(backlog.pin(log, log, log * BYTES_PER_SYNC))).collect();
-        (backlog, pins)
+    /// Logs that write in turn, and whose syncs complete before the next frame.
+    #[derive(Default)]
+    struct Load {
+        backlog: Backlog<u64>,
+        pins: std::collections::BTreeMap<u64, Pin>,
+        consumed_bytes: u64,
+        writes: u64,
     }
 
-    /// Completes the syncs that start at once, and returns their number.
-    fn sync(backlog: &mut Backlog<u64>, pins: &mut [Option<Pin>], consumed_bytes: u64) -> u64 {
-        let logs =
-            Vec::from_iter(std::iter::from_fn(|| backlog.next(consumed_bytes, CAPACITY, false)));
-        for log in &logs {
-            pins[usize::try_from(*log).expect("small")].take().expect("pinned").release();
+    impl Load {
+        /// A tick in which each frame has batches of ten of these logs. Returns its syncs.
+        fn tick(&mut self, logs: u64, megabytes: u64) -> u64 {
+            let mut syncs = 0;
+            for _ in 0..FRAMES_PER_TICK {
+                for log in (self.writes..).take(10).map(|write| write % logs) {
+                    let pin = || self.backlog.pin(log, self.writes, self.consumed_bytes);
+                    self.pins.entry(log).or_insert_with(pin);
+                }
+                self.writes += 10;
+                self.consumed_bytes += (megabytes << 20) / FRAMES_PER_TICK;
+                self.backlog.note_durable_frame();
+                while let Some(log) = self.backlog.next(self.consumed_bytes, CAPACITY, false) {
+                    self.pins.remove(&log).expect("pinned").release();
+                    self.backlog.drop_released();
+                    syncs += 1;
+                }
+            }
+            self.backlog.tick();
+            syncs
         }
-        backlog.drop_released();
-        logs.len() as u64
+
+        fn lag(&self) -> u64 {
+            self.backlog
+                .waiting
+                .front()
+                .map_or(0, |(it, _)| self.consumed_bytes - it.consumed_bytes)
+        }
     }
 
     #[test]
     fn a_light_load_after_a_burst_meets_few_syncs_until_none_is_left() {
-        let (mut backlog, mut pins) = after_burst();
-        let mut consumed_bytes = BURST_BYTES;
-        for _tick in 0..30 {
-            let mut syncs = 0;
-            for _frame in 0..250 {
-                consumed_bytes += 12 << 10;
-                backlog.note_durable_frame();
-                let started = sync(&mut backlog, &mut pins, consumed_bytes);
-                assert!(started <= 1 && sync(&mut backlog, &mut pins, consumed_bytes) == 0);
-                syncs += started;
-            }
-            assert!(syncs <= PACED_SYNCS_MIN, "{syncs}");
-            backlog.tick();
+        for burst_ticks in [1, 3, 10] {
+            let mut load = Load::default();
+            (0..burst_ticks).for_each(|_| _ = load.tick(1000, 100));
+            let syncs = Vec::from_iter((0..90).map(|_| load.tick(100, 3)));
+            assert!(syncs.iter().all(|it| *it <= PACED_SYNCS_MIN + 3), "{syncs:?}");
+            assert!(load.backlog.len() <= 100, "{syncs:?}");
         }
-        assert_eq!(backlog.len(), 0);
     }
 
     #[test]
-    fn syncs_that_fall_behind_a_heavy_load_are_not_paced() {
-        let (mut backlog, mut pins) = after_burst();
-        assert_eq!(sync(&mut backlog, &mut pins, BURST_BYTES), 1);
-        assert_eq!(sync(&mut backlog, &mut pins, BURST_BYTES), 0);
-        assert_eq!(sync(&mut backlog, &mut pins, 3 * BURST_BYTES), SYNCS_MAX);
+    fn syncs_keep_up_with_a_heavy_load_whatever_came_before() {
+        for logs in [6, 100, 1000, 10_000] {
+            let mut load = Load::default();
+            (0..10).for_each(|_| _ = load.tick(1000, 100));
+            (0..20).for_each(|_| _ = load.tick(logs, 100));
+            let lag_max = (2 * (logs * BYTES_PER_SYNC).max(LAG_BYTES_MIN)).min(CAPACITY / 5 * 4);
+            for _ in 0..10 {
+                load.tick(logs, 100);
+                assert!(load.lag() <= lag_max, "{logs} logs: {}", load.lag());
+            }
+        }
     }
 }

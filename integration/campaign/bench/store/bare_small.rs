@@ -27,6 +27,7 @@ const FRAME_BYTES: usize = 256 << 10;
 const JOURNAL_BYTES: u64 = 24 << 20;
 /// A partition's batches go to the page cache in pieces of this size, and each piece is synced.
 const PIECE_BYTES: usize = 512 << 10;
+const SYNC_INTERVAL: Duration = Duration::from_millis(20);
 const FRAME: Ticket = Ticket(u64::MAX);
 
 /// A server that journals batches, and appends them to their partitions' files in the background.
@@ -186,13 +187,22 @@ impl Directories {
     }
 
     /// Writes for `time`, and leaves as much in the page cache as the journal's backlog does.
-    pub(super) fn burst(&self, time: Duration) -> Result<()> {
+    /// Returns the thread that syncs those files during the same time again, at the journal's pace.
+    pub(super) fn burst(&self, time: Duration) -> Result<thread::JoinHandle<io::Result<()>>> {
         let (start, bytes) = (Instant::now(), vec![0x5a; 128 << 10]);
         let write = |dir: &Path| overwrite(&dir.join("log"), &bytes);
         while start.elapsed() < time {
             self.durably(write)?;
         }
-        Ok((0..self.count).try_for_each(|number| write(&self.root.join(number.to_string())))?)
+        let dirs = Vec::from_iter((0..self.count).map(|it| self.root.join(it.to_string())));
+        dirs.iter().try_for_each(|dir| write(dir))?;
+        let end = Instant::now() + time;
+        Ok(thread::spawn(move || {
+            dirs.iter().take_while(|_| Instant::now() < end).try_for_each(|dir| {
+                thread::sleep(SYNC_INTERVAL);
+                File::open(dir.join("log"))?.sync_data()
+            })
+        }))
     }
 }
 

@@ -66,7 +66,7 @@ pub(super) fn groups(contest: &mut Contest<'_>, load: &Load) -> Result<()> {
 /// Measures a light load's p99 before and after `burst`.
 fn around(
     p99: impl Fn(Duration) -> Result<f64>,
-    burst: impl Fn() -> Result<()>,
+    burst: impl FnOnce() -> Result<()>,
 ) -> Result<Measures> {
     p99(WINDOW)?;
     thread::sleep(REST);
@@ -85,7 +85,11 @@ pub(super) fn after_burst(contest: &mut Contest<'_>, load: &Load) -> Result<()> 
         ),
         None => {
             let files = bare_small::Directories::create(dir, 1000)?;
-            around(|time| bare::write_p99(dir, time), || files.burst(BURST))
+            let mut syncs = None;
+            let burst = || files.burst(BURST).map(|thread| syncs = Some(thread));
+            let measures = around(|time| bare::write_p99(dir, time), burst)?;
+            syncs.and_then(|it| it.join().ok()).context("the syncs panicked")??;
+            Ok(measures)
         }
     })
 }
