@@ -135,7 +135,7 @@ fn a_failed_sync_of_a_group_fails_its_jobs_unless_it_precedes_their_writes() {
         check(&disk.power_loss(PowerLoss::DropUnsynced), &flushed);
         result.is_err()
     };
-    // Each group starts with a sync. Then the first appends take five, and the closes nine.
-    let expected = [&[false][..], &[true; 5], &[false], &[true; 9], &[false]].concat();
-    assert_eq!(Vec::from_iter((0..17).map(fail)), expected);
+    // Each group starts with a sync. Then the first appends take five, and the closes eight.
+    let expected = [&[false][..], &[true; 5], &[false], &[true; 8], &[false]].concat();
+    assert_eq!(Vec::from_iter((0..16).map(fail)), expected);
 }
