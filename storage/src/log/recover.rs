@@ -53,6 +53,9 @@ impl Loader<'_> {
             let trusts_cache = self.trusts_cache() && !self.is_suspect(segment);
             if !trusts_cache && position < u64::from(segment.written) {
                 self.uncache(segment, position)?;
+            } else if !trusts_cache && at == last && position > 0 {
+                // If the sync of a truncation has failed, appends to this cached block stay off the disk.
+                self.read_log(&segment.files, |file| file.drop_cached(position))?;
             }
             self.txn_trusted.push((base, if at == from { trusted } else { base }));
             let bad = self.scan(segment, position, next_base, trusts_cache)?;

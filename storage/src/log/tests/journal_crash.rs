@@ -446,6 +446,11 @@ fn a_power_failure_after_a_crashed_truncation_is_no_damage() {
 }
 
 #[test]
+fn appends_after_a_failed_sync_of_recovery_are_durable() {
+    run_deferring(5194, 80);
+}
+
+#[test]
 fn no_crash_loses_a_journaled_record_or_restores_a_truncated_one() {
     let failed = seeds(60).filter(|seed| std::panic::catch_unwind(|| run(*seed)).is_err());
     assert_eq!(failed.take(8).collect::<Vec<_>>(), [0; 0], "failed seeds; run one with KELDA_SEED");
