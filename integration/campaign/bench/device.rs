@@ -13,7 +13,7 @@ use storage::disk::{FileRef, FileSystem};
 use super::bare;
 use super::limits::{pair, quantile_ms};
 
-const BLOCK: usize = 4096;
+pub(crate) const BLOCK: usize = 4096;
 const FILE_BYTES: usize = 64 << 20;
 const STEP_BYTES: usize = 4 << 20;
 

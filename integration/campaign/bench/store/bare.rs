@@ -19,9 +19,9 @@ use storage::disk::{
 };
 
 use super::clients::client;
+use crate::bench::device::BLOCK;
 use crate::bench::limits::{pair, quantile_ms};
 
-pub(super) const BLOCK: usize = 4096;
 /// About 500 records of 100 bytes.
 const BATCH_BYTES: usize = 55_000;
 const PARTITIONS: usize = 6;
@@ -60,17 +60,17 @@ pub(super) fn wait(
 /// Sends a batch for each byte of a response. Returns megabytes and seconds.
 pub(super) fn keep_in_flight(
     mut socket: TcpStream,
-    batch_bytes: usize,
+    batch: &[u8],
     in_flight: usize,
     time: Duration,
 ) -> Result<(f64, f64)> {
-    let (start, batch, mut count) = (Instant::now(), vec![0x5a; batch_bytes], 0);
-    (0..in_flight).try_for_each(|_| socket.write_all(&batch))?;
+    let (start, mut count) = (Instant::now(), 0);
+    (0..in_flight).try_for_each(|_| socket.write_all(batch))?;
     while start.elapsed() < time {
-        socket.read_exact(&mut [0]).and_then(|()| socket.write_all(&batch))?;
+        socket.read_exact(&mut [0]).and_then(|()| socket.write_all(batch))?;
         count += 1;
     }
-    Ok(((count * batch_bytes) as f64 / 1e6, start.elapsed().as_secs_f64()))
+    Ok(((count * batch.len()) as f64 / 1e6, start.elapsed().as_secs_f64()))
 }
 
 struct Partition {
@@ -122,8 +122,8 @@ pub(super) fn produce(
             drop(if replicas > 1 { scope.spawn(drain) } else { scope.spawn(client(drain)) });
             sinks.push(sink);
         }
-        let sender =
-            scope.spawn(client(move || keep_in_flight(producer, BATCH_BYTES, in_flight, time)));
+        let batch = vec![0x5a; BATCH_BYTES];
+        let sender = scope.spawn(client(move || keep_in_flight(producer, &batch, in_flight, time)));
         let (mut received, mut acknowledged, mut done) = (0, 0, Vec::new());
         loop {
             if wait(&mut *engine, Some(&socket), &mut done)? {

@@ -1,6 +1,7 @@
 //! Bare programs for the loads of [`super::small`]. They do the IO that Kelda's formats need.
 
 use std::fs::{self, File};
+use std::hint::black_box;
 use std::io::{self, Read, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -8,31 +9,40 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow};
-use protocol_compat::batch::crc32c;
+use protocol_compat::batch::{BATCH_OVERHEAD_BYTES, crc32c};
+use protocol_compat::compression::{Codec, Unpacker};
 use storage::disk::plain::PlainFs;
 use storage::disk::{
     Buffer, Completion, EngineSetting, FileRef, FileSystem, Op, OpenMode, Ticket, open_engine,
 };
 
-use super::bare::{BLOCK, keep_in_flight, wait};
+use super::bare::{keep_in_flight, wait};
 use super::clients::client;
-use crate::bench::device;
+use crate::bench::device::{self, BLOCK};
 use crate::bench::limits::{pair, quantile_ms};
 
-/// About 150 records of 100 bytes.
-const BATCH_BYTES: usize = 16_500;
 const IN_FLIGHT: usize = 10;
-const PARTITIONS: usize = 6;
-const FRAME_BYTES: usize = 256 << 10;
 const JOURNAL_BYTES: u64 = 24 << 20;
-/// A partition's batches go to the page cache in pieces of this size, and each piece is synced.
-const PIECE_BYTES: usize = 512 << 10;
+/// A partition's file is synced after this many bytes.
+const SYNC_BYTES: usize = 512 << 10;
+/// The write buffers of all partitions together.
+const BUFFER_BYTES: usize = 64 << 20;
 const SYNC_INTERVAL: Duration = Duration::from_millis(20);
 const FRAME: Ticket = Ticket(u64::MAX);
 
+/// The requests of a load.
+pub(super) struct Requests {
+    /// A batch that a broker has stored under that load.
+    pub(super) batch: Vec<u8>,
+    pub(super) codec: Codec,
+    pub(super) batches_per_request: usize,
+    pub(super) partitions: usize,
+}
+
 /// A server that journals batches, and appends them to their partitions' files in the background.
-pub(super) struct Journaled {
-    dir: PathBuf,
+pub(super) struct Journaled<'a> {
+    dir: &'a Path,
+    requests: &'a Requests,
     journal: FileRef,
     partitions: Vec<Partition>,
 }
@@ -43,36 +53,51 @@ struct Partition {
     buffer: Vec<u8>,
 }
 
-impl Journaled {
-    pub(super) fn create(dir: &Path) -> Result<Self> {
+impl<'a> Journaled<'a> {
+    pub(super) fn create(dir: &'a Path, requests: &'a Requests) -> Result<Self> {
         let (path, journal) = (dir.join("bare"), device::written_file(dir, JOURNAL_BYTES)?);
         let partition = |_| {
             let file = PlainFs.open(&path, OpenMode::Truncate)?;
             fs::remove_file(&path).map(|()| Partition { file, position: 0, buffer: Vec::new() })
         };
-        let partitions = (0..PARTITIONS).map(partition).collect::<io::Result<_>>()?;
-        Ok(Self { dir: dir.to_owned(), journal, partitions })
+        let partitions = (0..requests.partitions).map(partition).collect::<io::Result<_>>()?;
+        Ok(Self { dir, requests, journal, partitions })
     }
 
     /// Returns megabytes and seconds.
     pub(super) fn serve(&mut self, time: Duration) -> Result<(f64, f64)> {
-        let mut engine = open_engine(EngineSetting::Auto, &self.dir)?.0;
+        let Requests { batch, codec, batches_per_request, partitions } = self.requests;
+        let request = batch.repeat(*batches_per_request);
+        let request_bytes = request.len();
+        let frame_bytes = (IN_FLIGHT * request_bytes).next_power_of_two();
+        let piece_bytes = (BUFFER_BYTES / partitions.next_power_of_two()).min(SYNC_BYTES);
+        let mut engine = open_engine(EngineSetting::Auto, self.dir)?.0;
         let (producer, mut socket) = pair()?;
         let sender =
-            thread::spawn(client(move || keep_in_flight(producer, BATCH_BYTES, IN_FLIGHT, time)));
-        let (mut frame, mut position, mut done) = (Buffer::new(FRAME_BYTES), 0, Vec::new());
+            thread::spawn(client(move || keep_in_flight(producer, &request, IN_FLIGHT, time)));
+        let (mut frame, mut position, mut done) = (Buffer::new(frame_bytes), 0, Vec::new());
         let (mut received, mut queued, mut writing) = (0, 0, 0);
+        let mut unpacker = Unpacker::default();
         loop {
             if wait(&mut *engine, Some(&socket), &mut done)? {
-                let batch = &mut frame.bytes()[queued * BATCH_BYTES..][..BATCH_BYTES];
-                if socket.read_exact(batch).is_err() {
+                let request = &mut frame.bytes()[queued * request_bytes..][..request_bytes];
+                if socket.read_exact(request).is_err() {
                     break;
                 }
-                std::hint::black_box(crc32c(batch));
-                if let Some(sync) = self.partitions[received % PARTITIONS].append(batch)? {
-                    engine.submit(Ticket(received as u64), sync);
+                for batch in request.chunks(batch.len()) {
+                    black_box(crc32c(batch));
+                    black_box(unpacker.unpack(
+                        *codec,
+                        &batch[BATCH_OVERHEAD_BYTES..],
+                        BUFFER_BYTES,
+                    )?);
+                    let partition = &mut self.partitions[received % partitions];
+                    if let Some(sync) = partition.append(batch, piece_bytes)? {
+                        engine.submit(Ticket(received as u64), sync);
+                    }
+                    received += 1;
                 }
-                (received, queued) = (received + 1, queued + 1);
+                queued += 1;
             }
             for Completion { ticket, result } in done.drain(..) {
                 result?;
@@ -82,31 +107,39 @@ impl Journaled {
                 }
             }
             if writing == 0 && queued > 0 {
-                let size = (queued * BATCH_BYTES).next_multiple_of(BLOCK);
-                let full = std::mem::replace(&mut frame, Buffer::new(FRAME_BYTES));
+                let size = (queued * request_bytes).next_multiple_of(BLOCK);
+                let full = std::mem::replace(&mut frame, Buffer::new(frame_bytes));
                 let (file, chunks) = (self.journal.clone(), vec![full.freeze(size)]);
                 engine.submit(FRAME, Op::Write { file, pos: position, chunks });
-                position = (position + size as u64) % (JOURNAL_BYTES - FRAME_BYTES as u64);
+                position = (position + size as u64) % (JOURNAL_BYTES - frame_bytes as u64);
                 writing = std::mem::take(&mut queued);
             }
         }
+        self.partitions.iter_mut().try_for_each(|it| it.write(it.buffer.len()))?;
         sender.join().map_err(|_| anyhow!("the producer panicked"))?
     }
 }
 
 impl Partition {
-    /// Returns the sync of the piece that this batch completes.
-    fn append(&mut self, batch: &[u8]) -> Result<Option<Op>> {
+    /// Returns the sync that this batch makes due.
+    fn append(&mut self, batch: &[u8], piece_bytes: usize) -> Result<Option<Op>> {
         self.buffer.extend_from_slice(batch);
-        if self.buffer.len() < PIECE_BYTES {
+        if self.buffer.len() < piece_bytes {
             return Ok(None);
         }
-        let mut rest = Vec::with_capacity(PIECE_BYTES + BATCH_BYTES);
-        rest.extend(self.buffer.drain(PIECE_BYTES..));
+        self.write(piece_bytes)?;
+        let is_due = self.position.is_multiple_of(SYNC_BYTES as u64);
+        Ok(is_due.then(|| Op::SyncData { file: self.file.clone() }))
+    }
+
+    /// Moves the first `bytes` of the buffer to the page cache.
+    fn write(&mut self, bytes: usize) -> io::Result<()> {
+        let mut rest = Vec::with_capacity(self.buffer.capacity());
+        rest.extend(self.buffer.drain(bytes..));
         self.file
             .write_all_at(&[std::mem::replace(&mut self.buffer, rest).into()], self.position)?;
-        self.position += PIECE_BYTES as u64;
-        Ok(Some(Op::SyncData { file: self.file.clone() }))
+        self.position += bytes as u64;
+        Ok(())
     }
 }
 

@@ -45,6 +45,7 @@ const fn on_three(load: Load) -> Load {
 const LARGE: &str = "produce -a all -r 500 -p 6";
 /// About the 16 KB of the Java producer's default batch.
 const DEFAULT: &str = "produce -a all -r 150 -p 6";
+const GZIP: &str = "produce -a all -r 150 -p 6 -z gzip";
 const PACED: &str = "paced -a all --rate 125 -r 10 -p 100 --partitions-per-request 10";
 const WIDE: &str = "produce -a all -r 10 -p 100 --partitions-per-request 50";
 pub(super) const WIDEST: &str = "produce -a all -r 10 -p 1000 --partitions-per-request 100";
@@ -65,7 +66,7 @@ pub(super) const ALL: &[Load] = &[
     ),
     load("batch-150", "6 partitions, 150 records a batch", DEFAULT, small::default_batches),
     load("tail-150", "the same, with a consumer at the tail", DEFAULT, with_consumer),
-    load("gzip", "150 records a batch, gzip", "produce -a all -r 150 -p 6 -z gzip", beside_kafka),
+    load("gzip", "150 records a batch, gzip", GZIP, small::default_batches),
     load(
         "batch-1",
         "6 partitions, 1 record a batch, 2 x 20",
@@ -83,7 +84,7 @@ pub(super) const ALL: &[Load] = &[
     load("burst", "25,000 records/s after a burst on 1,000 partitions", PACED, small::after_burst),
     load("acks-1", "500 records a batch, `acks=1`", "produce -a 1 -r 500", other),
     load("wide-100", "100 partitions, 10 records a batch", WIDE, other),
-    load("wide-1000", "1,000 partitions, 10 records a batch", WIDEST, other),
+    load("wide-1000", "1,000 partitions, 10 records a batch", WIDEST, small::many_partitions),
     load("new-10000", "10,000 new partitions", "", small::new_partitions),
     load("fetch-1m", "fetch from the page cache, 1 MiB", FETCH, other),
     load(
@@ -202,24 +203,12 @@ fn with_consumer(contest: &mut Contest<'_>, load: &Load) -> Result<()> {
 
 /// A load for which the earlier release is the only yardstick.
 fn other(contest: &mut Contest<'_>, load: &Load) -> Result<()> {
-    among(&[BEFORE, RING], contest, load)
-}
-
-fn beside_kafka(contest: &mut Contest<'_>, load: &Load) -> Result<()> {
-    among(&[KAFKA, BEFORE, RING], contest, load)
-}
-
-fn among(names: &[&str], contest: &mut Contest<'_>, load: &Load) -> Result<()> {
-    contest.interleave(load.name, (names, contest.options.rounds), |entrant| {
+    contest.interleave(load.name, (&[BEFORE, RING], contest.options.rounds), |entrant| {
         let entrant = entrant.context("no broker")?;
         if load.command.starts_with("fetch") {
             return load.fetch(entrant, "");
         }
-        let mut measures = throughput(|| load.transfer(entrant))?;
-        if load.name == "wide-1000" {
-            measures.push(("memory", entrant.brokers[0].resident_mb()?));
-        }
-        Ok(measures)
+        throughput(|| load.transfer(entrant))
     })?;
     load.end(contest)
 }

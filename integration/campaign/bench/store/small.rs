@@ -1,37 +1,78 @@
 //! The loads of small set-ups with default clients, where a sync before each response costs most.
 
+use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use integration::wire::Client;
 use integration::wire::batch::{Batch, Record, now_ms};
-use integration::wire::requests::topic_name;
+use integration::wire::requests::{fetch_request, topic_name};
 use integration::wire::router::success;
 use kafka_protocol::messages::ProduceRequest;
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
+use protocol_compat::batch::BatchIter;
+use protocol_compat::compression::Codec;
 
+use super::bare_small::Requests;
 use super::clients::throughput;
 use super::loads::{Load, WIDEST, WINDOW};
 use super::{BARE, BEFORE, Contest, Entrant, KAFKA, Measures, RING, bare, bare_small, fan_out};
 use crate::bench::produce::{creation_commands, number};
 
 const BURST: Duration = Duration::from_secs(10);
-/// Time for the work of the first writes to end.
+/// Time for the deferred work of earlier writes to end.
 const REST: Duration = Duration::from_secs(3);
 const TIMEOUT: Duration = Duration::from_secs(300);
 const NEW_PARTITIONS: u32 = 10_000;
 
 pub(super) fn default_batches(contest: &mut Contest<'_>, load: &Load) -> Result<()> {
     let options = contest.options;
+    let codec = if load.name == "gzip" { Codec::Gzip } else { Codec::None };
+    let batch = stored_batch(contest, load)?;
+    let requests = Requests { batch, codec, batches_per_request: 1, partitions: 6 };
     contest.interleave(load.name, (&[KAFKA, BEFORE, RING, BARE], options.rounds), |entrant| {
-        let Some(entrant) = entrant else {
-            let mut server = bare_small::Journaled::create(&options.scratch)?;
-            return throughput(|| server.serve(WINDOW));
-        };
+        let Some(entrant) = entrant else { return journaled(&options.scratch, &requests) };
         throughput(|| load.transfer(entrant))
     })?;
     load.end(contest)
+}
+
+pub(super) fn many_partitions(contest: &mut Contest<'_>, load: &Load) -> Result<()> {
+    let (options, batch) = (contest.options, stored_batch(contest, load)?);
+    let requests =
+        Requests { batch, codec: Codec::None, batches_per_request: 100, partitions: 1000 };
+    contest.interleave(load.name, (&[BEFORE, RING, BARE], options.rounds), |entrant| {
+        let Some(entrant) = entrant else { return journaled(&options.scratch, &requests) };
+        let mut resident_mb = 0.0;
+        let mut measures = throughput(|| {
+            let transferred = load.transfer(entrant);
+            resident_mb = entrant.brokers[0].resident_mb()?;
+            // The next entrant must not pay for the buffered writes and the syncs of this one.
+            thread::sleep(REST);
+            transferred
+        })?;
+        measures.push(("memory", resident_mb));
+        Ok(measures)
+    })?;
+    load.end(contest)
+}
+
+fn journaled(dir: &Path, requests: &Requests) -> Result<Measures> {
+    let mut server = bare_small::Journaled::create(dir, requests)?;
+    throughput(|| server.serve(WINDOW))
+}
+
+/// Runs the load on the last entrant, and returns its first batch.
+fn stored_batch(contest: &Contest<'_>, load: &Load) -> Result<Vec<u8>> {
+    let entrant = contest.entrants.last().context("no broker")?;
+    load.transfer(entrant)?;
+    let request = fetch_request(load.name, 0, 0);
+    let response = Client::connect(&entrant.bootstrap())?.try_call(12, &request)?;
+    let mut parts = response.responses.into_iter().flat_map(|it| it.partitions);
+    let records = parts.next().and_then(|it| it.records).unwrap_or_default();
+    let batch = BatchIter::new(&records).find_map(Result::ok).context("no batch was stored")?;
+    Ok(batch.bytes.to_vec())
 }
 
 pub(super) fn round_trip(contest: &mut Contest<'_>, load: &Load) -> Result<()> {
