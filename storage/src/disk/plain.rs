@@ -533,6 +533,12 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_long_write_ends_its_steps_at_multiples_of_their_size() {
+        assert_eq!(step_bytes(3 * STEP_BYTES as u64 + 100, 2 * STEP_BYTES), STEP_BYTES - 100);
+        assert_eq!(step_bytes(100, STEP_BYTES), STEP_BYTES, "a short write is not split");
+    }
+
+    #[test]
     fn what_is_cached_can_be_read_without_waiting() {
         let dir = tempfile::tempdir().expect("directory");
         let file = PlainFile::open(&dir.path().join("file"), OpenMode::Create).expect("file");
