@@ -186,7 +186,8 @@ impl Session<'_> {
             self.note(&format!("{name}.device-mb"), bare.mb_per_s);
             self.note(&format!("{name}.device-p50"), bare.p50_ms);
             self.note(&format!("{name}.served-p50"), bare.served_p50_ms);
-            if load.in_flight > 1 && load.partitions < 100 && pids.len() == 1 {
+            // That server has one file, and does not decompress.
+            if load.in_flight > 1 && load.partitions < 100 && pids.len() == 1 && name != "gzip" {
                 let cpu = device::appended_mb_per_cpu_s(&self.options.scratch, in_flight_mb)?;
                 self.note(&format!("{name}.served-cpu"), cpu);
             }

@@ -26,7 +26,7 @@ pub(crate) fn latency(results: &Results) -> Option<String> {
         return None;
     }
     for (at, (kind, colour)) in (0..).zip(COLOURS) {
-        let x = MARGIN + 130.0 * f64::from(at);
+        let x = MARGIN + 160.0 * f64::from(at);
         let _ = writeln!(body, r#"<text x="{x}" y="22" fill="{colour}">■ {}</text>"#, kind.title());
     }
     let (width, height) = (left - MARGIN / 2.0, PANEL.1 + 2.0 * MARGIN - 15.0);
