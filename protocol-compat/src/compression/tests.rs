@@ -96,6 +96,10 @@ fn streams_with_every_option_of_their_format_are_read() {
     let trailer = damaged.len() - 8;
     damaged[trailer] ^= 1;
     assert!(decompress(Codec::Gzip, &damaged.into(), 2 * data.len()).is_err());
+    // Java ignores a reserved flag, so this member is not trailing garbage.
+    let mut flagged = [&one[..], &one].concat();
+    flagged[one.len() + 3] |= 0x20;
+    assert!(decompress(Codec::Gzip, &flagged.into(), 2 * data.len()).is_err());
     check(Codec::Gzip, one, 1);
     check(Codec::Snappy, snap::raw::Encoder::new().compress_vec(&data).expect("compressed"), 1);
 }

@@ -11,6 +11,7 @@ use super::{Codec, CompressionError, lz4, xerial};
 
 /// 128 MiB: the largest window that Kafka's clients read.
 const ZSTD_WINDOW_LOG_MAX: u32 = 27;
+const GZIP_MAGIC_AND_METHOD: [u8; 3] = [0x1f, 0x8b, 8];
 /// Memory for a stream that does not say how large it is grows by this, or by the stream's own size.
 const STEP_BYTES: usize = 16 << 10;
 
@@ -99,7 +100,7 @@ impl Unpacker {
 fn gzip(data: &[u8], out: &mut Output) -> Result<(), CompressionError> {
     let failed = failed(Codec::Gzip);
     let mut member = GzDecoder::new(data);
-    let mut is_first = true;
+    let mut must_be_member = true;
     loop {
         match out.fill(data.len(), |room| member.read(room).map_err(&failed)) {
             Ok(0) => {
@@ -108,11 +109,12 @@ fn gzip(data: &[u8], out: &mut Output) -> Result<(), CompressionError> {
                     return Ok(());
                 }
                 member.reset(rest);
-                is_first = false;
+                // Java reads some headers that this decoder rejects, and would find more records.
+                must_be_member = rest.starts_with(&GZIP_MAGIC_AND_METHOD);
             }
             Ok(_) => {}
             // Java's reader takes no offence at other bytes after a member.
-            Err(_) if !is_first && member.header().is_none() => return Ok(()),
+            Err(_) if !must_be_member && member.header().is_none() => return Ok(()),
             Err(error) => return Err(error),
         }
     }
