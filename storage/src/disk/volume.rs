@@ -2,8 +2,10 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
+
+use rustix::fs::StatVfsMountFlags;
 
 const EXT4: i128 = 0xef53;
 /// ext4 and XFS. Other file systems may ignore `syncfs`, or hide its errors.
@@ -70,7 +72,13 @@ impl Volume for PlainVolume {
         // That call may flush the device's cache too early (ext4 without a journal) or not at all
         // (XFS with a clean log). These calls always flush it.
         let flush = if self.is_ext4 { rustix::fs::syncfs } else { rustix::fs::fdatasync };
-        Ok(flush(&self.file)?)
+        flush(&self.file)?;
+        // On older kernels, `syncfs` succeeds although the file system has become read-only after
+        // an error, or ext4 has shut down. A read fails after such a shutdown.
+        if rustix::fs::fstatvfs(&self.file)?.f_flag.contains(StatVfsMountFlags::RDONLY) {
+            return Err(io::Error::from_raw_os_error(libc::EROFS));
+        }
+        self.file.read_at(&mut [0], 0).map(drop)
     }
 }
 
