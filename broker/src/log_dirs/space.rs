@@ -12,6 +12,8 @@ use kelda_client::admin::low_space_mark;
 const BUFFERING_MIN: u64 = 256 << 20;
 /// One preallocation takes at most this fraction of the spare space.
 const PREALLOCATION_DIVISOR: u64 = 16;
+/// A log's first record brings six small files, each of which takes a block.
+const NEW_FILES_BYTES: u16 = 6 * 4096;
 
 /// What is left in one log directory, as far as appends are concerned. Looked at by all cores, without a lock.
 #[derive(Debug)]
@@ -21,6 +23,8 @@ pub struct Space {
     mark: AtomicI64,
     /// Bytes that repaired replicas are still going to fetch.
     promised: AtomicU64,
+    /// The number of [`NewFiles`].
+    new_logs: AtomicU64,
     usable: AtomicU64,
     /// The largest append that was refused since the last look; smaller ones may still fit.
     refused: AtomicI64,
@@ -50,6 +54,16 @@ impl Drop for Promise {
     }
 }
 
+/// The space of a new log's small files. It counts as used until this is dropped.
+#[derive(Debug)]
+pub(crate) struct NewFiles(Arc<Space>);
+
+impl Drop for NewFiles {
+    fn drop(&mut self) {
+        self.0.new_logs.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
 impl Default for Space {
     /// As much as one likes, until the first look.
     fn default() -> Self {
@@ -57,6 +71,7 @@ impl Default for Space {
             left: AtomicI64::new(i64::MAX),
             mark: AtomicI64::new(0),
             promised: AtomicU64::new(0),
+            new_logs: AtomicU64::new(0),
             usable: AtomicU64::new(u64::MAX),
             refused: AtomicI64::new(0),
             is_low: AtomicBool::new(false),
@@ -76,6 +91,14 @@ impl Space {
         }
         self.left.fetch_sub(bytes, Ordering::Relaxed);
         true
+    }
+
+    /// As [`Self::take`], for the first append to a log.
+    pub(crate) fn take_with_files(self: &Arc<Self>, bytes: usize) -> Option<NewFiles> {
+        self.take(bytes.saturating_add(NEW_FILES_BYTES.into())).then(|| {
+            self.new_logs.fetch_add(1, Ordering::Relaxed);
+            NewFiles(Arc::clone(self))
+        })
     }
 
     /// Whether background work can add these bytes and still leave producers as much as the mark.
@@ -128,7 +151,8 @@ impl Space {
     /// Takes a look's result; `Some` when the directory is low from now on (true), or no longer (false).
     pub fn refresh(&self, space: DiskSpace, mark: Option<u64>) -> Option<bool> {
         let mark = mark.unwrap_or_else(|| low_space_mark(space.total));
-        let left = i128::from(space.usable) - i128::from(mark);
+        let unwritten = self.new_logs.load(Ordering::Relaxed) * u64::from(NEW_FILES_BYTES);
+        let left = i128::from(space.usable) - i128::from(mark) - i128::from(unwritten);
         let left = i64::try_from(left).unwrap_or(i64::MAX);
         // Without a mark, the disk itself decides.
         self.left.store(if mark == 0 { i64::MAX } else { left }, Ordering::Relaxed);
@@ -206,6 +230,18 @@ mod tests {
         assert!(space.promise(600).is_none() && space.has_spare(400));
         drop(promise);
         assert!(space.promise(600).is_some());
+    }
+
+    #[test]
+    fn the_files_of_a_new_log_count_until_they_are_written() {
+        let (space, room) = (Arc::new(Space::default()), disk(GIB, 31_000));
+        space.refresh(room, Some(1_000));
+        let files = space.take_with_files(100).expect("room for one log");
+        space.refresh(room, Some(1_000));
+        assert!(space.take_with_files(100).is_none() && space.take(100));
+        drop(files);
+        space.refresh(room, Some(1_000));
+        assert!(space.take_with_files(100).is_some());
     }
 
     #[test]

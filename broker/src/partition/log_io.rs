@@ -231,6 +231,7 @@ impl Partitions {
             return;
         }
         partition.in_flight.update(|count| count - 1);
+        partition.new_files.take();
         let start = || partition.replica.borrow().log().durable_log_start();
         let before = start();
         let outcome = partition.replica.borrow_mut().log_mut().job_done(done);

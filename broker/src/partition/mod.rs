@@ -63,7 +63,7 @@ use crate::core::Core;
 use crate::core::events::PartitionEvent;
 use crate::health::stall::Activity;
 use crate::health::watchdog::DiskActivity;
-use crate::log_dirs::space::Space;
+use crate::log_dirs::space::{NewFiles, Space};
 use crate::net::peer::PeerPartition;
 use crate::net::pending_produce::ProduceError;
 use crate::replica::isr::Isr;
@@ -151,6 +151,8 @@ pub struct Partition {
     pub directory: DirectoryId,
     /// What is left in it.
     pub space: Arc<Space>,
+    /// Held from the first append until its job has ended.
+    new_files: RefCell<Option<NewFiles>>,
     /// In-sync replicas, as the metadata image has them.
     pub isr_count: Cell<usize>,
     /// All its replicas, as the metadata image has them.
@@ -462,6 +464,7 @@ impl Partitions {
             stepped: tokio::sync::Notify::new(),
             read_done: OnceCell::new(),
             activity: OnceCell::new(),
+            new_files: RefCell::default(),
             is_sync_awaited: Cell::new(false),
             pacing: write_pacing::Pacing::default(),
             is_confirmed: Cell::new(false),

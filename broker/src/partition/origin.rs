@@ -74,6 +74,18 @@ pub(crate) fn admit(
     Ok(())
 }
 
+/// Charges an append to the log directory. Returns false if it would pass the low-space mark.
+#[inline]
+pub(crate) fn take_space(partition: &Partition, bytes: usize) -> bool {
+    let is_new = partition.replica.borrow().log().staged() == Offset(0);
+    if !is_new || partition.new_files.borrow().is_some() {
+        return partition.space.take(bytes);
+    }
+    let mut files = partition.new_files.borrow_mut();
+    *files = partition.space.take_with_files(bytes);
+    files.is_some()
+}
+
 /// Appends admitted and validated records, if the log directory has space for them.
 #[inline]
 pub(crate) fn append_admitted(
@@ -84,7 +96,7 @@ pub(crate) fn append_admitted(
     target: AppendTarget,
 ) {
     let checks = origin.checks(partition.topic.rules);
-    if !checks.takes_space || partition.space.take(incoming.size_bytes()) || !checks.needs_space {
+    if !checks.takes_space || take_space(partition, incoming.size_bytes()) || !checks.needs_space {
         return append(core, partition, incoming, acks, target);
     }
     let batch: &[u8] = if let Incoming::Batch(batch) = &incoming { &batch.bytes } else { &[] };

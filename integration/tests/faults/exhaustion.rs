@@ -2,10 +2,13 @@
 
 use anyhow::Result;
 use integration::harness::{FileSystem, LoopDisk};
+use integration::wire::requests::produce_request;
 use integration::wire::router::Router;
 use integration::wire::set_topic_config;
 
-use super::support::{ALL, find, lead, metadata_files, start, unstarted, until, values, write};
+use super::support::{
+    ALL, batch, find, lead, metadata_files, start, unstarted, until, values, write,
+};
 
 #[test]
 fn emfile_delays_a_metadata_snapshot_without_stopping_the_node() -> Result<()> {
@@ -50,6 +53,37 @@ fn a_follower_below_its_low_space_mark_stops_replicating() -> Result<()> {
     cluster.start_nodes(&[3]);
     assert_eq!(values(&lead(&mut cluster, 3)?, "t", 0)?, written);
     Ok(())
+}
+
+#[test]
+fn first_appends_to_many_partitions_stop_at_the_low_space_mark() -> Result<()> {
+    const PARTITIONS: usize = 300;
+    const KAFKA_STORAGE_ERROR: i16 = 56;
+    let Some(disk) = LoopDisk::of(FileSystem::Tmpfs, 32) else { return Ok(()) };
+    let mut cluster = unstarted(1, &[("kelda.low.space.bytes", "1000000")]);
+    let node = cluster.node(1);
+    node.set("metadata.log.dir", &node.data().display().to_string());
+    node.set("log.dirs", &disk.path().join("data").display().to_string());
+    cluster.start_all();
+    let (router, indexes) = (cluster.router(), 0..i32::try_from(PARTITIONS)?);
+    router.create("t", &[&[1][..]; PARTITIONS], &[])?;
+    indexes.clone().try_for_each(|index| values(&router, "t", index).map(drop))?;
+    let mut request = produce_request("t", 0, -1, batch("first"));
+    let part = request.topic_data[0].partition_data.remove(0);
+    request.topic_data[0].partition_data.extend(indexes.map(|it| part.clone().with_index(it)));
+    let count = |code| {
+        let response = router.leader("t", 0)?.try_call(9, &request)?;
+        let parts = &response.responses[0].partition_responses;
+        anyhow::Ok(parts.iter().filter(|it| it.error_code == code).count())
+    };
+
+    // The records fit, but the files of their logs do not.
+    disk.fill_leaving(2 << 20);
+    until("little space", || Ok(cluster.metric(1, "kelda_log_dir_usable_bytes")? < 3e6))?;
+    let refused = count(KAFKA_STORAGE_ERROR)?;
+    assert!((1..PARTITIONS).contains(&refused), "{refused} appends were refused");
+    disk.make_room();
+    until("every partition accepts", || Ok(count(0)? == PARTITIONS))
 }
 
 #[test]
