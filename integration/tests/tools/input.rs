@@ -142,3 +142,15 @@ fn addresses_may_have_a_scheme() -> Result<()> {
     assert_eq!(run(&format!("kelda health --watch --admin http://{admin}/"), b"")?, b"ready\n");
     Ok(())
 }
+
+#[test]
+fn a_failed_benchmark_deletes_its_temporary_topic() -> Result<()> {
+    let broker = Broker::start_kind(Kind::Kelda, &[]);
+    let address = broker.address();
+    let line = format!("kelda bench produce -d 0.1 -w 0 -r 1 -s 2000000 -b {address}");
+    let error = run(&line, b"").expect_err("the batch is too large");
+    assert!(error.to_string().contains("MESSAGE_TOO_LARGE"), "{error}");
+    let topics = run(&format!("kelda topic list -b {address}"), b"")?;
+    assert!(!String::from_utf8(topics)?.contains("kelda-bench"));
+    Ok(())
+}

@@ -81,11 +81,13 @@ impl Topic {
             format!("kelda-bench-{}-{}", std::process::id(), now.as_millis() % 1_000_000)
         });
         create(&mut client, &name, partitions.max(1), &args.topic_config)?;
-        let leaders = leaders(&mut client, &name)?;
-        for (address, partitions) in &leaders {
-            wait_until_led(&bootstrap.at(address), &name, partitions)?;
+        let (is_own, bootstrap) = (args.topic.is_none(), bootstrap.clone());
+        let mut topic = Self { name, bootstrap, is_own, leaders: BTreeMap::new() };
+        topic.leaders = leaders(&mut client, &topic.name)?;
+        for (address, partitions) in &topic.leaders {
+            wait_until_led(&topic.bootstrap.at(address), &topic.name, partitions)?;
         }
-        Ok(Self { name, bootstrap: bootstrap.clone(), is_own: args.topic.is_none(), leaders })
+        Ok(topic)
     }
 
     /// Partitions of the topic.
@@ -113,13 +115,26 @@ impl Topic {
     }
 
     /// Deletes the topic if it was made for this load.
-    pub(super) fn close(self) -> Result<(), CliError> {
-        if !self.is_own {
+    pub(super) fn close(mut self) -> Result<(), CliError> {
+        self.delete_own()
+    }
+
+    fn delete_own(&mut self) -> Result<(), CliError> {
+        if !std::mem::take(&mut self.is_own) {
             return Ok(());
         }
         let mut client = self.bootstrap.client()?;
-        delete_topics(&mut client, &[self.name], 30_000)?;
+        delete_topics(&mut client, std::slice::from_ref(&self.name), 30_000)?;
         Ok(())
+    }
+}
+
+impl Drop for Topic {
+    /// A load that has failed must not leave its temporary topic behind.
+    fn drop(&mut self) {
+        if let Err(error) = self.delete_own() {
+            eprintln!("warning: failed to delete topic {}: {error}", self.name);
+        }
     }
 }
 
