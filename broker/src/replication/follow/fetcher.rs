@@ -516,7 +516,7 @@ fn take_room(core: &Core, partition: &Partition, records: &[u8]) -> bool {
     };
     let bytes = records.len();
     let is_refused = !partition.space.has_spare(bytes as u64) && is_being_added();
-    (!is_refused && crate::partition::origin::take_space(partition, bytes))
+    (!is_refused && partition::origin::take_space(partition, bytes))
         || partition.topic.rules.low_space != LowSpace::RefusesAll
         || are_markers(records)
 }
