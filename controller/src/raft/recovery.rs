@@ -318,9 +318,8 @@ impl Inspection {
                     .push(format!("{} is missing or damaged", self.dir.join(name).display()));
             }
         }
-        if self.state.status == Status::New
-            && (has_records || (self.stored.is_none() && had_election))
-        {
+        // A replaced disk has a `quorum-state` after its first start, so only records show a history.
+        if self.state.status == Status::New && has_records {
             self.state.status = Status::Voting;
         }
         if self.state.status != Status::Recovering && (is_stale || self.state.voters.is_empty()) {
