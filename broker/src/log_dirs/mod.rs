@@ -154,7 +154,10 @@ impl Directory {
     }
 
     fn fail_at_startup(&self, error: &DirectoryFailed) {
-        tracing::error!(%error, "a log directory failed and is offline until the broker is restarted");
+        // A lack of descriptors ends the start instead: see `Directories::shortage`.
+        if !error.is_shortage() {
+            tracing::error!(%error, "a log directory failed and is offline until the broker is restarted");
+        }
         self.log_dir.fail(error);
     }
 }
@@ -693,11 +696,28 @@ pub async fn discard(
 #[cfg(test)]
 mod tests {
     use controller::bootstrap::{BootstrapConfig, prepare};
-    use storage::disk::sim::SimDisk;
+    use storage::disk::sim::{Call, Fault, SimDisk};
 
     use super::*;
     use kelda_config::BrokerConfig;
     use kelda_config::bootstrap::bootstrap_config;
+
+    #[test]
+    fn only_a_lack_of_descriptors_at_startup_is_a_shortage() {
+        for errno in [libc::EMFILE, libc::EIO] {
+            let disk = SimDisk::new(1);
+            let config = bootstrap_config(&BrokerConfig::default());
+            let identity = prepare(&config, &disk).expect("formatted");
+            disk.create_dir_all(&identity.metadata.0.join("stray-0")).expect("created");
+            let fs: Arc<dyn FileSystem> = Arc::new(disk.clone());
+            let mut directories = Directories::open(&fs, &identity).expect("opened");
+            let (path_part, times) = (String::new(), u32::MAX);
+            disk.inject(Fault { call: Call::Open, path_part, after: 0, times, errno });
+            directories.set_strays_aside(|_| false);
+            assert!(directories.all().all(Directory::is_offline));
+            assert_eq!(directories.shortage().is_some(), errno == libc::EMFILE);
+        }
+    }
 
     #[test]
     fn a_partition_that_was_moved_by_hand_is_opened_where_it_is() {

@@ -112,6 +112,13 @@ impl Directories {
         });
     }
 
+    /// The lack of descriptors that kept [`Self::reconcile`] from finishing. The disk itself works,
+    /// so the broker must not run without that directory.
+    pub(crate) fn shortage(&self) -> Option<DirectoryFailed> {
+        let mut failures = self.all().filter_map(|directory| directory.log_dir.failure());
+        failures.find(|failure| failure.is_shortage()).cloned()
+    }
+
     /// A broker removes the clean shutdown file before it registers, so a file that precedes the
     /// last registration comes from a backup. The controller no longer trusts this broker's logs;
     /// a sole replica has no other log to be compared with, and stays offline.

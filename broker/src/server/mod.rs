@@ -257,6 +257,10 @@ impl Server {
         }
         tell_overridden(&config, &image);
         directories.reconcile(&*fs, &image, config.node_id);
+        if let Some(failure) = directories.shortage() {
+            member.stop().await;
+            return Err(ServerError::Directories(failure.into()));
+        }
         directories.cordon(&dynamic::effective(&config.settings, image.configs(), config.node_id));
         let directories = Arc::new(directories);
         let (pool, pool_threads) = host::start_pool(pool_count(&config))?;
