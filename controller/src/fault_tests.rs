@@ -346,9 +346,9 @@ fn a_voter_that_lost_data_elects_nobody_even_after_a_crash_during_recovery() {
 fn a_replaced_disk_elects_nobody_even_after_it_lost_its_voter_state() {
     let mut cluster = with_lagging_third(false);
     cluster.lose(TWO, "/");
-    cluster.start(TWO);
-    assert!(!cluster.within(1_500, |it| it.leader().is_some()));
-    cluster.stop(TWO, true);
+    [TWO, THREE].into_iter().for_each(|id| cluster.start(id));
+    assert!(!cluster.within(MINUTE_MS, |it| it.leader().is_some()));
+    [TWO, THREE].into_iter().for_each(|id| cluster.stop(id, true));
     assert!(cluster.files(TWO).contains_key(&format!("{LOG_DIR}/quorum-state")));
     cluster.lose(TWO, &format!("{LOG_DIR}/{VOTER_STATE}"));
     [TWO, THREE].into_iter().for_each(|id| cluster.start(id));

@@ -318,7 +318,7 @@ impl Inspection {
                     .push(format!("{} is missing or damaged", self.dir.join(name).display()));
             }
         }
-        // A replaced disk has a `quorum-state` after its first start, so only records show a history.
+        // A replaced disk gets a `quorum-state` before any record, so only records show a history.
         if self.state.status == Status::New && has_records {
             self.state.status = Status::Voting;
         }
