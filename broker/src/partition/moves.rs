@@ -22,6 +22,7 @@ use tokio::sync::Semaphore;
 
 use super::{Partition, Place, place, reader};
 use crate::core::Core;
+use crate::core::shared::BrokerState;
 use crate::kraft::assignments::assign;
 use crate::log_dirs;
 use crate::quota::bucket::Bucket;
@@ -358,16 +359,24 @@ async fn switch(
     let assigned = async {
         moving.size_bytes.set(finished?);
         check_target(core, to)?;
-        assign(core, topic.id, index, to).await.then_some(()).ok_or(Ended::Refused)?;
+        tokio::select! {
+            is_assigned = assign(core, topic.id, index, to) => is_assigned.then_some(()).ok_or(Ended::Refused)?,
+            () = shutting_down(core) => return Err(Ended::Stopping),
+        }
         // The source is deleted next. If it stays, its reopening corrects the assignment.
         check_target(core, to)
     };
     let outcome = assigned.await;
-    let (new, needless) = if outcome.is_ok() { (to, old) } else { (old, to) };
-    log_dirs::discard(core, needless, vec![(topic.partition_name(index), None)]).await;
     if let Err(failure) = closed {
         core.shared.directory_failed(old, &failure);
     }
+    if matches!(outcome, Err(Ended::Stopping)) {
+        // The controller may yet accept the request. The next start keeps the log that it names.
+        topic.set_place(index, Place::NotLeader);
+        return outcome;
+    }
+    let (new, needless) = if outcome.is_ok() { (to, old) } else { (old, to) };
+    log_dirs::discard(core, needless, vec![(topic.partition_name(index), None)]).await;
     core.shared.directories.closed(new);
     place::open_in(core, &topic, index, new).await;
     // Producers now retry the requests that the close rejected.
@@ -375,6 +384,13 @@ async fn switch(
         partition.replica.borrow_mut().log_mut().adopt(recent_batches);
     }
     outcome
+}
+
+/// Completes when the cores close their logs, which waits for a switch.
+async fn shutting_down(core: &Core) {
+    while core.shared.state.get() < BrokerState::ShuttingDown {
+        tokio::time::sleep(CONTROLLER_POLL).await;
+    }
 }
 
 /// Begins again what the last process did not finish. Once all partitions are open.
