@@ -322,6 +322,12 @@ impl Shared {
             && (self.is_silent(&self.contact.brokers_ms) || self.progress.stall().is_some())
     }
 
+    /// Whether another broker has fetched from this one, or responded to it, within this time.
+    pub(crate) fn has_heard_broker(&self, within_ms: u64) -> bool {
+        let heard_ms = self.contact.brokers_ms.load(Ordering::Relaxed);
+        self.contact.ms(monotonic()).checked_sub(heard_ms).is_some_and(|age| age < within_ms)
+    }
+
     fn is_silent(&self, since_ms: &AtomicU64) -> bool {
         if self.config.is_alone {
             return false;

@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use controller::image::BrokerRegistration;
 use protocol_compat::ids::DirectoryId;
 use storage::disk::{FileSystem, OpenMode};
 use storage::mutation::Safeguard;
@@ -42,6 +44,9 @@ pub(crate) struct Progress {
     pub(crate) heartbeats: Activity,
     disks: BTreeMap<DirectoryId, Vec<Arc<DiskActivity>>>,
     stall: Mutex<Option<String>>,
+    /// Another broker has been in contact during the stall. A hung disk also stops the metadata, in
+    /// which that broker may still be fenced.
+    has_live_peer: AtomicBool,
 }
 
 impl Progress {
@@ -52,6 +57,7 @@ impl Progress {
             disks: directories.all().map(|directory| (directory.id(), of_cores())).collect(),
             heartbeats: Activity::default(),
             stall: Mutex::default(),
+            has_live_peer: AtomicBool::new(false),
         }
     }
 
@@ -170,8 +176,10 @@ fn probe(fs: &dyn FileSystem, path: &Path) -> io::Result<()> {
 
 /// Whether the broker is stalled and another broker can take over.
 pub(crate) fn wants_fence(shared: &Shared) -> bool {
+    let is_other = |it: &BrokerRegistration| it.id != shared.node_id() && it.is_active();
     shared.progress.stall().is_some()
-        && shared.controller.image().brokers().any(|it| it.id != shared.node_id() && it.is_active())
+        && (shared.progress.has_live_peer.load(Ordering::Relaxed)
+            || shared.controller.image().brokers().any(is_other))
 }
 
 /// Runs until it is dropped.
@@ -198,10 +206,14 @@ pub(crate) async fn run(shared: &Shared) {
             }
         }
         if !hold.sample(stuck.is_some()) {
+            shared.progress.has_live_peer.store(false, Ordering::Relaxed);
             if shared.progress.set_stall(None).is_some() {
                 tracing::info!("broker recovered from a stall");
             }
             continue;
+        }
+        if shared.has_heard_broker(timeout_ms.unsigned_abs()) {
+            shared.progress.has_live_peer.store(true, Ordering::Relaxed);
         }
         if let Some(stuck) = stuck {
             let stall = format!("{stuck} made no progress for {timeout_ms} ms");
