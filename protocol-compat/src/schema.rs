@@ -97,7 +97,7 @@ fn parse(table: &'static str) -> Schema {
             "int64" | "float64" => Kind::Fixed(8),
             "uuid" => Kind::Fixed(16),
             "string" => Kind::Text,
-            "bytes" => Kind::Bytes,
+            "bytes" | "records" => Kind::Bytes,
             _ => Kind::Struct,
         };
         let versions = Versions::parse(next());

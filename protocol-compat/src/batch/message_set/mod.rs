@@ -10,11 +10,13 @@
 //! [`upgrade`] makes one of what a producer sends, [`downgrade`] makes messages of what a consumer reads.
 
 mod downgrade;
+mod stored;
 #[cfg(test)]
 mod tests;
 mod upgrade;
 
 pub use downgrade::{DowngradeRules, MessageSet, downgrade};
+pub use stored::convert_stored;
 pub use upgrade::{is_message_set, upgrade};
 
 use super::record::corrupt;
