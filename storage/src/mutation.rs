@@ -85,6 +85,12 @@ pub enum Protection {
     SchemasFirst,
     /// Objects stay for as long as a retained state of the backup needs them.
     RetainedStates,
+    /// A mirror compares its last records with the source's before it continues.
+    OverlapCheck,
+    /// A promotion waits until the source's last records are committed here.
+    PromotionWait,
+    /// A mirror commits a group's offsets only after the records that were written before them.
+    OffsetsBehindRecords,
 }
 
 thread_local! {

@@ -8,7 +8,7 @@ use protocol_compat::ids::{LeaderEpoch, Offset, Timestamp};
 
 use super::hints::Boundary;
 use super::log::Log;
-use super::producers::{Verdict, heard_before};
+use super::producers::{Inherited, Verdict, heard_before};
 use super::segment::Segment;
 use super::{AppendError, Appended, LeaderAppend, StageOutcome};
 use crate::format::marker::{self, EndTxnMarker};
@@ -64,6 +64,13 @@ impl Log {
     /// batches may be lost, so its first batch after the restore may skip sequence numbers.
     pub fn set_restore_epoch(&mut self, epoch: Option<LeaderEpoch>) {
         self.restore_epoch = epoch;
+    }
+
+    /// Says that another cluster has written the records before `end`, until the time `cut`. Its
+    /// producers then neither fence those of this cluster nor make their batches look like retries.
+    pub fn inherit_producers(&mut self, end: Offset, cut: Timestamp) {
+        let until = Timestamp(cut.0.saturating_add(self.config.producer_id_expiration_ms));
+        self.producers.inherited = Some(Inherited { end, until });
     }
 
     fn check_sequence(&self, header: &BatchHeader, at: Offset) -> Result<Verdict, AppendError> {

@@ -70,7 +70,17 @@ struct Producer {
     /// it has sent the last batch again, and that would be in the log twice.
     heard: Timestamp,
     coordinator_epoch: Option<i32>,
+    /// The offset of its last marker, which a snapshot does not have.
+    last_marker: Option<Offset>,
     transaction_start: Option<Offset>,
+}
+
+/// The part of a log that another cluster has written. That cluster's producer ids may equal this one's.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Inherited {
+    pub(super) end: Offset,
+    /// The time at which its producers have expired, unless a restart has renewed them.
+    pub(super) until: Timestamp,
 }
 
 impl Producer {
@@ -82,6 +92,7 @@ impl Producer {
             last_timestamp: Timestamp(-1),
             heard: Timestamp(-1),
             coordinator_epoch: None,
+            last_marker: None,
             transaction_start: None,
         }
     }
@@ -137,6 +148,8 @@ pub(super) struct Producers {
     ongoing: BTreeMap<Offset, ProducerId>,
     /// Transactions whose marker is not yet below the high watermark: first offset and marker offset.
     unreplicated: BTreeMap<Offset, Offset>,
+    /// Only a leader knows it.
+    pub(super) inherited: Option<Inherited>,
 }
 
 impl Producers {
@@ -207,7 +220,25 @@ impl Producers {
     }
 
     pub(super) fn contains(&self, id: ProducerId) -> bool {
-        self.producers.contains_key(&id)
+        self.producers.get(&id).is_some_and(|producer| !self.is_inherited(producer))
+    }
+
+    fn is_before_cut(&self, offset: Option<Offset>) -> bool {
+        self.inherited.is_some_and(|it| offset.is_none_or(|offset| offset < it.end))
+    }
+
+    /// Whether the producer's epoch and sequence may be those of another cluster's producer.
+    fn is_inherited(&self, producer: &Producer) -> bool {
+        self.is_before_cut(producer.last().map(|last| last.last_offset).or(producer.last_marker))
+    }
+
+    /// Whether a batch with the sequences of `past` is its retry. A producer that has moved here
+    /// repeats the timestamp too, and no transaction continues across the cut.
+    fn may_repeat(&self, past: &PastBatch, header: &BatchHeader) -> bool {
+        !self.is_before_cut(Some(past.last_offset))
+            || past.timestamp == header.max_timestamp
+                && past.timestamp.0 >= 0
+                && !header.attributes.is_transactional()
     }
 
     /// Whether a producer has a transaction open, in this epoch.
@@ -262,9 +293,13 @@ impl Producers {
             && let Some(past) = producer
                 .batches()
                 .iter()
-                .find(|past| past.first_sequence() == first && past.last_sequence == last)
+                .filter(|past| past.first_sequence() == first && past.last_sequence == last)
+                .find(|past| self.may_repeat(past, header))
         {
             return Ok(Verdict::Duplicate(*past));
+        }
+        if self.is_inherited(producer) && producer.transaction_start.is_none() {
+            return Ok(Verdict::Append);
         }
         check_epoch(producer, header, offset)?;
         if sequenced {
@@ -309,8 +344,10 @@ impl Producers {
         offset: Offset,
     ) -> Result<(), AppendError> {
         let Some(producer) = self.producers.get(&header.producer_id) else { return Ok(()) };
-        check_epoch(producer, header, offset)?;
-        match producer.coordinator_epoch {
+        if !self.is_inherited(producer) {
+            check_epoch(producer, header, offset)?;
+        }
+        match producer.coordinator_epoch.filter(|_| !self.is_before_cut(producer.last_marker)) {
             Some(last) if last > marker.coordinator_epoch => Err(AppendError::CoordinatorFenced {
                 producer_id: header.producer_id,
                 found: marker.coordinator_epoch,
@@ -353,6 +390,7 @@ impl Producers {
             .or_insert_with(|| Producer::new(header.producer_epoch));
         producer.set_epoch(header.producer_epoch);
         producer.coordinator_epoch = Some(marker.coordinator_epoch);
+        producer.last_marker = Some(header.base_offset);
         producer.last_timestamp = marker.timestamp;
         producer.heard = producer.heard.max(marker.timestamp);
         let first_offset = producer.transaction_start.take()?;
@@ -461,6 +499,9 @@ impl Producers {
     pub(super) fn expire(&mut self, now: Timestamp, expiration_ms: i64) {
         self.producers.retain(|_, producer| !is_expired(producer, now, expiration_ms));
         self.producers.shrink_to(self.producers.len() * 2);
+        let batches = self.producers.values().flat_map(Producer::batches);
+        let mut offsets = batches.map(|past| past.last_offset);
+        self.inherited.take_if(|it| it.until < now && offsets.all(|offset| offset >= it.end));
     }
 }
 
