@@ -48,16 +48,24 @@ fn get<T: FromStr>(image: &MetadataImage, name: &str) -> Option<T> {
     image.configs().get(&resource(), name)?.parse().ok()
 }
 
-fn resource() -> ConfigResource {
+pub(crate) fn resource() -> ConfigResource {
     ConfigResource { kind: ConfigResourceKind::Broker, name: RESOURCE.into() }
 }
 
 pub(crate) fn record(name: &str, value: &impl ToString) -> MetadataRecord {
+    config_record(name, Some(value.to_string()))
+}
+
+pub(crate) fn removal(name: &str) -> MetadataRecord {
+    config_record(name, None)
+}
+
+fn config_record(name: &str, value: Option<String>) -> MetadataRecord {
     MetadataRecord::Config(ConfigRecord {
         resource_type: ConfigResourceKind::Broker as i8,
         resource_name: RESOURCE.to_owned(),
         name: name.to_owned(),
-        value: Some(value.to_string()),
+        value,
     })
 }
 

@@ -169,7 +169,10 @@ impl Snapshot {
     ) -> Bytes {
         let version = image.features().metadata_version();
         let records = snapshot_io::to_records(image).into_iter();
-        let records = records.filter(|record| is_included(record, has_security));
+        let records = records.filter_map(|record| {
+            let of_mirror = controller::mirror::for_backup(&record);
+            of_mirror.or_else(|| is_included(&record, has_security).then_some(record))
+        });
         let Defaults { values, has_all_topics } = Defaults::of(config, image.configs());
         let backup = Backup {
             has_all_topics,

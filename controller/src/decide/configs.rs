@@ -35,7 +35,7 @@ enum Change {
 
 /// Changes of single configs of several resources, one by one.
 pub(crate) fn incremental(
-    context: &Context<'_>,
+    context: &mut Context<'_>,
     request: &IncrementalAlterConfigsRequest,
 ) -> Decision<IncrementalAlterConfigsResponse> {
     let key = |r: &Altered| (r.resource_type, r.resource_name.to_string());
@@ -45,6 +45,15 @@ pub(crate) fn incremental(
     for resource in &request.resources {
         let key = key(resource);
         let decided = once(&repeated, &key).and_then(|()| {
+            if key.0 == crate::mirror::RESOURCE_TYPE {
+                // Two changes in one decision would not see each other's records.
+                if request.resources.len() > 1 {
+                    return Err(invalid_request(
+                        "A mirror must be the only resource of a request.",
+                    ));
+                }
+                return super::mirrors::alter(context, resource, crate::clock::now_ms());
+            }
             let configs = resource.configs.iter();
             let changes = configs
                 .map(|config| {
@@ -257,6 +266,9 @@ fn alter_one(
     }
     check_name(resource)?;
     if resource.kind == ConfigResourceKind::Topic {
+        for (name, _) in &altered {
+            super::mirrors::check_config(context.image, &resource.name, name)?;
+        }
         // An older release may have stored a config or value that is no longer valid.
         after.retain(|name, value| {
             before.get(name) != Some(value) || config_defs::is_topic_config(name, value)

@@ -14,6 +14,7 @@ pub(crate) mod epochs;
 pub(crate) mod features;
 pub(crate) mod isr;
 pub mod maintenance;
+mod mirrors;
 pub mod names;
 pub(crate) mod partition_change;
 pub(crate) mod partitions;

@@ -241,6 +241,9 @@ fn create_one(
             ),
         ));
     }
+    super::mirrors::check_writable(context.image, name)?;
+    // The records of a promoted topic's new partitions come after its cut.
+    let leader_epoch = crate::mirror::topic(context.image, topic.id()).map_or(0, |it| it.epoch);
     let additional = wanted - now;
     context.charge_partitions(additional)?;
     let first = i32::try_from(now).unwrap_or(i32::MAX);
@@ -272,7 +275,8 @@ fn create_one(
     };
     Ok((first..)
         .zip(&partitions)
-        .map(|(index, partition)| MetadataRecord::Partition(partition.record(topic.id(), index)))
+        .map(|(index, it)| PartitionRecord { leader_epoch, ..it.record(topic.id(), index) })
+        .map(MetadataRecord::Partition)
         .collect())
 }
 

@@ -123,7 +123,7 @@ fn partitions_wanted(context: &Context<'_>, topics: &[&CreatableTopic]) -> usize
     })
 }
 
-fn create_one(
+pub(super) fn create_one(
     context: &mut Context<'_>,
     topic: &CreatableTopic,
 ) -> Result<(CreatableTopicResult, Vec<MetadataRecord>), RequestError> {
@@ -353,6 +353,7 @@ pub(crate) fn delete(
                 records.push(MetadataRecord::RemoveTopic(RemoveTopicRecord {
                     topic_id: topic.id().0,
                 }));
+                records.extend(super::mirrors::forget(context.image, topic.id()));
                 DeletableTopicResult::default()
                     .with_name(Some(TopicName(text(topic.name().as_ref()))))
                     .with_topic_id(topic.id().0)

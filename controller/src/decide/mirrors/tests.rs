@@ -1,0 +1,142 @@
+use protocol_compat::ErrorCode;
+use protocol_compat::ids::PartitionIndex;
+use serde_json::{Value, json};
+
+use crate::decide::testkit::{Bed, registration};
+use crate::decide::{Decision, configs};
+use crate::mirror::{self, GroupHome, MirroredTopic, Phase};
+use crate::records::MetadataRecord;
+use crate::records::metadata::RegisterBrokerRecord;
+use crate::records::metadata::register_broker_record::BrokerFeature;
+
+fn change(bed: &mut Bed, change: Value) -> Result<(), (ErrorCode, String)> {
+    let request = mirror::request("old", &change);
+    let Decision { mut response, .. } = bed.decide(|it, _, _| configs::incremental(it, &request));
+    let row = response.responses.remove(0);
+    match ErrorCode::from_code(row.error_code).expect("a known code") {
+        ErrorCode::None => Ok(()),
+        code => Err((code, row.error_message.expect("a message").to_string())),
+    }
+}
+
+fn source(partitions: usize, id: &str, retention: &str) -> Value {
+    let configs = json!({"retention.ms": retention, "segment.bytes": "1", "preallocate": "true"});
+    let topic =
+        json!({"name": "t", "id": id, "partitions": partitions, "epoch": 7, "configs": configs});
+    json!({"op": "topics", "cluster_id": "theirs", "topics": [topic]})
+}
+
+fn mirroring() -> Bed {
+    let mut bed = Bed::new();
+    bed.brokers(&[1]);
+    let create = json!({"op": "create", "settings": {"topics": ".*"}});
+    assert_eq!(change(&mut bed, create.clone()).expect_err("old").0, ErrorCode::UnsupportedVersion);
+    let mut request = registration(1, 1);
+    mirror::announce(&mut request);
+    let names = request.features.iter().map(|it| it.name.to_string());
+    let features = names.map(|name| BrokerFeature { name, ..Default::default() }).collect();
+    let broker =
+        RegisterBrokerRecord { broker_id: 1, features, fenced: false, ..Default::default() };
+    bed.commit(&[MetadataRecord::RegisterBroker(broker)]);
+    change(&mut bed, create).expect("created");
+    change(&mut bed, source(2, "a", "5")).expect("followed");
+    bed
+}
+
+fn topic(bed: &Bed) -> MirroredTopic {
+    mirror::topics_of(bed.image(), "old").remove("t").expect("a topic").1
+}
+
+#[test]
+fn a_topic_follows_its_source_unless_that_was_recreated() {
+    let mut bed = mirroring();
+    change(&mut bed, source(3, "a", "6")).expect("followed");
+    change(&mut bed, source(4, "b", "7")).expect("ignored");
+    let configs = bed.image().configs().of_topic("t").expect("configs");
+    assert_eq!(Vec::from_iter(configs.iter().map(|(k, v)| format!("{k}={v}"))), ["retention.ms=6"]);
+    assert_eq!(bed.image().topics().partition_count(), 3);
+    assert!(topic(&bed).epoch > 7);
+    assert_eq!(bed.partition("t", 2).leader_epoch.0, topic(&bed).epoch);
+    let refused = super::check_config(bed.image(), "t", "retention.ms").expect_err("copied");
+    assert_eq!(refused.code(), ErrorCode::PolicyViolation);
+    super::check_config(bed.image(), "t", "min.insync.replicas").expect("local");
+}
+
+#[test]
+fn only_the_current_promotion_cuts_and_a_failed_one_changes_nothing() {
+    let mut bed = mirroring();
+    let before = topic(&bed);
+    let promote = |bed: &mut Bed| {
+        change(bed, json!({"op": "promote", "quiet_ms": 1, "timeout_ms": 1})).expect("started");
+        mirror::link(bed.image(), "old").and_then(|it| it.promotion).expect("in progress").id
+    };
+    let first = promote(&mut bed);
+    change(&mut bed, json!({"op": "not_promoted", "id": first, "reason": "r"})).expect("ended");
+    assert_eq!(topic(&bed), before);
+    let second = promote(&mut bed);
+    change(&mut bed, json!({"op": "promoted", "id": first})).expect("ignored");
+    assert_eq!(topic(&bed).phase, Phase::Promoting);
+    assert!(change(&mut bed, json!({"op": "delete"})).is_err());
+    change(&mut bed, json!({"op": "promoted", "id": second})).expect("cut");
+    let (cut_epoch, _) = topic(&bed).cut.expect("a cut");
+    assert!(cut_epoch > before.epoch && bed.partition("t", 1).leader_epoch.0 == cut_epoch);
+    change(&mut bed, json!({"op": "delete"})).expect("deleted");
+    assert_eq!(mirror::topics_of(bed.image(), "").len(), 1);
+}
+
+#[test]
+fn a_failover_admits_groups_for_good_and_rules_out_a_return() {
+    let mut bed = mirroring();
+    let hold = |group| json!({"op": "groups", "groups": [[group, "source"]]});
+    change(&mut bed, hold("early")).expect("held");
+    change(&mut bed, json!({"op": "failover"})).expect("cut");
+    for group in ["early", "late"] {
+        change(&mut bed, hold(group)).expect("ignored");
+    }
+    let groups = mirror::groups_of(bed.image(), "old");
+    assert_eq!(Vec::from_iter(groups), [("early".to_owned(), GroupHome::Here)]);
+    assert!(change(&mut bed, json!({"op": "return", "is_final": true})).is_err());
+}
+
+#[test]
+fn a_stop_from_before_a_resync_is_ignored() {
+    let mut bed = mirroring();
+    let id = bed.image().topics().by_name("t").expect("a topic").id();
+    let note = json!({"topic": id.to_string(), "partition": 0, "leader_epoch": topic(&bed).epoch,
+        "stopped": ["stale", "why"]});
+    let stop = json!({"op": "notes", "notes": [note]});
+    let before = bed.image().clone();
+    change(&mut bed, stop.clone()).expect("noted");
+    assert_eq!(Vec::from_iter(mirror::changes(&before, bed.image()).topics), [id]);
+    change(&mut bed, json!({"op": "resync", "topics": ["t"]})).expect("started");
+    change(&mut bed, stop).expect("ignored");
+    let notes = [0, 1].map(|index| mirror::note(bed.image(), id, PartitionIndex(index)));
+    assert_eq!(notes.map(|it| (it.stopped, it.needs_new_copy)), [(None, true), (None, false)]);
+}
+
+#[test]
+fn bad_changes_are_refused() {
+    let mut bed = mirroring();
+    for bad in [
+        json!({"op": "nothing"}),
+        json!({"op": "create", "settings": {}}),
+        json!({"op": "alter", "settings": {"password": "x"}}),
+        json!({"op": "alter", "settings": {"rate": 0}}),
+        json!({"op": "alter", "settings": {"topics": "é".repeat(40_000)}}),
+        json!({"op": "alter", "settings": {"configs": {"retention.ms": "soon"}}}),
+        json!({"op": "resync", "topics": ["absent"]}),
+        json!({"op": "topics", "cluster_id": "another", "topics": []}),
+        source(usize::MAX, "a", "5"),
+    ] {
+        assert!(change(&mut bed, bad.clone()).is_err(), "{bad}");
+    }
+}
+
+#[test]
+fn a_backup_has_the_links_paused() {
+    let bed = mirroring();
+    let records = crate::image::snapshot_io::to_records(bed.image());
+    let mut restored = Bed::new();
+    restored.commit(&Vec::from_iter(records.iter().filter_map(mirror::for_backup)));
+    assert!(mirror::link(restored.image(), "old").expect("a link").settings.paused);
+}
