@@ -13,6 +13,7 @@ mod kraft;
 mod log_dirs;
 mod maintenance;
 pub mod metrics;
+mod mirror;
 pub mod net;
 mod partition;
 mod partition_client;

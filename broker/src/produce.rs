@@ -114,6 +114,10 @@ fn append_part(
     target: AppendTarget,
 ) {
     let topic = &partition.topic;
+    if let Some(error) = partition::mirrored::refusal(core, partition, false) {
+        expect_retry(core, partition, &records, error.code);
+        return reject(core, partition, target, error);
+    }
     if let Err(code) = admit(core, partition, Client, acks) {
         expect_retry(core, partition, &records, code);
         return reject(core, partition, target, code.into());

@@ -76,7 +76,7 @@ fn crates_depend_downwards_only() {
 }
 
 /// The top-level modules of `broker`. A module may import only those after it, and `core`.
-const MODULES: &str = "cli server api metrics schema_registry authorization cluster share produce coordination fetch replication \
+const MODULES: &str = "cli server api metrics schema_registry authorization cluster mirror share produce coordination fetch replication \
     remote_log maintenance partition_client partition replica health log_dirs kraft telemetry net security quota runtime";
 /// The composition root, the crate roots and the released paths may import any module.
 const ROOTS: [&str; 5] = ["core", "lib", "main", "memory", "compat"];
@@ -89,7 +89,7 @@ const STORAGE: [&str; 2] = [
 ];
 const CONTROLLER: [&str; 2] = [
     "restore repair requests controller driver core not_controller bootstrap identity observer peers raft mixed \
-        decide log_report history config_defs image acl records token scram clock error",
+        decide mirror log_report history config_defs image acl records token scram clock error",
     "acl>image bootstrap>controller controller>requests core>controller core>driver decide>mixed \
         identity>bootstrap log_report>decide mixed>MetadataImage mixed>Timeouts peers>bootstrap \
         raft>MetadataImage raft>Timeouts raft>bootstrap raft>controller raft>driver raft>peers",
@@ -171,7 +171,7 @@ const FIELDS: [(&str, &str, &str); 2] = [
          shares sessions remote polls following nodes handover in_sync moves updates producer_ids \
          accepting connections programs partials closed_lines limit_lines change_lines \
          shortage_lines unpacker in_flight turn counters api_versions listeners journals alarms \
-         remote_logs memory acls image engine connection_numbers clock wall released",
+         remote_logs mirrors memory acls image engine connection_numbers clock wall released",
     ),
     (
         "shared",
@@ -179,7 +179,7 @@ const FIELDS: [(&str, &str, &str); 2] = [
         "config cluster_id placement mailboxes pool controller fs directories unsynced_topics \
          cleaner connections sockets quotas throttles telemetry applied listening state contact \
          suspects refused metrics incarnation broker_epoch deleted authorizer owners assignments \
-         security replicas progress history clock memory costs remote_storage schemas",
+         security replicas progress history clock memory costs remote_storage schemas sources",
     ),
 ];
 /// The uses of those fields that go against `MODULES`. This list may only shrink.

@@ -17,6 +17,9 @@ pub const TIMELINE_TAG: i32 = 10_001;
 /// Empty in the request. The response has the broker's [`health`]. Needs DESCRIBE on the cluster.
 pub const HEALTH_TAG: i32 = 10_002;
 
+/// A query about mirrors in the request, and its result in the response: see [`mirror`].
+pub const MIRROR_TAG: i32 = 10_003;
+
 /// The time between two samples. A sample's time is a multiple of it, on every broker.
 pub const INTERVAL_MS: i64 = 5_000;
 const SAMPLE_BYTES: usize = 8 + 7 * 4;
@@ -62,6 +65,19 @@ fn decode(bytes: &[u8]) -> Vec<Sample> {
         }
     };
     bytes.as_chunks().0.iter().map(sample).collect()
+}
+
+/// Asks a broker for the status of its mirrors, which needs DESCRIBE on the cluster, or to check a
+/// source, which needs ALTER. `None` if the broker denies or does not know the query.
+///
+/// # Errors
+/// The request fails.
+pub fn mirror(
+    client: &mut Client,
+    query: &serde_json::Value,
+) -> Result<Option<serde_json::Value>, ClientError> {
+    let json = call(client, MIRROR_TAG, query.to_string().into())?;
+    Ok(json.and_then(|json| serde_json::from_slice(&json).ok()))
 }
 
 fn call(client: &mut Client, tag: i32, value: Bytes) -> Result<Option<Bytes>, ClientError> {

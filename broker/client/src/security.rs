@@ -123,7 +123,9 @@ impl Security {
         self.tls.is_some()
     }
 
-    pub(crate) fn sasl(&self) -> Option<&ClientConfig> {
+    /// The SASL login, if the protocol has one.
+    #[must_use]
+    pub fn sasl(&self) -> Option<&ClientConfig> {
         self.sasl.as_ref()
     }
 }

@@ -3,6 +3,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use controller::mirror::Phase;
 use kafka_protocol::messages::add_partitions_to_txn_request::{
     AddPartitionsToTxnTopic, AddPartitionsToTxnTransaction,
 };
@@ -82,9 +83,16 @@ pub async fn handle(
 
 async fn add(core: &Rc<Core>, version: i16, asked: Asked) -> Vec<AddPartitionsToTxnTopicResult> {
     let image = core.image();
+    // During a promotion, the producer's batches are retried instead.
+    let is_read_only = |topic: &str| {
+        let mirrored = core.partitions.topic_by_name(topic).and_then(|it| it.mirrored());
+        mirrored.is_some_and(|it| it.phase.is_read_only() && it.phase != Phase::Promoting)
+    };
     let refusal = |topic: &str, index: i32| {
         if version < MANY_SINCE && is_internal(topic) {
             Some(ErrorCode::TopicAuthorizationFailed)
+        } else if is_read_only(topic) {
+            Some(ErrorCode::PolicyViolation)
         } else {
             let is_there = image.topics().has(topic, PartitionIndex(index));
             (!is_there).then_some(ErrorCode::UnknownTopicOrPartition)

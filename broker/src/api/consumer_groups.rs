@@ -8,8 +8,8 @@ use kelda_coordinator::group::{GroupRequestBody, GroupResponse};
 
 use super::groups::{describe_each, request};
 use super::{GROUP_OPERATIONS, OPERATIONS_NOT_ASKED};
-use crate::coordination::host::ask_filtered;
 use crate::core::Core;
+use crate::mirror::groups::ask_filtered;
 use crate::net::context::Context;
 
 /// ConsumerGroupHeartbeat v0 to v1. KIP-848, KIP-1082 (clients choose member ids).

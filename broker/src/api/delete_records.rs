@@ -75,7 +75,8 @@ type LogStart = Pin<Box<dyn Future<Output = Result<Offset, ErrorCode>>>>;
 fn advance(core: Rc<Core>, partition: Rc<Partition>, offset: i64) -> LogStart {
     Box::pin(async move {
         let policy = partition.topic.config().log.cleanup_policy;
-        if policy.compact && !policy.delete {
+        let is_copy = partition.topic.mirrored().is_some_and(|it| it.phase.is_read_only());
+        if policy.compact && !policy.delete || is_copy {
             return Err(ErrorCode::PolicyViolation);
         }
         partition.high_watermark_known().await?;

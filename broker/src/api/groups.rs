@@ -16,8 +16,9 @@ use protocol_compat::mentions::distinct;
 use protocol_compat::{ErrorCode, codec};
 
 use super::{GROUP_OPERATIONS, OPERATIONS_NOT_ASKED, share_groups};
-use crate::coordination::host::{ask, ask_shard, shards};
+use crate::coordination::host::{ask_shard, shards};
 use crate::core::Core;
+use crate::mirror::groups::ask;
 use crate::net::context::Context;
 use crate::runtime::concurrent;
 

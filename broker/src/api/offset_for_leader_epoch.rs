@@ -11,8 +11,8 @@ use protocol_compat::ErrorCode;
 use protocol_compat::ids::{LeaderEpoch, PartitionIndex};
 
 use crate::core::Core;
-use crate::partition::Partition;
 use crate::partition::each_partition::{check_epoch, map_partitions, on_partition_in};
+use crate::partition::{Partition, mirrored};
 
 #[derive(Clone, Copy, Debug)]
 struct Asked {
@@ -57,6 +57,9 @@ fn find(_core: Rc<Core>, partition: Rc<Partition>, asked: Asked) -> Finding {
         check_epoch(&partition, asked.current)?;
         if asked.epoch.0 == -1 {
             return Ok((-1, -1));
+        }
+        if let Some(end) = mirrored::end_of_source_epoch(&partition, asked.epoch) {
+            return Ok((asked.epoch.0, end.0));
         }
         let replica = partition.replica.borrow();
         let end = replica.log().offset_for_leader_epoch(asked.epoch);

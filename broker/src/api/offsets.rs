@@ -18,8 +18,8 @@ use protocol_compat::ids::{
 use protocol_compat::mentions::distinct;
 
 use super::groups::{expected, request};
-use crate::coordination::host::ask;
 use crate::core::Core;
+use crate::mirror::groups::ask;
 use crate::net::context::Context;
 use crate::runtime::concurrent;
 

@@ -3,11 +3,12 @@
 use std::rc::Rc;
 
 use kafka_protocol::messages::{DescribeClusterRequest, DescribeClusterResponse};
-use kelda_client::report::{ACTIVITY_TAG, HEALTH_TAG, TIMELINE_TAG};
+use kelda_client::report::{ACTIVITY_TAG, HEALTH_TAG, MIRROR_TAG, TIMELINE_TAG};
 
 use super::describe_cluster;
 use crate::core::Core;
 use crate::health;
+use crate::mirror::{MirrorQuery, check, report};
 use crate::net::context::Context;
 
 /// Responds to DescribeCluster, with the reports that the request asks for.
@@ -23,6 +24,20 @@ pub(super) async fn describe(
     }
     if wanted.contains_key(&HEALTH_TAG) {
         tags.insert(HEALTH_TAG, health::report::encode(&core.shared).into());
+    }
+    if let Some(Ok(query)) = wanted.get(&MIRROR_TAG).map(|it| serde_json::from_slice(it)) {
+        let json = match query {
+            MirrorQuery::Status { name } => {
+                serde_json::to_vec(&report::status(core, name.as_deref()).await)
+            }
+            MirrorQuery::Report { name } => {
+                serde_json::to_vec(&report::of_broker(core, &name).await)
+            }
+            MirrorQuery::Check { name, settings } => {
+                serde_json::to_vec(&Box::pin(check::run(core, &name, &settings)).await)
+            }
+        };
+        tags.extend(json.ok().map(|json| (MIRROR_TAG, json.into())));
     }
     if let Some(Ok(group)) = wanted.get(&TIMELINE_TAG).map(|it| std::str::from_utf8(it)) {
         for owner in core.shared.placement.cores() {

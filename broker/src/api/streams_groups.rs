@@ -23,9 +23,9 @@ use super::metadata::is_valid_name;
 use super::{GROUP_OPERATIONS, OPERATIONS_NOT_ASKED, topics};
 use crate::authorization::rules::streams::{check_topology, uncreatable};
 use crate::authorization::{Caller, Origin};
-use crate::coordination::host::ask;
 use crate::core::Core;
 use crate::kraft::changes::AutoCreation;
+use crate::mirror::groups::ask;
 use crate::net::context::Context;
 use crate::runtime::audit::Sender;
 

@@ -34,6 +34,8 @@ enum Command {
     Profile(kelda_tools::Profiles),
     /// Restore a node of a lost cluster, or one topic, from the backup in the object store.
     Restore(kelda_tools::Restore),
+    /// Copy another Kafka cluster at the same offsets; promote the copy, fail over to it, and go back.
+    Mirror(kelda_tools::Mirror),
     /// Print a shell completion script: `source <(kelda completions bash)`.
     Completions {
         /// The shell.
@@ -63,6 +65,7 @@ pub fn main() -> ExitCode {
         Command::Schema(schemas) => schemas.run(),
         Command::Profile(profiles) => profiles.run(),
         Command::Restore(restore) => restore.run(),
+        Command::Mirror(mirror) => mirror.run(),
         Command::Completions { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Cli::command(), "kelda", &mut script);

@@ -84,6 +84,8 @@ async fn apply(core: &Rc<Core>, image: Arc<MetadataImage>, delta: &MetadataDelta
     }
     let before = core.image();
     core.set_image(Arc::clone(&image));
+    let mirrors = controller::mirror::changes(&before, &image);
+    crate::mirror::links_changed(core, &mirrors);
     core.each_coordinator(|coordinators| coordinators.metadata_changed(core, &image, delta));
     if !delta.deleted_topics.is_empty() {
         delete_topics(core, &delta.deleted_topics).await;
@@ -96,6 +98,7 @@ async fn apply(core: &Rc<Core>, image: Arc<MetadataImage>, delta: &MetadataDelta
     super::unsynced::record(core, &image, delta).await;
     let mut configs = TopicConfigs::new(core, &image);
     configs.apply(&before, delta.changed_configs.iter());
+    configs.apply_mirrors(&before, &mirrors);
     let of_broker = |resource: &ConfigResource| resource.kind == ConfigResourceKind::Broker;
     if core.id == CoreId(0) && (delta.from_start || delta.changed_configs.iter().any(of_broker)) {
         configure_broker(core, &image).await;
@@ -139,8 +142,7 @@ async fn apply(core: &Rc<Core>, image: Arc<MetadataImage>, delta: &MetadataDelta
         let topic = known.unwrap_or_else(|| {
             let name = topic_image.name();
             let topic = Rc::new(Topic::new(Arc::clone(name), id, configs.of(name)));
-            topic.tiered.set(configs.tiered(name, &topic.config()));
-            configs.set_validation(&topic);
+            configs.configure(&topic);
             core.partitions.add_topic(Rc::clone(&topic));
             topic
         });
@@ -158,6 +160,7 @@ async fn apply(core: &Rc<Core>, image: Arc<MetadataImage>, delta: &MetadataDelta
             place(core, &topic, index, partition, &mut opening);
         }
     }
+    crate::mirror::topics_changed(core, &mirrors);
     while let Some(ended) = opening.join_next().await {
         if let Err(error) = ended {
             tracing::error!(%error, "failed to open partition");

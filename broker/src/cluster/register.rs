@@ -167,6 +167,7 @@ fn registration(shared: &Shared) -> BrokerRegistrationRequest {
     if !Safeguard::CrashElection.is_disabled() {
         log_report::announce(&mut request, &unflushed_topics(shared));
     }
+    controller::mirror::announce(&mut request);
     controller::history::announce(&mut request, &shared.controller.image());
     request
 }

@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use controller::MetadataImage;
 use controller::image::configs::{ConfigResource, ConfigResourceKind};
-use kelda_config::tiered::TieredTopic;
+use controller::mirror::{self, MirrorChanges};
 use kelda_config::topic::{EffectiveConfigs, TopicConfig, is_topic_default};
 
 use crate::core::Core;
@@ -26,12 +26,17 @@ impl<'a> TopicConfigs<'a> {
         self.effective.of(topic)
     }
 
-    pub(super) fn tiered(&self, topic: &str, config: &TopicConfig) -> TieredTopic {
-        config.tiered(self.core.config(), self.image.configs(), topic)
-    }
-
-    pub(super) fn set_validation(&self, topic: &Topic) {
-        topic.schema_ids.configure(topic.rules, self.image.configs().of_topic(&topic.name));
+    /// Reconfigures the topics whose phase, or whose link's choice of retention, has changed.
+    pub(super) fn apply_mirrors(&mut self, before: &MetadataImage, changes: &MirrorChanges) {
+        let (image, mut ids) = (self.image, changes.topics.clone());
+        for name in &changes.links {
+            let keeps = |image| mirror::link(image, name).map(|it| it.settings.keep);
+            if keeps(before) != keeps(image) {
+                ids.extend(mirror::topics_of(image, name).values().map(|(id, _)| *id));
+            }
+        }
+        let topics = ids.into_iter().filter_map(|id| self.core.partitions.topic_by_id(id));
+        Vec::from_iter(topics).iter().for_each(|topic| self.configure(topic));
     }
 
     /// Reconfigures the topics that the changes since `before` affect.
@@ -57,10 +62,21 @@ impl<'a> TopicConfigs<'a> {
         }
     }
 
-    fn configure(&mut self, topic: &Topic) {
-        self.set_validation(topic);
-        let config = self.of(&topic.name);
-        let tiered = self.tiered(&topic.name, &config);
+    pub(super) fn configure(&mut self, topic: &Topic) {
+        topic.schema_ids.configure(topic.rules, self.image.configs().of_topic(&topic.name));
+        let mut config = self.of(&topic.name);
+        let tiered = config.tiered(self.core.config(), self.image.configs(), &topic.name);
+        let mirrored = mirror::topic(self.image, topic.id);
+        // A copy follows its source's log start offset, and a return needs all records after the cut.
+        let suspends_retention = mirrored.as_ref().is_some_and(|it| {
+            let keeps = || mirror::link(self.image, &it.link).is_some_and(|it| it.settings.keep);
+            it.phase.is_writing_back() || it.phase.is_copying() && !keeps()
+        });
+        if suspends_retention {
+            let log = &mut Rc::make_mut(&mut config).log;
+            (log.retention_ms, log.retention_bytes) = (None, None);
+        }
+        topic.set_mirrored(mirrored);
         let before = topic.config();
         topic.set_config(Rc::clone(&config));
         // Replicas keep copies of only these configs.

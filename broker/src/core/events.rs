@@ -33,6 +33,7 @@ impl Core {
             PartitionEvent::BecameLeader => {
                 self.following.leave(key);
                 self.each_coordinator(|it| it.partition_online(self, partition));
+                crate::mirror::became_leader(self, partition);
             }
             PartitionEvent::BecameFollower => self.leadership_ended(partition),
             PartitionEvent::Follows(leader) => self.following.follow(self, key, leader),
@@ -53,5 +54,6 @@ impl Core {
     fn leadership_ended(self: &Rc<Self>, partition: &Partition) {
         self.each_coordinator(|it| it.partition_lost(self, partition));
         self.shares.partition_lost(partition);
+        crate::mirror::leadership_ended(self, partition);
     }
 }

@@ -40,6 +40,7 @@ use crate::coordination::transactions::verification::Entrances;
 use crate::fetch::session::Sessions;
 use crate::kraft::producer_ids::ProducerIdBlock;
 use crate::kraft::updates::Updates;
+use crate::mirror::Mirrors;
 use crate::net::listener::OpenListeners;
 use crate::net::nodes::Nodes;
 use crate::net::partial::Partials;
@@ -138,6 +139,7 @@ pub struct Core {
     pub(crate) journals: Journals,
     pub(crate) alarms: Alarms,
     pub(crate) remote_logs: RemoteLogs,
+    pub(crate) mirrors: Mirrors,
     pub(crate) memory: Rc<Account>,
     /// The newest ACLs, so that a revocation does not wait for earlier metadata to be applied.
     pub(crate) acls: RefCell<AclImage>,
@@ -189,6 +191,7 @@ impl Core {
             listeners: OpenListeners::default(),
             alarms: Alarms::default(),
             remote_logs: RemoteLogs::default(),
+            mirrors: Mirrors::default(),
             nodes: Nodes::default(),
             handover: Handover::default(),
             in_sync: InSync::default(),

@@ -23,6 +23,7 @@ use crate::kraft::assignments::Assignments;
 use crate::log_dirs::Directories;
 use crate::maintenance::cleaner::Cleaner;
 use crate::metrics::history::History;
+use crate::mirror::Sources;
 use crate::net::OpenSockets;
 use crate::net::cost::Costs;
 use crate::net::limits::ConnectionLimits;
@@ -192,6 +193,7 @@ pub struct Shared {
     pub(crate) remote_storage: Option<Arc<RemoteStorage>>,
     /// `None` unless the schema registry is enabled.
     pub(crate) schemas: Option<Arc<crate::schema_registry::Registry>>,
+    pub(crate) sources: Sources,
 }
 
 /// What a broker is made of.
@@ -244,6 +246,7 @@ impl Shared {
             costs: Costs::default(),
             remote_storage: None,
             schemas: None,
+            sources: Sources::default(),
             unsynced_topics,
             cluster_id: parts.cluster_id,
             placement: Placement::new(cores),

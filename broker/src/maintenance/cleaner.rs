@@ -217,7 +217,7 @@ impl Due {
     /// The log's current state, if it is still due. Runs on its core.
     fn checked(self, core: &Core) -> Option<Self> {
         let place = core.partitions.topic_by_id(self.topic)?.place(self.index);
-        let partition = place.here().filter(|it| !it.is_being_copied())?;
+        let partition = place.here().filter(|it| !it.is_being_copied(core))?;
         partition.check_clock(core);
         let cleanable = partition.replica.borrow().log().cleanable(core.wall_clock())?;
         cleanable.is_due.then_some(Self { ratio: cleanable.dirty_ratio, ..self })
@@ -290,7 +290,7 @@ impl Survey {
             let ratio = cleanable.dirty_ratio;
             survey.dirty_ratio = survey.dirty_ratio.max(ratio);
             survey.delay_ms = survey.delay_ms.max(cleanable.delay_ms);
-            if cleanable.is_due && !partition.is_being_copied() {
+            if cleanable.is_due && !partition.is_being_copied(&core) {
                 let (topic, index) = (partition.topic.id, partition.index);
                 survey.due.push(Due { ratio, owner: core.id, topic, index });
             }
@@ -370,7 +370,8 @@ async fn clean_here(
     config: &CleanerConfig,
 ) -> Option<CleaningOutcome> {
     let topic = core.partitions.topic_by_id(topic)?;
-    let partition = topic.place(index).here().filter(|it| !it.is_being_copied()).map(Rc::clone)?;
+    let partition =
+        topic.place(index).here().filter(|it| !it.is_being_copied(core)).map(Rc::clone)?;
     let begin = monotonic();
     let order = config.order(core, &partition.space);
     let _charge = core.memory.force(Kind::Compaction, order.map_bytes + 2 * order.buffer_bytes);

@@ -16,6 +16,7 @@ mod group_lags;
 pub(crate) mod history;
 pub mod jmx;
 pub mod lag;
+mod mirrors;
 pub mod own;
 pub(crate) mod peers;
 pub(crate) mod security;
@@ -73,6 +74,7 @@ struct Cores {
     lags: Option<GroupLags>,
     /// `None` without tiered storage.
     tiered: Option<Stats>,
+    mirrors: mirrors::MirrorReports,
 }
 
 impl Snapshot {
@@ -128,6 +130,7 @@ impl Cores {
             offsets: sources.iter().map(|group| group.offsets).sum(),
             lags,
             tiered,
+            mirrors: unless_blocked(shared, mirrors::collect(shared)).await?,
         })
     }
 
@@ -151,6 +154,7 @@ impl Cores {
             exporter::write_measured(text, shared, scrape, &rows, lags);
         }
         own::write(text, shared, scrape);
+        mirrors::write(text, &self.mirrors);
         shared.schemas.iter().for_each(|registry| registry.write_metrics(text));
         self.tiered.iter().for_each(|stats| tiered::write_own(text, shared, stats));
         text.each(

@@ -110,7 +110,11 @@ impl Outbound {
 
     async fn greet(&mut self, is_secured: bool) -> io::Result<()> {
         if is_secured {
-            self.authenticate().await?;
+            self.shake_hands().await?;
+        }
+        // Kafka 2.1 has only version 0 of SaslAuthenticate, so a foreign peer is asked first.
+        if !self.dialer.is_foreign {
+            self.log_in(LOGIN_FRAME_BYTES_MAX).await?;
         }
         let request = m::ApiVersionsRequest::default();
         let response: m::ApiVersionsResponse =
@@ -120,6 +124,9 @@ impl Outbound {
             return Err(io::Error::other(format!("ApiVersions failed with {code}")));
         }
         self.versions = Versions::of(&response);
+        if self.dialer.is_foreign {
+            return self.log_in(LOGIN_FRAME_BYTES_MAX).await;
+        }
         let version = self.versions.newest(API_VERSIONS, identity::VERSION..=identity::VERSION);
         if let Some((version, id)) = version.zip(self.to.node.id()) {
             let header = request_header(API_VERSIONS, version, GREETING_ID);
@@ -183,11 +190,11 @@ impl Outbound {
         &self.versions
     }
 
-    async fn authenticate(&mut self) -> io::Result<()> {
+    async fn shake_hands(&mut self) -> io::Result<()> {
         while let Some(records) = self.reader.handshake_records().await? {
             self.reader.decrypt(&records)?;
         }
-        self.log_in(LOGIN_FRAME_BYTES_MAX).await
+        Ok(())
     }
 
     /// The next response of at most `limit` bytes. Can be cancelled without losing bytes.
@@ -289,11 +296,12 @@ impl Outbound {
         request: &impl Encodable,
         limit: usize,
     ) -> io::Result<R> {
-        let body = codec::encode_request(GREETING_VERSION, request).map_err(io::Error::other)?;
-        let header = request_header(key, GREETING_VERSION, GREETING_ID);
+        let version = self.versions.newest(key, 0..=GREETING_VERSION).unwrap_or(GREETING_VERSION);
+        let body = codec::encode_request(version, request).map_err(io::Error::other)?;
+        let header = request_header(key, version, GREETING_ID);
         // Without the count of tagged fields.
         let response = self.exchange(&frame(&header[..header.len() - 1], &body), limit).await?;
-        codec::decode_answer(key, GREETING_VERSION, response).map_err(io::Error::other)
+        codec::decode_answer(key, version, response).map_err(io::Error::other)
     }
 
     /// Sends a request with [`GREETING_ID`], and returns the body of its response.

@@ -10,7 +10,7 @@ use storage::log::AppendError;
 
 use super::append_queue::Turn;
 use super::outcome::{self, AppendTarget, refuse, reject, reject_records};
-use super::{Incoming, NOTHING_APPENDED, Partition, QueuedAppend};
+use super::{Incoming, NOTHING_APPENDED, Partition, QueuedAppend, mirrored};
 use crate::core::Core;
 use crate::net::pending_produce::ProduceError;
 use crate::replica::Acks;
@@ -63,6 +63,16 @@ fn append_now(
     acks: Acks,
     target: AppendTarget,
 ) {
+    // The topic may have become read-only since the batch was admitted.
+    let is_marker = batch.header.attributes.is_control();
+    if let Some(error) = mirrored::refusal(core, partition, is_marker) {
+        // The source has decided a transaction that was open when the topic became its copy.
+        if is_marker && error.code == ErrorCode::PolicyViolation {
+            return target.finish(core, Ok(NOTHING_APPENDED));
+        }
+        outcome::expect_retry(core, partition, &batch.bytes, error.code);
+        return reject(core, partition, target, error);
+    }
     let size = batch.bytes.len() as u64;
     let count = u64::try_from(batch.header.records_count).unwrap_or(0);
     let mut replica = partition.replica.borrow_mut();

@@ -14,6 +14,7 @@ mod first_sequences;
 mod io_budget;
 pub(crate) mod journals;
 mod log_io;
+pub(crate) mod mirrored;
 pub mod moves;
 pub(crate) mod offline;
 pub(crate) mod origin;

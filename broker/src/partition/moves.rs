@@ -53,8 +53,10 @@ pub struct Move {
 impl Partition {
     /// Compaction must wait while this holds. It could remove a tombstone or a transaction marker
     /// from the source after the copy has taken the records that they apply to.
-    pub(crate) fn is_being_copied(&self) -> bool {
+    /// A mirror's return copies the log too.
+    pub(crate) fn is_being_copied(&self, core: &Core) -> bool {
         self.moving.borrow().as_ref().is_some_and(|moving| moving.is_started.get())
+            || super::mirrored::awaits_return(core, self)
     }
 }
 

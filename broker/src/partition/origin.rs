@@ -4,9 +4,10 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use protocol_compat::ErrorCode;
+use protocol_compat::batch::produce::CheckedBatch;
 use protocol_compat::ids::Offset;
 use protocol_compat::system_topics::{LowSpace, Owner, TopicRules};
-use storage::log::Appended;
+use storage::log::{AppendError, Appended};
 
 use super::outcome::{AppendTarget, refuse_for_space};
 use super::{Incoming, Partition, append, trusted_batch};
@@ -133,6 +134,24 @@ pub(crate) fn append_for_coordinator(
     core.count(&partition.topic, Flow::BytesIn, size);
     core.partitions.mark_dirty(core, partition);
     Ok(appended.last_offset)
+}
+
+/// Appends a batch of a mirror's source at its own offset, in this leader's epoch. Only its CRC has
+/// been checked, because the source has accepted it.
+pub(crate) fn append_mirrored(
+    core: &Rc<Core>,
+    partition: &Rc<Partition>,
+    mut batch: CheckedBatch,
+) -> Result<(), AppendError> {
+    let (size, count) = (batch.bytes.len() as u64, batch.header.records_count);
+    let mut replica = partition.replica.borrow_mut();
+    batch.header.partition_leader_epoch = replica.leader_epoch();
+    replica.append_replicated(batch, core.wall_clock())?;
+    drop(replica);
+    core.count(&partition.topic, Flow::MessagesIn, u64::try_from(count).unwrap_or(0));
+    core.count(&partition.topic, Flow::BytesIn, size);
+    core.partitions.mark_dirty(core, partition);
+    Ok(())
 }
 
 #[cfg(test)]

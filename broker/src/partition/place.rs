@@ -6,7 +6,7 @@ use std::sync::Arc;
 use controller::image::PartitionImage;
 use controller::image::topics::{DIRECTORY_LOST, DIRECTORY_WITHDRAWN, is_directory};
 use protocol_compat::ErrorCode;
-use protocol_compat::ids::{DirectoryId, PartitionIndex, TopicId, TopicPartition};
+use protocol_compat::ids::{DirectoryId, Offset, PartitionIndex, TopicId, TopicPartition};
 use storage::log::Log;
 use storage::mutation::Protection;
 use tokio::task::JoinSet;
@@ -231,6 +231,22 @@ fn assume(core: &Rc<Core>, partition: &Rc<Partition>, image: &PartitionImage) {
         core.partition_event(partition, PartitionEvent::BecameFollower);
     }
     core.partition_event(partition, PartitionEvent::Follows(image.leader.filter(|it| *it != me)));
+}
+
+/// Truncates a leader's log to `Ok(offset)`, or empties it and starts it at `Err(offset)`. The replica
+/// leads again afterwards, and its followers find the divergence as they would after an election.
+pub(crate) fn truncate_as_leader(
+    core: &Rc<Core>,
+    partition: &Rc<Partition>,
+    to: Result<Offset, Offset>,
+) {
+    let mut released = Vec::new();
+    partition.replica.borrow_mut().resign_and_truncate(to, &mut released);
+    partition.topic.set_place(partition.index, Place::Following(Rc::clone(partition)));
+    partition::deliver(core, released);
+    core.partition_event(partition, PartitionEvent::BecameFollower);
+    core.partitions.mark_dirty(core, partition);
+    tokio::task::spawn_local(lead_later(Rc::clone(core), Rc::clone(partition)));
 }
 
 /// Waits until a log is whole, and looks again who leads.

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use crate::core::Core;
+use controller::mirror::MirroredTopic;
 use kelda_config::tiered::TieredTopic;
 use kelda_config::topic::TopicConfig;
 use protocol_compat::ids::{PartitionIndex, TopicId, TopicPartition};
@@ -64,6 +65,7 @@ pub struct Topic {
     config: RefCell<Rc<TopicConfig>>,
     pub(crate) tiered: Cell<TieredTopic>,
     pub(crate) schema_ids: SchemaIds,
+    mirrored: RefCell<Option<Rc<MirroredTopic>>>,
     places: RefCell<Vec<Place>>,
     /// The partitions that were led here when their logs were closed.
     leaderships: RefCell<BTreeMap<PartitionIndex, Leadership>>,
@@ -81,6 +83,7 @@ impl Topic {
             config: RefCell::new(config),
             tiered: Cell::default(),
             schema_ids: SchemaIds::default(),
+            mirrored: RefCell::default(),
             places: RefCell::default(),
             leaderships: RefCell::default(),
         }
@@ -116,6 +119,16 @@ impl Topic {
         };
         (tiered.is_enabled && !tiered.is_copy_disabled && uploads())
             .then(|| LocalRetention::new(tiered.local_retention_ms, tiered.local_retention_bytes))
+    }
+
+    /// `None` unless a mirror has copied the topic.
+    #[inline]
+    pub(crate) fn mirrored(&self) -> Option<Rc<MirroredTopic>> {
+        self.mirrored.borrow().clone()
+    }
+
+    pub(crate) fn set_mirrored(&self, mirrored: Option<MirroredTopic>) {
+        self.mirrored.replace(mirrored.map(Rc::new));
     }
 
     /// Takes new settings.

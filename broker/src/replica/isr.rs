@@ -343,6 +343,12 @@ impl Isr {
         waited_for.fold(own, |least, follower| least.min(follower.end.unwrap_or(Offset(0))))
     }
 
+    /// Whether the ISR has `min_isr` members, and all have fetched without a divergence.
+    pub(crate) fn is_confirmed(&self, min_isr: usize) -> bool {
+        let mut members = self.followers.iter().filter(|it| self.may_count(it.id));
+        self.members.len() >= min_isr && members.all(|it| it.end.is_some())
+    }
+
     fn lags(&self, follower: &Follower, log_end: Offset, lag_max: Duration) -> bool {
         follower.end.is_none_or(|end| end < log_end)
             && self.now.saturating_duration_since(follower.caught_up) > lag_max

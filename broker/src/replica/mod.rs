@@ -197,6 +197,20 @@ impl<T> Replica<T> {
         self.announce();
     }
 
+    /// Stops leading until [`Self::lead`], and truncates to `Ok(offset)` or starts anew at `Err(offset)`.
+    pub(crate) fn resign_and_truncate(
+        &mut self,
+        to: Result<Offset, Offset>,
+        released: &mut Vec<Released<T>>,
+    ) {
+        self.former = self.leadership();
+        self.follow(self.leader_epoch, released);
+        match to {
+            Ok(offset) => self.cut_at(offset),
+            Err(offset) => self.start_at(offset),
+        }
+    }
+
     /// Whether it is the leader.
     #[must_use]
     pub fn leads(&self) -> bool {

@@ -72,6 +72,8 @@ pub(crate) struct Dialer {
     failures: Mutex<Quiet>,
     interruptions: Mutex<Quiet>,
     other_clusters: Mutex<Quiet>,
+    /// The peers belong to another cluster, and may be older than any node of this one.
+    pub(crate) is_foreign: bool,
     /// The failures of requests on the connections.
     pub(crate) requests: PeerFailures,
     pub(crate) reachability: Reachability,
@@ -102,10 +104,25 @@ impl Dialer {
             failures: lines(),
             interruptions: lines(),
             other_clusters: lines(),
+            is_foreign: false,
             requests: PeerFailures::default(),
             reachability: Reachability::default(),
             resolver: Resolver::system(),
         }
+    }
+
+    /// A client of a mirror's source.
+    pub(crate) fn to_mirror_source(
+        mirror: &str,
+        protocol: SecurityProtocol,
+        tls: Option<kelda_tls::Client>,
+        sasl: Option<ClientConfig>,
+    ) -> Self {
+        let listener = format!("the source of mirror {mirror}");
+        let target =
+            Target { listener, protocol, mechanism: "", is_required: false, is_bound: false };
+        let current = Mutex::new(Ok(Arc::new(Credentials { tls, sasl, ..Credentials::default() })));
+        Self { current, is_foreign: true, ..Self::new(target) }
     }
 
     /// Loads only the credentials for controllers, which a node needs to discover them. Blocks.

@@ -88,6 +88,11 @@ impl Cluster {
         Self::start_on(number * 3, like, (Durability::Fsync, true), overrides.to_vec())
     }
 
+    /// As [`Self::site`], without tiered storage.
+    pub(super) fn untiered_site(number: u8, overrides: &[String]) -> Rc<Self> {
+        Self::start_on(number * 3, None, (Durability::Fsync, false), overrides.to_vec())
+    }
+
     fn start_with(durability: Durability, is_tiered: bool, overrides: &[&str]) -> Rc<Self> {
         let overrides = overrides.iter().map(ToString::to_string).collect();
         Self::start_on(0, None, (durability, is_tiered), overrides)

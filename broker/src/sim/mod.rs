@@ -7,6 +7,7 @@
 //! isolation  slow parties beside a bystander; peer_clock is a scripted run with a wrong clock
 //! tiered     the scenario with tiered storage; coverage counts its cases
 //! registry   schemas that are registered and deleted under faults and restores
+//! mirror     two clusters, one of which copies the other
 //! operator   procedures and slips between the rounds
 //! workload   clients, which compare every response with the model
 //! cluster    three nodes that run server::run_until
@@ -22,6 +23,7 @@ mod damage;
 mod exhaustion;
 mod faults;
 mod isolation;
+mod mirror;
 mod model;
 mod node;
 mod operator;

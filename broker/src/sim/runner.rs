@@ -46,7 +46,7 @@ impl Mutation {
     }
 }
 
-pub(super) const MUTATIONS: [Mutation; 26] = [
+pub(super) const MUTATIONS: [Mutation; 29] = [
     Mutation::Safeguard(Safeguard::TopicIdentity),
     Mutation::Safeguard(Safeguard::CrashElection),
     Mutation::Safeguard(Safeguard::EmptyVoter),
@@ -73,6 +73,9 @@ pub(super) const MUTATIONS: [Mutation; 26] = [
     Mutation::Protection(Protection::ConsistentPlan),
     Mutation::Protection(Protection::SchemasFirst),
     Mutation::Protection(Protection::RetainedStates),
+    Mutation::Protection(Protection::OverlapCheck),
+    Mutation::Protection(Protection::PromotionWait),
+    Mutation::Protection(Protection::OffsetsBehindRecords),
 ];
 
 /// The choices that an environment variable names, with commas between them, or `all`.

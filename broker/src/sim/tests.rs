@@ -10,6 +10,7 @@ use super::exhaustion::{
     checkpoints_with_low_space, cleaning_stopped_between_jobs, shutdown_without_descriptors,
 };
 use super::isolation::bystander_beside_parties;
+use super::mirror::two_clusters;
 use super::peer_clock::wrong_clock_of_the_only_peer;
 use super::registry::operated_registry;
 use super::runner::Runner;
@@ -50,6 +51,11 @@ fn a_schema_id_that_is_issued_again_is_detected() {
     let runner = Runner::new(operated_registry);
     let mut violations = (0..50).filter_map(|seed| runner.run(seed, Some(mutation)).err());
     assert!(violations.any(|violation| violation.contains("has two schemas")));
+}
+
+#[test]
+fn a_mirror_is_a_prefix_of_its_source() {
+    Runner::new(two_clusters).run_all(seeds(0..8));
 }
 
 #[test]
@@ -128,6 +134,9 @@ fn is_protection_symptom(protection: storage::mutation::Protection, violation: &
         ConsistentPlan => return violation.contains("an intact bucket has damage"),
         SchemasFirst => return violation.contains("is restored without schema"),
         RetainedStates => return violation.contains("is gone"),
+        OverlapCheck => return violation.contains("the copy is spliced"),
+        PromotionWait => return violation.contains("a promotion loses"),
+        OffsetsBehindRecords => return violation.contains("the pipeline skips"),
         _ => panic!("{protection:?} has no symptom"),
     };
     symptoms.iter().any(|(procedure, symptom)| {
@@ -167,6 +176,7 @@ fn a_disabled_safeguard_is_detected() {
         *mutation != EARLY_DELETION
             && !isolation_mutations().contains(mutation)
             && !backup_mutations().contains(mutation)
+            && !mirror_mutations().contains(mutation)
     });
     assert_detected(&runner, selected);
 }
@@ -214,6 +224,21 @@ fn a_disabled_safeguard_of_the_backup_is_detected() {
     let runner = Runner::new(operated_backup);
     let mut selected = selected_mutations(&backup_mutations()[..1]);
     selected.retain(|mutation| backup_mutations().contains(mutation));
+    assert_detected(&runner, selected);
+}
+
+#[cfg(debug_assertions)]
+fn mirror_mutations() -> [super::runner::Mutation; 3] {
+    use storage::mutation::Protection::*;
+    [OffsetsBehindRecords, OverlapCheck, PromotionWait].map(super::runner::Mutation::Protection)
+}
+
+#[cfg(debug_assertions)]
+#[test]
+fn a_disabled_safeguard_of_the_mirror_is_detected() {
+    let runner = Runner::new(two_clusters);
+    let mut selected = selected_mutations(&mirror_mutations()[..1]);
+    selected.retain(|mutation| mirror_mutations().contains(mutation));
     assert_detected(&runner, selected);
 }
 

@@ -18,6 +18,7 @@ mod health;
 mod internal_topics;
 mod log;
 mod migrate;
+mod mirror;
 mod new_node;
 pub mod node_config;
 pub mod output;
@@ -39,6 +40,7 @@ use clap::Subcommand;
 use kelda_client::{CliError, refusal};
 
 pub use self::doctor::startup::{Preflight, Startup};
+pub use self::mirror::Mirror;
 pub use self::profile::Profiles;
 pub use self::restore::Restore;
 pub use self::schema::Schemas;

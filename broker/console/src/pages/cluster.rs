@@ -22,6 +22,7 @@ pub(super) fn overview(visit: &mut Visit, query: &Query) -> Rendered {
     let is_up = |it: &&BrokerStatus| !it.broker.is_fenced && it.error.is_none();
     let live: Vec<_> = status.brokers.iter().filter(is_up).map(|it| &it.broker).collect();
     let plots = (!is_denied).then(|| activity::plots(visit, &live));
+    let mirrors = (!is_denied).then(|| super::mirrors::overview(visit));
     let problems = status.problems();
     let (tone, health) = match problems.iter().map(|problem| problem.is_outage).max() {
         None if is_denied => ("", "Health unknown"),
@@ -61,6 +62,7 @@ pub(super) fn overview(visit: &mut Visit, query: &Query) -> Rendered {
                      only the topics that you may describe."
                 }
             }
+            @if let Some(mirrors) = mirrors { (mirrors) }
             h2 { "Brokers" }
             (html::table(&headings, &html! { @for it in brokers { (broker_row(it)) } }))
             (pager)

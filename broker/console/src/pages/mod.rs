@@ -5,6 +5,7 @@ mod activity;
 mod cluster;
 mod consumers;
 mod groups;
+mod mirrors;
 mod reassignments;
 mod records;
 mod schemas;

@@ -1,6 +1,6 @@
 //! Rules of the config APIs. A config resource belongs to a topic, a group or the cluster.
 
-use controller::acl::AclOperation::{self, AlterConfigs, ClusterAction, DescribeConfigs};
+use controller::acl::AclOperation::{self, Alter, AlterConfigs, ClusterAction, DescribeConfigs};
 use controller::acl::ResourceType::{Group, Topic};
 use kafka_protocol::messages as m;
 use kafka_protocol::protocol::StrBytes;
@@ -35,6 +35,9 @@ fn remove_denied<T>(
             }
             BROKER | BROKER_LOGGER | CLIENT_METRICS => {
                 (caller.allows_cluster(operation), CLUSTER_DENIED)
+            }
+            controller::mirror::RESOURCE_TYPE if operation == AlterConfigs => {
+                (caller.is_node() || caller.allows_cluster(Alter), CLUSTER_DENIED)
             }
             _ => (caller.may_cluster(operation), INVALID_REQUEST),
         };

@@ -1,18 +1,28 @@
 //! The rules of Kelda's tagged fields of DescribeCluster. A denied field is ignored.
 
-use controller::acl::AclOperation::Describe;
+use controller::acl::AclOperation::{Alter, Describe};
 use controller::acl::ResourceType::{Group, Topic};
 use kafka_protocol::messages::{DescribeClusterRequest, DescribeClusterResponse};
-use kelda_client::report::{ACTIVITY_TAG, HEALTH_TAG, TIMELINE_TAG};
+use kelda_client::report::{ACTIVITY_TAG, HEALTH_TAG, MIRROR_TAG, TIMELINE_TAG};
 use serde_json::Value;
 
 use crate::authorization::Caller;
+use crate::mirror::MirrorQuery;
 
 pub(super) fn remove_denied(caller: &Caller<'_>, request: &mut DescribeClusterRequest) {
     request.unknown_tagged_fields.retain(|tag, value| match *tag {
         ACTIVITY_TAG | HEALTH_TAG => caller.allows_cluster(Describe),
         TIMELINE_TAG => {
             std::str::from_utf8(value).is_ok_and(|group| caller.allows(Describe, Group, group))
+        }
+        MIRROR_TAG if caller.is_node() => true,
+        // A check makes the broker log in to another cluster.
+        MIRROR_TAG => {
+            caller.allows_cluster(Describe)
+                && match serde_json::from_slice(value) {
+                    Ok(MirrorQuery::Check { .. }) => caller.allows_cluster(Alter),
+                    query => query.is_ok(),
+                }
         }
         _ => false,
     });

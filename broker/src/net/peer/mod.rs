@@ -3,6 +3,7 @@
 //! Only this module builds Produce, Fetch, ListOffsets and OffsetForLeaderEpoch requests. The replica
 //! fetcher has a pipelined connection of its own, and takes its requests from [`requests`].
 
+pub(crate) mod foreign;
 pub(crate) mod requests;
 
 use std::collections::HashMap;

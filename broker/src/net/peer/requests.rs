@@ -4,13 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic, ForgottenTopic};
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::offset_for_leader_epoch_request::{
     OffsetForLeaderPartition, OffsetForLeaderTopic,
 };
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use kafka_protocol::messages::{
-    ListOffsetsRequest, ListOffsetsResponse, OffsetForLeaderEpochRequest, ProduceRequest, TopicName,
+    FetchRequest, ListOffsetsRequest, ListOffsetsResponse, OffsetForLeaderEpochRequest,
+    ProduceRequest, TopicName, TransactionalId,
 };
 use kelda_client::client::text;
 use protocol_compat::ErrorCode;
@@ -143,4 +145,91 @@ pub(super) fn offset_for_leader_epoch(
     OffsetForLeaderEpochRequest::default()
         .with_replica_id(replica.0.into())
         .with_topics(vec![topic.with_partitions(vec![partition])])
+}
+
+/// A topic's name and a partition's index in another cluster.
+type Foreign = (Arc<str>, i32);
+
+/// The last version that names topics. Brokers before Kafka 2.8 have no topic ids.
+pub(crate) const FOREIGN_FETCH_VERSION: i16 = 12;
+/// Below the silence after which a connection to another cluster is closed.
+const FOREIGN_TIMEOUT_MS: i32 = 10_000;
+
+/// A consumer's Fetch from another cluster, of uncommitted records too.
+pub(crate) struct ForeignFetch {
+    /// The id and the epoch.
+    pub(crate) session: (i32, i32),
+    pub(crate) max_wait_ms: i32,
+    pub(crate) max_bytes: usize,
+    pub(crate) partition_bytes: usize,
+    /// With the leader epoch and the offset.
+    pub(crate) wanted: Vec<(Foreign, i32, Offset)>,
+    pub(crate) forgotten: Vec<Foreign>,
+}
+
+impl ForeignFetch {
+    /// Without a session and without a wait.
+    pub(crate) fn once(wanted: Vec<(Foreign, i32, Offset)>, max_bytes: usize) -> Self {
+        let (partition_bytes, forgotten) = (max_bytes, Vec::new());
+        Self { session: (0, -1), max_wait_ms: 0, max_bytes, partition_bytes, wanted, forgotten }
+    }
+
+    pub(crate) fn request(&self, version: i16) -> FetchRequest {
+        let size = |bytes: usize| i32::try_from(bytes).unwrap_or(i32::MAX);
+        let topics = self.wanted.chunk_by(|a, b| a.0.0 == b.0.0).map(|wanted| {
+            let partitions = wanted.iter().map(|((_, index), epoch, offset)| {
+                FetchPartition::default()
+                    .with_partition(*index)
+                    .with_current_leader_epoch(*epoch)
+                    .with_fetch_offset(offset.0)
+                    .with_partition_max_bytes(size(self.partition_bytes))
+            });
+            FetchTopic::default()
+                .with_topic(TopicName(text(&wanted[0].0.0)))
+                .with_partitions(partitions.collect())
+        });
+        let forgotten = self.forgotten.chunk_by(|a, b| a.0 == b.0).map(|all| {
+            let topic = ForgottenTopic::default().with_topic(TopicName(text(&all[0].0)));
+            topic.with_partitions(all.iter().map(|(_, index)| *index).collect())
+        });
+        let request = FetchRequest::default()
+            .with_max_wait_ms(self.max_wait_ms)
+            .with_min_bytes(1)
+            .with_max_bytes(size(self.max_bytes))
+            .with_topics(topics.collect());
+        if version < 7 {
+            return request;
+        }
+        let request = request.with_session_id(self.session.0).with_session_epoch(self.session.1);
+        request.with_forgotten_topics_data(forgotten.collect())
+    }
+}
+
+/// One of the special offsets of partitions, each with its leader epoch.
+pub(crate) fn foreign_offsets(partitions: &[(Foreign, i32)], timestamp: i64) -> ListOffsetsRequest {
+    let topics = partitions.chunk_by(|a, b| a.0.0 == b.0.0).map(|all| {
+        let partitions = all.iter().map(|((_, index), epoch)| {
+            let partition = ListOffsetsPartition::default().with_partition_index(*index);
+            partition.with_current_leader_epoch(*epoch).with_timestamp(timestamp)
+        });
+        ListOffsetsTopic::default()
+            .with_name(TopicName(text(&all[0].0.0)))
+            .with_partitions(partitions.collect())
+    });
+    list_offsets(CONSUMER, topics.collect())
+}
+
+/// One batch with `acks=all`.
+pub(crate) fn foreign_produce(
+    (topic, index): &Foreign,
+    transactional_id: Option<&str>,
+    records: Bytes,
+) -> ProduceRequest {
+    let partition = PartitionProduceData::default().with_index(*index).with_records(Some(records));
+    let topic = TopicProduceData::default().with_name(TopicName(text(topic)));
+    ProduceRequest::default()
+        .with_transactional_id(transactional_id.map(|id| TransactionalId(text(id))))
+        .with_acks(-1)
+        .with_timeout_ms(FOREIGN_TIMEOUT_MS)
+        .with_topic_data(vec![topic.with_partition_data(vec![partition])])
 }

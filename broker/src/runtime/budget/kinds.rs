@@ -78,12 +78,14 @@ pub(crate) enum Kind {
     Connection,
     /// The key maps and buffers of the log cleaner.
     Compaction,
+    /// The responses of mirrors' sources, until their records are written.
+    Mirror,
 }
 
 impl Kind {
     /// Every kind in the order of declaration, with its label, its pool and its ceiling as a
     /// percentage of the budget. A ceiling leaves room for the other kinds of the pool.
-    pub(super) const ALL: [(Self, &str, MemoryPool, usize); 26] = [
+    pub(super) const ALL: [(Self, &str, MemoryPool, usize); 27] = [
         (Self::Login, "login", MemoryPool::Prompt, 1),
         (Self::ReadBuffer, "read_buffer", MemoryPool::Prompt, 2),
         (Self::Request, "request", MemoryPool::Requests, 15),
@@ -110,6 +112,7 @@ impl Kind {
         (Self::ReadAhead, "read_ahead", MemoryPool::Storage, 3),
         (Self::Connection, "connection", MemoryPool::Storage, 3),
         (Self::Compaction, "compaction", MemoryPool::Storage, 12),
+        (Self::Mirror, "mirror", MemoryPool::Storage, 6),
     ];
 
     pub(super) fn pool(self) -> MemoryPool {

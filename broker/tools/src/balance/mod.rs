@@ -141,7 +141,7 @@ impl Broker {
 }
 
 /// Parses a positive number of bytes with an optional binary unit, or `unlimited`.
-fn parse_rate(text: &str) -> Result<u64, String> {
+pub(crate) fn parse_rate(text: &str) -> Result<u64, String> {
     let lower = text.to_ascii_lowercase();
     if lower == "unlimited" {
         return Ok(u64::MAX);

@@ -11,11 +11,12 @@ use kelda_client::error::CliError;
 
 use super::{Check, Finding};
 use crate::admin::Listener;
-use crate::counted;
 use crate::diagnosis::Diagnosis;
+use crate::{counted, mirror};
 
 const CONNECTION: Check = Check("connection");
 const REPLICATION: Check = Check("replication");
+const MIRROR: Check = Check("mirror");
 const CLOCK: Check = Check("clock");
 
 const MIN_ISR: &str = "min.insync.replicas";
@@ -29,9 +30,11 @@ pub(super) fn check(connect: &Connect, within: Duration, admin: Option<&Listener
     let after_ms = wall_clock().0.max(before_ms);
     let inspected = connected.and_then(|(mut cluster, status)| {
         let keys = [MIN_ISR, UNCLEAN, DURABILITY, PLAN_CONFIG];
-        Ok((cluster.reconnecting(|it| it.topic_configs(status.topics(), &keys))?, status))
+        let mirrors = cluster.reconnecting(|it| mirror::status::fetch(it.bootstrap()?, None));
+        let mirrors = mirror::status::parse(mirrors.unwrap_or_default()).unwrap_or_default();
+        Ok((cluster.reconnecting(|it| it.topic_configs(status.topics(), &keys))?, status, mirrors))
     });
-    let (configs, status) = match inspected {
+    let (configs, status, mirrors) = match inspected {
         Ok(inspected) => inspected,
         Err(error) => {
             let fix = match error {
@@ -46,6 +49,13 @@ pub(super) fn check(connect: &Connect, within: Duration, admin: Option<&Listener
         vec![CONNECTION.ok(format!("cluster {} over {protocol}", status.cluster_id))];
     findings.extend(Area::ALL.into_iter().flat_map(|area| health(&status, &diagnosis, area)));
     findings.extend(replication(&status, &configs));
+    findings.extend(mirrors.iter().map(|it| match it.problems().first() {
+        Some(problem) => MIRROR.fail(
+            format!("mirror {}: {problem}", it.name),
+            "`kelda mirror status` lists all problems",
+        ),
+        None => MIRROR.ok(format!("mirror {} lags by {}", it.name, counted(it.lag(), "record"))),
+    }));
     if let QuorumState::Active(Quorum { now_ms: Some(now_ms), .. }) = status.quorum {
         findings.push(clock(now_ms - now_ms.clamp(before_ms, after_ms)));
     }

@@ -1,0 +1,253 @@
+//! Puts each copier of a core into a feed from its source leader, and retries those that left one.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use controller::mirror::StopCause;
+use protocol_compat::hot::replication::Place as Key;
+use serde_json::json;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep_until};
+
+use super::copier::{Copier, Halt};
+use super::feed::{self, Feed};
+use super::link::{LocalLink, Work};
+use super::rules::cursor::Purpose;
+use super::source::{Address, SourceView};
+use crate::core::Core;
+
+const BACKOFF_MIN: Duration = Duration::from_millis(50);
+const BACKOFF_MAX: Duration = Duration::from_secs(5);
+/// Retries that are due within this time start together, so that they share their requests.
+const BATCH_TIME: Duration = Duration::from_millis(20);
+/// A distant source's socket buffer limits each connection, so a backlog uses several.
+const BULK_LANES: u8 = 8;
+
+/// The connections to one broker. A backlog does not delay the partitions that are up to date.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Lane {
+    Tail,
+    Bulk(u8),
+    Verify,
+}
+
+/// Where a copier is.
+#[derive(Default)]
+pub(super) struct Route {
+    pub(super) feed: Option<Rc<Feed>>,
+    /// Of the source's leader.
+    pub(super) epoch: i32,
+    /// Rises whenever the copier leaves a feed.
+    pub(super) turn: u64,
+    /// When it last had a backlog.
+    pub(super) behind_at: Option<Instant>,
+    pub(super) backoff: Duration,
+    due: Option<Instant>,
+}
+
+#[derive(Default)]
+pub(super) struct Dispatcher {
+    feeds: RefCell<BTreeMap<(Address, Lane), Rc<Feed>>>,
+    /// The copiers outside a feed, by the time of their next attempt.
+    waiting: RefCell<BTreeMap<(Instant, Key, bool), Rc<Copier>>>,
+    unsettled: RefCell<BTreeSet<Key>>,
+    next_bulk_lane: Cell<u8>,
+    news: Notify,
+}
+
+impl Dispatcher {
+    pub(super) fn wake(&self) {
+        self.news.notify_one();
+    }
+
+    /// Takes a copier out of its feed, or out of the queue.
+    pub(super) fn remove(&self, copier: &Copier) {
+        let mut route = copier.route.borrow_mut();
+        route.turn += 1;
+        if let Some(feed) = route.feed.take() {
+            feed.remove(copier);
+        }
+        if let Some(due) = route.due.take() {
+            self.waiting.borrow_mut().remove(&(due, copier.key, copier.purpose == Purpose::Verify));
+        }
+    }
+
+    /// Makes a copier compare its last records with the source's, and continue from there.
+    pub(super) fn restart(&self, copier: &Rc<Copier>) {
+        self.restart_after(copier, Duration::ZERO);
+    }
+
+    fn restart_after(&self, copier: &Rc<Copier>, pause: Duration) {
+        let is_finished = copier.purpose != Purpose::Copy && copier.cursor.borrow().is_copying();
+        self.remove(copier);
+        if is_finished {
+            return;
+        }
+        copier.cursor.borrow_mut().reset();
+        if !copier.is_stopped.get() {
+            let due = Instant::now() + pause;
+            copier.route.borrow_mut().due = Some(due);
+            let key = (due, copier.key, copier.purpose == Purpose::Verify);
+            self.waiting.borrow_mut().insert(key, Rc::clone(copier));
+            self.wake();
+        }
+    }
+
+    pub(super) fn settle_later(&self, key: Key) {
+        self.unsettled.borrow_mut().insert(key);
+        self.wake();
+    }
+
+    pub(super) fn halt(&self, link: &LocalLink, copier: &Rc<Copier>, halt: Halt) {
+        match halt {
+            Halt::Done => self.remove(copier),
+            Halt::Retry(problem) => {
+                let pause = (copier.route.borrow().backoff * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
+                copier.route.borrow_mut().backoff = pause;
+                copier.problem.replace(Some(problem));
+                self.restart_after(copier, pause);
+            }
+            Halt::Stop(cause, reason) => {
+                let partition = format!("{}-{}", copier.name.0, copier.name.1);
+                tracing::warn!(mirror = %link.name, %partition, "stopped copying, and kept the copy: {reason}");
+                link.note(copier.key, copier.leader_epoch.0, json!({"stopped": (cause, &reason)}));
+                copier.problem.replace(Some(reason));
+                copier.is_stopped.set(true);
+                self.restart(copier);
+            }
+        }
+    }
+
+    /// Moves a copier to another connection to the same leader: one for backlogs, or back.
+    pub(super) fn change_lane(
+        &self,
+        core: &Rc<Core>,
+        link: &Rc<LocalLink>,
+        copier: &Rc<Copier>,
+        from: &Feed,
+    ) {
+        let mut lane = Lane::Tail;
+        if from.lane == Lane::Tail {
+            lane = Lane::Bulk(self.next_bulk_lane.get());
+            self.next_bulk_lane.update(|it| (it + 1) % BULK_LANES);
+        }
+        self.remove(copier);
+        self.join(core, link, copier, (from.address.clone(), lane));
+    }
+
+    fn join(
+        &self,
+        core: &Rc<Core>,
+        link: &Rc<LocalLink>,
+        copier: &Rc<Copier>,
+        key: (Address, Lane),
+    ) {
+        let start = |(address, lane): &(Address, Lane)| {
+            let feed = Rc::new(Feed::new(address.clone(), *lane));
+            tokio::task::spawn_local(feed::run(Rc::clone(core), Rc::clone(link), Rc::clone(&feed)));
+            feed
+        };
+        let feed = Rc::clone(self.feeds.borrow_mut().entry(key).or_insert_with_key(start));
+        feed.add(copier);
+        copier.route.borrow_mut().feed = Some(feed);
+    }
+
+    pub(super) fn feed_ended(&self, feed: &Feed) {
+        self.feeds.borrow_mut().remove(&(feed.address.clone(), feed.lane));
+    }
+
+    fn start(
+        &self,
+        core: &Rc<Core>,
+        link: &Rc<LocalLink>,
+        view: &SourceView,
+        copier: &Rc<Copier>,
+    ) -> Result<(), Halt> {
+        check_identity(view, copier)?;
+        copier.check_capacity()?;
+        let (address, epoch) = view.leader(&copier.name).inspect_err(|_| {
+            // A deleted topic must not cause requests for ever.
+            if copier.route.borrow().backoff < BACKOFF_MAX {
+                link.source.outdated.notify_one();
+            }
+        })?;
+        copier.route.borrow_mut().epoch = epoch;
+        let lane = if copier.purpose == Purpose::Verify { Lane::Verify } else { Lane::Tail };
+        self.join(core, link, copier, (address.clone(), lane));
+        Ok(())
+    }
+
+    /// Follows the leaders of a new view.
+    fn reroute(&self, link: &LocalLink, view: &SourceView, before: &SourceView) {
+        let work = link.work.borrow();
+        let copiers = work.values().filter_map(|it| match it {
+            Work::Copy(copier, verifier) => Some(verifier.iter().chain([copier])),
+            Work::WriteBack(_) => None,
+        });
+        for copier in copiers.flatten().filter(|it| !it.is_stopped.get()) {
+            let Ok((address, epoch)) = view.leader(&copier.name) else { continue };
+            let has_moved = match &*copier.route.borrow() {
+                Route { feed: Some(feed), epoch: known, .. } => {
+                    epoch > *known || epoch == *known && feed.address != *address
+                }
+                Route { due, .. } => {
+                    due.is_some() && before.leader(&copier.name) != Ok((address, epoch))
+                }
+            };
+            if has_moved || check_identity(view, copier).is_err() {
+                self.restart(copier);
+            }
+        }
+    }
+}
+
+fn check_identity(view: &SourceView, copier: &Copier) -> Result<(), Halt> {
+    let known = copier.leader()?.topic.mirrored().and_then(|it| it.source_id.clone());
+    let found = view.topics.get(&copier.name.0).and_then(|it| it.id.as_ref());
+    match known.zip(found) {
+        Some((known, found)) if known != *found => Err(Halt::Stop(
+            StopCause::Recreated,
+            "the source has deleted the topic and created it again".to_owned(),
+        )),
+        _ => Ok(()),
+    }
+}
+
+pub(super) async fn run(core: Rc<Core>, link: Rc<LocalLink>) {
+    let (dispatcher, mut views) = (&link.dispatcher, link.source.view.subscribe());
+    let mut known = Arc::<SourceView>::default();
+    loop {
+        link.resumed().await;
+        let view = Arc::clone(&views.borrow_and_update());
+        if !Arc::ptr_eq(&view, &known) {
+            dispatcher.reroute(&link, &view, &known);
+            known = view;
+        }
+        let (now, has_view) = (Instant::now(), !known.brokers.is_empty());
+        let first_due = || {
+            dispatcher.waiting.borrow().first_key_value().map(|(key, it)| (key.0, Rc::clone(it)))
+        };
+        while let Some((_, copier)) =
+            first_due().filter(|(due, _)| has_view && *due <= now + BATCH_TIME)
+        {
+            dispatcher.remove(&copier);
+            if let Err(halt) = dispatcher.start(&core, &link, &known, &copier) {
+                dispatcher.halt(&link, &copier, halt);
+            }
+        }
+        let mut unsettled = dispatcher.unsettled.take();
+        unsettled.retain(|key| matches!(link.work.borrow().get(key), Some(Work::Copy(it, _)) if !it.settle(&core, &link)));
+        let look = (!unsettled.is_empty()).then(|| now + BACKOFF_MIN * 2);
+        dispatcher.unsettled.borrow_mut().append(&mut unsettled);
+        let next =
+            first_due().filter(|_| has_view).map(|(due, _)| due).into_iter().chain(look).min();
+        tokio::select! {
+            _ = views.changed() => {}
+            () = dispatcher.news.notified() => {}
+            () = sleep_until(next.unwrap_or(now)), if next.is_some() => {}
+        }
+    }
+}

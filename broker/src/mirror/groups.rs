@@ -1,0 +1,157 @@
+//! The groups of this broker as a mirror sees them: it holds their members, and sets their offsets.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use controller::mirror::{self, GroupHome};
+use kelda_coordinator::group::api::{
+    CommitPartition, CommitTopic, ListGroups, OffsetCommit, OffsetFetch, refuse,
+};
+use kelda_coordinator::group::consumer::TopicFilter;
+use kelda_coordinator::group::{GroupRequest, GroupRequestBody, GroupResponse, RequestContext};
+use protocol_compat::ErrorCode;
+use protocol_compat::ids::{Offset, PartitionIndex};
+
+use super::source::GroupOffsets;
+use crate::coordination::host;
+use crate::core::Core;
+use crate::runtime::lock;
+
+/// As [`host::ask`], for a client. A group that consumes at a source can neither join nor commit.
+pub(crate) async fn ask(core: &Rc<Core>, group: &str, request: GroupRequest) -> GroupResponse {
+    ask_filtered(core, group, request, None).await
+}
+
+/// As [`ask`], for [`host::ask_filtered`].
+pub(crate) async fn ask_filtered(
+    core: &Rc<Core>,
+    group: &str,
+    request: GroupRequest,
+    filter: Option<TopicFilter>,
+) -> GroupResponse {
+    use GroupRequestBody as Body;
+    let consumes = matches!(
+        request.body,
+        Body::JoinGroup(_)
+            | Body::ConsumerGroupHeartbeat(_)
+            | Body::StreamsGroupHeartbeat(_)
+            | Body::OffsetCommit(_)
+    );
+    if consumes && is_held(core, group) {
+        // Clients retry this error for as long as it takes.
+        return refuse(request, ErrorCode::CoordinatorLoadInProgress);
+    }
+    host::ask_filtered(core, group, request, filter).await
+}
+
+/// Also notes that a client waits for the group.
+fn is_held(core: &Core, group: &str) -> bool {
+    if core.mirrors.0.borrow().is_empty() {
+        return false;
+    }
+    let image = core.image();
+    let held = mirror::group(&image, group).filter(|(_, home)| *home != GroupHome::Here);
+    let Some(link) = held.and_then(|(link, _)| core.mirrors.link(&link)) else { return false };
+    if host::coordinator(&image, group) != Some(core.shared.node_id()) {
+        return false;
+    }
+    if lock(&link.source.wanted_groups).insert(group.to_owned()) {
+        link.source.group_wanted.notify_one();
+    }
+    true
+}
+
+fn own(body: GroupRequestBody) -> GroupRequest {
+    let context =
+        RequestContext { api_version: 9, client_id: "kelda-mirror".into(), client_host: "".into() };
+    GroupRequest { context, body }
+}
+
+fn failed(code: ErrorCode) -> String {
+    format!("the local coordinator responded with {}", code.name())
+}
+
+/// The groups in a partition of the offsets topic, and whether each has members.
+pub(super) async fn list(
+    core: &Rc<Core>,
+    shard: PartitionIndex,
+) -> Result<BTreeMap<String, bool>, String> {
+    let request = own(GroupRequestBody::ListGroups(ListGroups::default()));
+    let GroupResponse::ListGroups(groups) = host::ask_shard(core, shard, request).await else {
+        return Err(failed(ErrorCode::UnknownServerError));
+    };
+    let groups = groups.map_err(failed)?.into_iter().filter(|it| &*it.protocol_type != "share");
+    Ok(groups.map(|it| (it.group_id.to_string(), !["Empty", "Dead"].contains(&it.state))).collect())
+}
+
+/// Fails while a transaction has offsets of the group.
+pub(super) async fn offsets(core: &Rc<Core>, group: &str) -> Result<GroupOffsets, String> {
+    let fetch = OffsetFetch {
+        group_id: group.into(),
+        member_epoch: -1,
+        require_stable: true,
+        ..OffsetFetch::default()
+    };
+    let GroupResponse::OffsetFetch(fetched) =
+        host::ask(core, group, own(GroupRequestBody::OffsetFetch(fetch))).await
+    else {
+        return Err(failed(ErrorCode::UnknownServerError));
+    };
+    let mut codes = fetched
+        .topics
+        .iter()
+        .flat_map(|it| &it.partitions)
+        .map(|it| it.error)
+        .chain([fetched.error]);
+    if let Some(code) = codes.find(|code| *code != ErrorCode::None) {
+        return Err(failed(code));
+    }
+    let all = fetched
+        .topics
+        .iter()
+        .flat_map(|topic| topic.partitions.iter().map(move |it| (&topic.name, it)));
+    let all = all.filter_map(|(name, it)| {
+        Some(((Arc::clone(name), it.partition.0), (it.offset?.0, Arc::clone(&it.metadata))))
+    });
+    Ok(all.collect())
+}
+
+/// Commits without a leader epoch: a consumer would compare the source's with this cluster's.
+pub(super) async fn commit(
+    core: &Rc<Core>,
+    group: &str,
+    offsets: &GroupOffsets,
+) -> Result<(), String> {
+    let (image, mut topics) = (core.image(), BTreeMap::<_, Vec<_>>::new());
+    if mirror::group(&image, group).is_none_or(|(_, home)| home != GroupHome::Source) {
+        return Err("the group has moved".to_owned());
+    }
+    for ((name, index), (offset, metadata)) in offsets {
+        let (partition, offset, metadata) =
+            (PartitionIndex(*index), Offset(*offset), Arc::clone(metadata));
+        topics.entry(name).or_default().push(CommitPartition {
+            partition,
+            offset,
+            leader_epoch: None,
+            metadata,
+        });
+    }
+    let topics = topics.into_iter().map(|(name, partitions)| {
+        let topic_id = image.topics().by_name(name).map(|it| it.id());
+        CommitTopic { name: Arc::clone(name), topic_id, partitions }
+    });
+    let commit = OffsetCommit {
+        group_id: group.into(),
+        generation_id: -1,
+        topics: topics.collect(),
+        ..OffsetCommit::default()
+    };
+    let GroupResponse::OffsetCommit(topics) =
+        host::ask(core, group, own(GroupRequestBody::OffsetCommit(commit))).await
+    else {
+        return Err(failed(ErrorCode::UnknownServerError));
+    };
+    let mut codes = topics.iter().flat_map(|it| &it.partitions).map(|(_, code)| *code);
+    codes.find(|code| *code != ErrorCode::None).map_or(Ok(()), |code| Err(failed(code)))
+}

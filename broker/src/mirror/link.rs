@@ -1,0 +1,232 @@
+//! One link on one core: its definition, its tasks, and the work of the partitions that the core leads.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use controller::mirror::{self, MirrorLink, MirroredTopic};
+use kelda_client::client::refusal;
+use protocol_compat::hot::replication::Place as Key;
+use protocol_compat::ids::TopicId;
+use serde_json::{Value, json};
+use tokio::sync::{Notify, watch};
+use tokio::task::{AbortHandle, spawn_local};
+use tokio::time::sleep;
+
+use super::copier::Copier;
+use super::dispatcher::{self, Dispatcher};
+use super::rules::cursor::Purpose;
+use super::rules::selection::Selection;
+use super::source::{Source, SourceClient, refresh};
+use super::write_back::WriteBack;
+use super::{manager, rounds, topics};
+use crate::core::Core;
+use crate::kraft::active::applied;
+use crate::partition::Partition;
+use crate::runtime::placement::CoreId;
+
+/// The most notes in one request to the controller.
+const NOTES_MAX: usize = 2_000;
+const NOTE_RETRY: Duration = Duration::from_millis(500);
+
+/// The topics of a link, by name.
+pub(super) type LinkTopics = BTreeMap<Arc<str>, (TopicId, MirroredTopic)>;
+
+/// What the core does for a partition that it leads.
+pub(super) enum Work {
+    /// With the copier that verifies the partition, during a verification.
+    Copy(Rc<Copier>, Option<Rc<Copier>>),
+    WriteBack(WriteBack),
+}
+
+pub(super) struct LocalLink {
+    pub(super) name: String,
+    pub(super) source: Arc<Source>,
+    pub(super) client: SourceClient,
+    pub(super) dispatcher: Dispatcher,
+    pub(super) work: RefCell<BTreeMap<Key, Work>>,
+    /// Rises with every change of the link or of its topics.
+    pub(super) generation: Cell<u64>,
+    definition: watch::Sender<Rc<MirrorLink>>,
+    selection: RefCell<Result<Rc<Selection>, String>>,
+    topics: RefCell<Option<Rc<LinkTopics>>>,
+    notes: RefCell<Vec<Value>>,
+    has_notes: Notify,
+    tasks: RefCell<Vec<AbortHandle>>,
+}
+
+impl LocalLink {
+    pub(super) fn start(core: &Rc<Core>, name: &str, definition: MirrorLink) -> Rc<Self> {
+        let source = core.shared.sources.get(name);
+        source.add_user();
+        let link = Rc::new(Self {
+            name: name.to_owned(),
+            client: SourceClient::new(core, &source),
+            source,
+            dispatcher: Dispatcher::default(),
+            work: RefCell::default(),
+            generation: Cell::new(0),
+            definition: watch::Sender::default(),
+            selection: RefCell::new(Err(String::new())),
+            topics: RefCell::default(),
+            notes: RefCell::default(),
+            has_notes: Notify::new(),
+            tasks: RefCell::default(),
+        });
+        link.redefine(definition);
+        link.spawn(core, dispatcher::run);
+        link.spawn(core, send_notes);
+        if core.id == CoreId(0) {
+            link.spawn(core, refresh::run);
+            link.spawn(core, rounds::run);
+            link.spawn(core, topics::run);
+            link.spawn(core, manager::run);
+        }
+        link
+    }
+
+    fn spawn<F: Future<Output = ()> + 'static>(
+        self: &Rc<Self>,
+        core: &Rc<Core>,
+        task: fn(Rc<Core>, Rc<Self>) -> F,
+    ) {
+        let task = spawn_local(task(Rc::clone(core), Rc::clone(self)));
+        self.tasks.borrow_mut().push(task.abort_handle());
+    }
+
+    pub(super) fn end(&self, core: &Core) {
+        self.tasks.take().iter().for_each(AbortHandle::abort);
+        let keys = Vec::from_iter(self.work.borrow().keys().copied());
+        keys.into_iter().for_each(|key| self.release(key));
+        core.shared.sources.release(&self.source);
+    }
+
+    pub(super) fn redefine(&self, definition: MirrorLink) {
+        let settings = &definition.settings;
+        let selection = Selection::new(&settings.topics, &settings.groups, settings.schemas);
+        *self.selection.borrow_mut() = selection.map(Rc::new);
+        let pinned = self.client.pinned_cluster.replace(settings.cluster_id.clone());
+        let is_interrupted = settings.paused || pinned.is_some() && pinned != settings.cluster_id;
+        let verification = definition.verification;
+        let before = self.definition.send_replace(Rc::new(definition));
+        self.generation.update(|it| it + 1);
+        if is_interrupted {
+            self.client.close(|_| false);
+        }
+        for work in self.work.borrow_mut().values_mut() {
+            let Work::Copy(copier, verifier) = work else { continue };
+            if before.verification != verification {
+                verifier.take().iter().for_each(|old| self.dispatcher.remove(old));
+                *verifier = verification.and_then(|_| self.start_verifier(copier));
+            }
+            if is_interrupted {
+                verifier.iter().chain([&*copier]).for_each(|it| self.dispatcher.restart(it));
+            }
+        }
+        self.dispatcher.wake();
+    }
+
+    pub(super) fn definition(&self) -> Rc<MirrorLink> {
+        Rc::clone(&self.definition.borrow())
+    }
+
+    /// Waits while the link is paused.
+    pub(super) async fn resumed(&self) {
+        let _ = self.definition.subscribe().wait_for(|it| !it.settings.paused).await;
+    }
+
+    /// Sleeps, but not beyond a change of the definition.
+    pub(super) async fn pause(&self, duration: Duration) {
+        let _ = tokio::time::timeout(duration, self.definition.subscribe().changed()).await;
+    }
+
+    pub(super) fn selection(&self) -> Result<Rc<Selection>, String> {
+        self.selection.borrow().clone()
+    }
+
+    pub(super) fn topics(&self, core: &Core) -> Rc<LinkTopics> {
+        let read = || Rc::new(mirror::topics_of(&core.image(), &self.name));
+        Rc::clone(self.topics.borrow_mut().get_or_insert_with(read))
+    }
+
+    pub(super) fn forget_topics(&self) {
+        self.topics.take();
+        self.generation.update(|it| it + 1);
+    }
+
+    /// Starts the work that the metadata asks of a leader, unless that is running.
+    pub(super) fn assign(
+        self: &Rc<Self>,
+        core: &Rc<Core>,
+        partition: &Rc<Partition>,
+        topic: &MirroredTopic,
+    ) {
+        let (key, epoch) =
+            ((partition.topic.id, partition.index), partition.replica.borrow().leader_epoch());
+        let note = mirror::note(&core.image(), key.0, key.1);
+        match self.work.borrow().get(&key) {
+            Some(Work::Copy(it, _)) if it.leader_epoch == epoch && it.note == note => return,
+            Some(Work::WriteBack(it)) if it.leader_epoch == epoch => return,
+            _ => {}
+        }
+        self.release(key);
+        let work = if topic.phase.is_copying() {
+            let purpose = if note.needs_resync { Purpose::Resync } else { Purpose::Copy };
+            let copier = Copier::new(partition, note, purpose);
+            self.dispatcher.restart(&copier);
+            let verifier =
+                self.definition().verification.and_then(|_| self.start_verifier(&copier));
+            Work::Copy(copier, verifier)
+        } else if topic.phase.is_writing_back() {
+            Work::WriteBack(WriteBack::start(core, self, partition, note))
+        } else {
+            return;
+        };
+        self.work.borrow_mut().insert(key, work);
+    }
+
+    fn start_verifier(&self, copier: &Copier) -> Option<Rc<Copier>> {
+        let verifier =
+            Copier::new(&copier.partition.upgrade()?, copier.note.clone(), Purpose::Verify);
+        self.dispatcher.restart(&verifier);
+        Some(verifier)
+    }
+
+    pub(super) fn release(&self, key: Key) {
+        if let Some(Work::Copy(copier, verifier)) = self.work.borrow_mut().remove(&key) {
+            verifier.iter().chain([&copier]).for_each(|it| self.dispatcher.remove(it));
+        }
+    }
+
+    /// Asks the controller to change a partition's note. `change` has the fields that differ.
+    pub(super) fn note(&self, (topic, index): Key, leader_epoch: i32, mut change: Value) {
+        change["topic"] = topic.to_string().into();
+        (change["partition"], change["leader_epoch"]) = (index.0.into(), leader_epoch.into());
+        self.notes.borrow_mut().push(change);
+        self.has_notes.notify_one();
+    }
+
+    /// Sends a change to the controller, and waits until this broker has applied it.
+    pub(super) async fn submit(&self, core: &Core, change: &Value) -> Result<(), String> {
+        let response = core.shared.controller.ask(mirror::request(&self.name, change)).await;
+        let row = response.responses.first().ok_or("the controller did not respond")?;
+        if row.error_code != 0 {
+            return Err(refusal(row.error_code, row.error_message.as_deref()));
+        }
+        applied(core).await;
+        Ok(())
+    }
+}
+
+async fn send_notes(core: Rc<Core>, link: Rc<LocalLink>) {
+    loop {
+        link.has_notes.notified().await;
+        for notes in link.notes.take().chunks(NOTES_MAX) {
+            while link.submit(&core, &json!({"op": "notes", "notes": notes})).await.is_err() {
+                sleep(NOTE_RETRY).await;
+            }
+        }
+    }
+}

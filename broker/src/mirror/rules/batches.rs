@@ -1,0 +1,293 @@
+//! The batches of a source's Fetch response: their checks, their conversion and their comparison.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use bytes::{Buf, Bytes};
+use protocol_compat::ErrorCode;
+use protocol_compat::batch::message_set::convert_stored;
+use protocol_compat::batch::produce::CheckedBatch;
+use protocol_compat::batch::{
+    self, BATCH_OVERHEAD_BYTES, BatchBuilder, BatchError, BatchHeader, BatchOptions, MAGIC_OFFSET,
+    MAGIC_V2, NewRecord, ProducerStamp, Record,
+};
+use protocol_compat::compression::Codec;
+use protocol_compat::ids::Offset;
+
+/// The most batches that a core appends before its other tasks run again.
+const STEP_BATCHES: usize = 1_024;
+
+fn corrupt(message: String) -> BatchError {
+    BatchError::new(ErrorCode::CorruptMessage, message)
+}
+
+fn is_old_format(records: &[u8]) -> bool {
+    records.get(MAGIC_OFFSET).is_some_and(|magic| *magic < MAGIC_V2.cast_unsigned())
+}
+
+/// The batch at the front, unless the response ends within it.
+fn first_batch(records: &Bytes) -> Result<Option<CheckedBatch>, BatchError> {
+    if records.len() < BATCH_OVERHEAD_BYTES {
+        return Ok(None);
+    }
+    let header = BatchHeader::parse(records)?;
+    let Some(bytes) = records.get(..header.batch_size()) else { return Ok(None) };
+    if !header.crc_matches(bytes) || header.base_offset.0 < 0 || header.last_offset_delta < 0 {
+        return Err(corrupt(format!("the batch at offset {} is corrupt", header.base_offset)));
+    }
+    Ok(Some(CheckedBatch { bytes: records.slice_ref(bytes), header, unfinished: None }))
+}
+
+/// Takes the entry at the front as a batch, whatever its format.
+fn take_any(records: &mut Bytes, limit_bytes: usize) -> Result<Option<CheckedBatch>, BatchError> {
+    let (batch, size) = if is_old_format(records) {
+        let Some((bytes, size)) = convert_stored(records, limit_bytes)? else { return Ok(None) };
+        (first_batch(&bytes)?, size)
+    } else {
+        let Some(batch) = first_batch(records)? else { return Ok(None) };
+        let size = batch.bytes.len();
+        (Some(batch), size)
+    };
+    records.advance(size);
+    Ok(batch)
+}
+
+/// What [`take_plain`] has found.
+#[derive(Debug)]
+pub(crate) enum Plain {
+    /// At least one batch that can be appended as it is.
+    Batches(Vec<CheckedBatch>),
+    /// The next entry needs [`take_converted`].
+    NeedsConversion,
+    End,
+}
+
+/// Takes the batches at the front that continue a log which ends at `position`.
+pub(crate) fn take_plain(records: &mut Bytes, mut position: Offset) -> Result<Plain, BatchError> {
+    let mut batches = Vec::new();
+    let otherwise = loop {
+        if is_old_format(records) {
+            break Plain::NeedsConversion;
+        }
+        let batch = match first_batch(records) {
+            Ok(Some(batch)) if batches.len() < STEP_BATCHES => batch,
+            Err(error) if batches.is_empty() => return Err(error),
+            _ => break Plain::End,
+        };
+        if batch.header.base_offset < position && batch.header.next_offset() > position {
+            break Plain::NeedsConversion;
+        }
+        records.advance(batch.bytes.len());
+        if batch.header.base_offset >= position {
+            position = batch.header.next_offset();
+            batches.push(batch);
+        }
+    };
+    Ok(if batches.is_empty() { otherwise } else { Plain::Batches(batches) })
+}
+
+/// Converts the entry at the front, and removes its records below `position`. Returns that batch,
+/// if anything is left of it, and the rest of the response. Decompresses.
+pub(crate) fn take_converted(
+    mut records: Bytes,
+    position: Offset,
+    limit_bytes: usize,
+) -> Result<(Option<CheckedBatch>, Bytes), BatchError> {
+    let Some(batch) = take_any(&mut records, limit_bytes)? else { return Ok((None, Bytes::new())) };
+    let header = batch.header;
+    if header.base_offset >= position || header.next_offset() <= position {
+        return Ok(((header.base_offset >= position).then_some(batch), records));
+    }
+    let skipped = i32::try_from(position.0 - header.base_offset.0).unwrap_or(0);
+    let shift = |it: ProducerStamp| match it.base_sequence {
+        ..0 => it,
+        first => ProducerStamp { base_sequence: first.wrapping_add(skipped) & i32::MAX, ..it },
+    };
+    let mut builder = BatchBuilder::new(BatchOptions {
+        base_offset: position,
+        compression: header.attributes.codec().unwrap_or(Codec::None).into(),
+        timestamp_type: header.attributes.timestamp_type(),
+        producer: header.producer().map(shift),
+        transactional: header.attributes.is_transactional(),
+        control: header.attributes.is_control(),
+        ..BatchOptions::default()
+    });
+    for record in batch::records(&batch.bytes, limit_bytes)? {
+        let record = record?;
+        if record.offset >= position {
+            let headers =
+                Vec::from_iter(record.headers.iter().map(|it| (&*it.key, it.value.as_deref())));
+            let (key, value) = (record.key.as_deref(), record.value.as_deref());
+            let new = NewRecord { timestamp: record.timestamp, key, value, headers: &headers };
+            builder.push_at(record.offset, new)?;
+        }
+    }
+    builder.set_last_offset(header.last_offset());
+    Ok((first_batch(&builder.build()?)?, records))
+}
+
+/// A batch without records that makes a log end at `end`.
+pub(crate) fn filler(end: Offset) -> Result<CheckedBatch, BatchError> {
+    let options = BatchOptions { base_offset: Offset(end.0 - 1), ..BatchOptions::default() };
+    let batch = first_batch(&BatchBuilder::new(options).build()?)?;
+    batch.ok_or_else(|| corrupt("an empty batch is incomplete".to_owned()))
+}
+
+/// Whether compaction has removed offsets between `position` and the end of the batch.
+pub(crate) fn has_gap(position: Offset, header: &BatchHeader) -> bool {
+    header.base_offset > position || header.records_count <= header.last_offset_delta
+}
+
+/// The result of [`compare`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Compared {
+    /// The offsets below this one were compared.
+    pub(crate) end: Offset,
+    /// Whether both sides have an equal record there.
+    pub(crate) has_match: bool,
+    pub(crate) mismatch: Option<Offset>,
+}
+
+/// Compares the records in `range` that both sides have. Only compaction leaves a gap in a log, so
+/// a record that one side lacks proves nothing. Our batches of an epoch below `returned_epoch` may
+/// have been written to the source by another producer. Decompresses.
+pub(crate) fn compare(
+    (theirs, ours): (Bytes, Bytes),
+    range: Range<Offset>,
+    returned_epoch: i32,
+    limit_bytes: usize,
+) -> Result<Compared, BatchError> {
+    let all = |mut records: Bytes| {
+        let next = || take_any(&mut records, limit_bytes).transpose();
+        std::iter::from_fn(next).collect::<Result<Vec<_>, _>>()
+    };
+    let (mut theirs, mut ours) = (all(theirs)?, all(ours)?);
+    let end_of = |side: &[CheckedBatch]| side.last().map(|it| it.header.next_offset());
+    let end = end_of(&theirs).unwrap_or(range.start).min(end_of(&ours).unwrap_or(range.end));
+    let range = range.start..end.clamp(range.start, range.end);
+    let identity = |it: &CheckedBatch| (it.header.base_offset, it.header.crc, it.bytes.len());
+    for side in [&mut theirs, &mut ours] {
+        side.retain(|CheckedBatch { header, .. }| {
+            header.records_count > 0
+                && header.next_offset() > range.start
+                && header.base_offset < range.end
+        });
+    }
+    let [a, b] = [&theirs, &ours].map(|side| BTreeSet::from_iter(side.iter().map(identity)));
+    let equal = &a & &b;
+    let [mut theirs, mut ours] = [theirs, ours].map(|side| {
+        let different = side.into_iter().filter(|it| !equal.contains(&identity(it)));
+        different.flat_map(|batch| records_of(&batch, limit_bytes))
+    });
+    let (mut their, mut our) = (theirs.next().transpose()?, ours.next().transpose()?);
+    let (mut has_match, mut mismatch) = (false, None);
+    while let (Some(x), Some(y)) = (&their, &our) {
+        let (at, order) = (x.1.offset, x.1.offset.cmp(&y.1.offset));
+        if order.is_eq() && range.contains(&at) {
+            if !is_same(x, y, y.0.partition_leader_epoch.0 < returned_epoch) {
+                mismatch = Some(at);
+                break;
+            }
+            has_match = true;
+        }
+        if order.is_le() {
+            their = theirs.next().transpose()?;
+        }
+        if order.is_ge() {
+            our = ours.next().transpose()?;
+        }
+    }
+    has_match |= equal.first().is_some_and(|(base, ..)| mismatch.is_none_or(|at| *base < at));
+    Ok(Compared { end: range.end, has_match, mismatch })
+}
+
+type Entry = (BatchHeader, Record);
+
+fn records_of(
+    batch: &CheckedBatch,
+    limit_bytes: usize,
+) -> impl Iterator<Item = Result<Entry, BatchError>> + use<> {
+    let header = batch.header;
+    let (records, error) = match batch::records(&batch.bytes, limit_bytes) {
+        Ok(records) => (Some(records), None),
+        Err(error) => (None, Some(Err(error))),
+    };
+    records.into_iter().flatten().chain(error).map(move |it| it.map(|record| (header, record)))
+}
+
+fn is_same((a, x): &Entry, (b, y): &Entry, is_returned: bool) -> bool {
+    let is_marker = a.attributes.is_control();
+    let origin = |header: &BatchHeader, record: &Record| {
+        (header.producer_id, header.producer_epoch, record.timestamp)
+    };
+    // A marker's value has the epoch of its coordinator.
+    is_marker == b.attributes.is_control()
+        && (&x.key, &x.headers) == (&y.key, &y.headers)
+        && (x.value == y.value || is_marker && is_returned)
+        && (origin(a, x) == origin(b, y) || is_returned)
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol_compat::ids::Timestamp;
+
+    use super::*;
+
+    const LIMIT: usize = 1 << 20;
+
+    /// Batches of records with these offsets and values.
+    fn log(batches: &[&[(i64, &str)]]) -> Bytes {
+        let build = |records: &&[(i64, &str)]| {
+            let options = BatchOptions { base_offset: Offset(records[0].0), ..Default::default() };
+            let mut builder = BatchBuilder::new(options);
+            for (offset, value) in *records {
+                let (timestamp, value) = (Timestamp(*offset), Some(value.as_bytes()));
+                let record = NewRecord { timestamp, value, ..Default::default() };
+                builder.push_at(Offset(*offset), record).expect("in order");
+            }
+            builder.build().expect("a batch")
+        };
+        Vec::from_iter(batches.iter().map(build)).concat().into()
+    }
+
+    #[test]
+    fn only_a_record_that_both_sides_have_can_differ() {
+        let ours = log(&[&[(0, "a"), (1, "b")], &[(2, "c")], &[(4, "e")]]);
+        for (theirs, end, has_match, mismatch) in [
+            (ours.clone(), 5, true, None),
+            (log(&[&[(0, "a")], &[(1, "b"), (2, "c"), (3, "d")]]), 4, true, None),
+            (log(&[&[(3, "d")], &[(9, "z")]]), 5, false, None),
+            (log(&[&[(0, "a"), (1, "b")], &[(2, "x")]]), 3, true, Some(2)),
+            (log(&[&[(0, "x"), (1, "b")], &[(2, "c")]]), 3, false, Some(0)),
+            (ours.slice(..30), 0, false, None),
+        ] {
+            let compared = compare((theirs, ours.clone()), Offset(0)..Offset(5), -1, LIMIT);
+            let expected = Compared { end: Offset(end), has_match, mismatch: mismatch.map(Offset) };
+            assert_eq!(compared.expect("valid"), expected);
+        }
+    }
+
+    #[test]
+    fn a_batch_that_starts_before_the_log_end_is_trimmed() {
+        let mut records = log(&[&[(0, "a")], &[(1, "b"), (2, "c"), (3, "d")], &[(4, "e")]]);
+        assert!(matches!(take_plain(&mut records, Offset(2)), Ok(Plain::NeedsConversion)));
+        let (batch, mut rest) = take_converted(records, Offset(2), LIMIT).expect("valid");
+        assert_eq!(batch.expect("a batch").bytes, log(&[&[(2, "c"), (3, "d")]]));
+        assert!(
+            matches!(take_plain(&mut rest, Offset(4)), Ok(Plain::Batches(it)) if it.len() == 1)
+        );
+        assert!(matches!(take_plain(&mut rest, Offset(5)), Ok(Plain::End)));
+    }
+
+    #[test]
+    fn no_damage_passes_or_panics() {
+        let whole = log(&[&[(0, "a"), (1, "b")]]);
+        for at in MAGIC_OFFSET..whole.len() {
+            let mut damaged = whole.to_vec();
+            damaged[at] ^= 2;
+            let taken = take_converted(damaged.into(), Offset(1), LIMIT);
+            assert!(!matches!(taken, Ok((Some(_), _))), "byte {at}");
+        }
+        assert_eq!(filler(Offset(1_000)).expect("a batch").header.next_offset(), Offset(1_000));
+    }
+}

@@ -1,0 +1,65 @@
+//! Keeps a broker's view of a source current.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
+use super::Address;
+use crate::core::Core;
+use crate::mirror::link::LocalLink;
+use crate::runtime::lock;
+
+const INTERVAL: Duration = Duration::from_secs(5);
+const INTERVAL_MIN: Duration = Duration::from_millis(250);
+/// A large source is asked less often.
+const TIME_PER_PARTITION: Duration = Duration::from_micros(100);
+/// The brokers that are asked together, in case one has outdated metadata.
+const BROKERS_ASKED: usize = 3;
+
+/// The key of this task's problem.
+pub(crate) const TASK: &str = "source";
+
+pub(in crate::mirror) async fn run(core: Rc<Core>, link: Rc<LocalLink>) {
+    let (source, mut pause) = (&link.source, INTERVAL_MIN);
+    for turn in 0_usize.. {
+        link.resumed().await;
+        let outcome = refresh(&core, &link, turn).await;
+        let has_failed = outcome.is_err();
+        source.report(TASK, outcome);
+        pause = if has_failed { (pause * 2).min(INTERVAL) } else { INTERVAL_MIN };
+        let size = TIME_PER_PARTITION * source.view().partition_count();
+        sleep(pause + size).await;
+        if !has_failed {
+            let _ = timeout(INTERVAL + size * 10, source.outdated.notified()).await;
+        }
+    }
+}
+
+async fn refresh(core: &Core, link: &LocalLink, turn: usize) -> Result<(), String> {
+    let (source, client) = (&link.source, &link.client);
+    let reloaded = source.reload(&core.shared).await;
+    let (known, bootstrap) = (source.view(), client.bootstrap());
+    let mut brokers = Vec::from_iter(known.brokers.values());
+    if reloaded == Ok(true) {
+        // The file may name another cluster, or another login.
+        brokers.clear();
+        client.close(|_| false);
+    }
+    let some = |all: Vec<&'_ Address>| {
+        let (first, count) = (turn % all.len().max(1), all.len().min(BROKERS_ASKED));
+        Vec::from_iter(all.into_iter().cycle().skip(first).take(count).cloned())
+    };
+    let view = match client.view_of(&some(brokers)).await {
+        Ok(view) => Ok(view),
+        Err(_) => client.view_of(&some(bootstrap.iter().collect())).await,
+    };
+    let view = view.map_err(|error| reloaded.clone().err().unwrap_or(error))?;
+    lock(&source.health).contact_ms = Some(core.wall_clock().0);
+    client.close(|address| view.brokers.values().any(|it| it == address));
+    if view != *known {
+        source.view.send_replace(Arc::new(view));
+    }
+    reloaded.map(drop)
+}

@@ -1,0 +1,94 @@
+//! The source's brokers, topics and leaders.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+use kafka_protocol::messages::MetadataResponse;
+use protocol_compat::ids::TopicId;
+
+use crate::mirror::rules::marks::Named;
+use crate::net::transport;
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct Address {
+    pub(super) host: Arc<str>,
+    pub(super) port: u16,
+}
+
+impl fmt::Display for Address {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&transport::address(&self.host, self.port))
+    }
+}
+
+impl Address {
+    pub(super) fn of(host: &str, port: i32) -> Option<Self> {
+        Some(Self { host: host.into(), port: port.try_into().ok()? }).filter(|_| host.len() <= 255)
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct SourceTopic {
+    /// Kafka has topic ids since 2.8.
+    pub(crate) id: Option<String>,
+    /// The leader and its epoch; either may be -1.
+    pub(crate) partitions: Vec<(i32, i32)>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct SourceView {
+    pub(crate) cluster_id: Option<String>,
+    pub(crate) brokers: BTreeMap<i32, Address>,
+    pub(crate) topics: BTreeMap<Arc<str>, SourceTopic>,
+}
+
+impl SourceView {
+    pub(super) fn of(response: MetadataResponse) -> Self {
+        let brokers = response.brokers.iter();
+        let brokers =
+            brokers.filter_map(|it| Some((it.node_id.0, Address::of(&it.host, it.port)?)));
+        let topics =
+            response.topics.iter().filter(|it| !it.partitions.is_empty()).filter_map(|topic| {
+                let mut partitions = vec![(-1, -1); topic.partitions.len()];
+                for it in &topic.partitions {
+                    *partitions.get_mut(usize::try_from(it.partition_index).ok()?)? =
+                        (it.leader_id.0, it.leader_epoch);
+                }
+                let id = (!topic.topic_id.is_nil()).then(|| TopicId(topic.topic_id).to_string());
+                Some((topic.name.as_ref()?.as_str().into(), SourceTopic { id, partitions }))
+            });
+        let cluster_id = response.cluster_id.as_deref().map(str::to_owned);
+        Self { cluster_id, brokers: brokers.collect(), topics: topics.collect() }
+    }
+
+    /// Adds what another broker knows. One of the two may be cut off from its controller.
+    pub(super) fn merge(&mut self, other: Self) {
+        self.brokers.extend(other.brokers);
+        for (name, theirs) in other.topics {
+            let own = self.topics.entry(name).or_insert_with(|| theirs.clone());
+            if own.id == theirs.id {
+                own.partitions.resize(own.partitions.len().max(theirs.partitions.len()), (-1, -1));
+                for (own, their) in own.partitions.iter_mut().zip(theirs.partitions) {
+                    *own =
+                        std::cmp::max_by_key(their, *own, |(leader, epoch)| (*epoch, *leader >= 0));
+                }
+            }
+        }
+    }
+
+    pub(crate) fn partition_count(&self) -> u32 {
+        let count: usize = self.topics.values().map(|it| it.partitions.len()).sum();
+        count.try_into().unwrap_or(u32::MAX)
+    }
+
+    /// The address and the epoch of a partition's leader.
+    pub(crate) fn leader(&self, (name, index): &Named) -> Result<(&Address, i32), &'static str> {
+        let topic = self.topics.get(name);
+        let topic =
+            topic.ok_or("the source has deleted the topic, or the login lacks DESCRIBE on it")?;
+        let partition = usize::try_from(*index).ok().and_then(|at| topic.partitions.get(at));
+        let (leader, epoch) = partition.ok_or("the source's topic has fewer partitions")?;
+        Ok((self.brokers.get(leader).ok_or("the partition has no leader at the source")?, *epoch))
+    }
+}

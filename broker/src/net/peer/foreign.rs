@@ -1,0 +1,92 @@
+//! A client's connection to a broker of another cluster, which may be old, slow or hostile.
+
+use std::io::{self, ErrorKind};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Buf;
+use kafka_protocol::protocol::Request;
+use protocol_compat::{api_table, codec};
+use tokio::time::{Instant, timeout, timeout_at};
+
+use crate::net::dial::{self, Destination};
+use crate::net::link::{frame, header_of, open_answer, transfer_time};
+use crate::net::outbound::Outbound;
+use crate::runtime::budget::{Account, Kind, LocalCharge, Owner};
+use crate::security::dialer::Dialer;
+
+/// The client id by which the other cluster's quotas and logs know a mirror.
+const CLIENT_ID: &str = "kelda-mirror";
+/// How long the broker may be silent after a request.
+const SILENCE_MAX: Duration = Duration::from_secs(15);
+/// Kafka's default limit of a request, and so of a batch, with room for the rest of a response.
+const RESPONSE_BYTES_MAX: usize = 104 << 20;
+/// A smaller response does not wait for memory, so that records delay no metadata.
+const SMALL_BYTES: usize = 64 << 10;
+
+/// Carries one request at a time. After an error it must be dropped.
+pub(crate) struct ForeignConnection {
+    stream: Outbound,
+    memory: Rc<Account>,
+    correlation_id: i32,
+}
+
+impl ForeignConnection {
+    pub(crate) async fn open(
+        dialer: &Arc<Dialer>,
+        (host, port): (&str, u16),
+        memory: &Rc<Account>,
+    ) -> io::Result<Self> {
+        let to = Destination::bootstrap(host, port);
+        let stream = Box::pin(dial::connect(dialer, &to, SILENCE_MAX)).await?;
+        Ok(Self { stream, memory: Rc::clone(memory), correlation_id: 0 })
+    }
+
+    /// The newest version up to `newest` that both sides know.
+    pub(crate) fn version<Q: Request>(&self, newest: i16) -> io::Result<i16> {
+        self.stream.versions().negotiate(Q::KEY, Q::VERSIONS.min..=newest)
+    }
+
+    /// Returns the response with its share of the memory budget.
+    pub(crate) async fn call<Q: Request>(
+        &mut self,
+        version: i16,
+        request: &Q,
+    ) -> io::Result<(Q::Response, LocalCharge)> {
+        let invalid = |what: String| io::Error::new(ErrorKind::InvalidData, what);
+        let is_flexible = api_table::find(Q::KEY).is_some_and(|row| row.is_flexible(version));
+        self.correlation_id = self.correlation_id.wrapping_add(1) & i32::MAX;
+        let header = header_of(CLIENT_ID, Q::KEY, version, self.correlation_id);
+        let body = codec::encode_request(version, request).map_err(io::Error::other)?;
+        let request = frame(&header[..header.len() - usize::from(!is_flexible)], &body);
+        let limit = SILENCE_MAX + transfer_time(request.len());
+        timeout(limit, self.stream.write(&request, RESPONSE_BYTES_MAX)).await??;
+        let size = timeout(limit, self.stream.frame_size()).await??;
+        if !(4..=RESPONSE_BYTES_MAX).contains(&size) {
+            let hint = "is this a Kafka listener, with this security.protocol?";
+            return Err(invalid(format!("a response declares {size} bytes: {hint}")));
+        }
+        let charge = match size <= SMALL_BYTES {
+            true => self.memory.force(Kind::Mirror, size),
+            false => self.memory.charge(Kind::Mirror, size, Owner::NODE).await,
+        };
+        self.stream.allocate_frame();
+        let mut since = Instant::now();
+        let mut response = loop {
+            match timeout_at(since + SILENCE_MAX, self.stream.frame(RESPONSE_BYTES_MAX)).await {
+                Ok(response) => break response?,
+                Err(_) if self.stream.last_read() > since => since = self.stream.last_read(),
+                Err(elapsed) => return Err(elapsed.into()),
+            }
+        };
+        let (id, body) =
+            if is_flexible { open_answer(response)? } else { (response.get_i32(), response) };
+        if id != self.correlation_id {
+            return Err(invalid(format!("a response has the correlation id {id}")));
+        }
+        let response = codec::decode_answer(Q::KEY, version, body)
+            .map_err(|error| invalid(format!("invalid response: {error}")))?;
+        Ok((response, charge))
+    }
+}

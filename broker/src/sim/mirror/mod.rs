@@ -1,0 +1,330 @@
+//! The course of a run with two clusters: a mirror under faults on both sides, perhaps an unclean
+//! election at the source, and then a promotion with a return, or a failover with a mirror back.
+
+mod clients;
+mod site;
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use kafka_protocol::messages::ElectLeadersRequest;
+use protocol_compat::ids::PartitionIndex;
+use serde_json::{Value, json};
+use tokio::task::{JoinSet, spawn_local};
+use tokio::time::sleep;
+
+use self::clients::{Clients, INPUT, Ledger, PARTITIONS};
+use self::site::{Site, partitions_in};
+use super::checks::{eventually, within};
+use super::client::{Client, TIMEOUT_MS, ensure};
+use super::node::Stop;
+use super::os::network::Partition;
+use super::random;
+use super::scenario::await_health;
+use super::workload::UNCLEAN;
+
+/// Longer than a copier waits for a shorter source to turn out as an outdated leader.
+const STOP_LIMIT: Duration = Duration::from_secs(90);
+
+struct Run {
+    source: Rc<Site>,
+    mirror: Rc<Site>,
+    ledger: Rc<Ledger>,
+}
+
+/// Returns the number of acknowledged records.
+pub(super) async fn two_clusters() -> usize {
+    let run = Rc::new(Run {
+        source: Site::start(0, 1),
+        mirror: Site::start(1, 0),
+        ledger: Rc::default(),
+    });
+    run.heal().await;
+    run.source.create_topics().await;
+    let mut clients = Clients::start(&run.source, &run.ledger);
+    random::pause(0..2000).await;
+    run.mirror.create_link().await;
+    run.faults().await;
+    if random::one_in(3) {
+        clients.stop().await;
+        run.unclean_election().await;
+        clients = Clients::start(&run.source, &run.ledger);
+    }
+    run.heal().await;
+    run.mirror.await_state("copying").await;
+    run.faults().await;
+    if random::one_in(2) {
+        run.promote(clients).await;
+        run.go_back().await;
+    } else {
+        run.fail_over(clients).await;
+        run.mirror_back().await;
+    }
+    run.ledger.len()
+}
+
+impl Run {
+    async fn heal(&self) {
+        await_health(&self.source.cluster).await;
+        await_health(&self.mirror.cluster).await;
+    }
+
+    fn disconnect(&self) -> Vec<Partition> {
+        self.source.machines().map(|it| Partition::new(it, self.mirror.machines())).collect()
+    }
+
+    /// Injects faults on both sides, while a consumer of the mirror looks at the pipeline's offset.
+    async fn faults(self: &Rc<Self>) {
+        let mut running = JoinSet::new();
+        for _ in 0..random::within(1..5) {
+            running.spawn_local(Rc::clone(self).fault());
+        }
+        while !running.is_empty() {
+            random::pause(100..700).await;
+            // A read may fail under the faults.
+            let _ = clients::check_pipeline(&self.mirror, false).await;
+            running.try_join_next();
+        }
+    }
+
+    async fn fault(self: Rc<Self>) {
+        random::pause(0..2000).await;
+        let site = if random::one_in(2) { &self.source } else { &self.mirror };
+        let (node, kind) = (random::pick(&site.cluster.nodes), random::within(0..8));
+        let (machine, duration) = (node.machine.id, random::pause(100..5000));
+        tracing::info!(machine, kind, "SIM mirror fault");
+        let _held: Box<dyn std::any::Any> = match kind {
+            0 | 1 => Box::new(
+                node.stop(random::pick(&[Stop::Kill, Stop::Terminate, Stop::PowerLoss])).await,
+            ),
+            // The other cluster still reaches it, and gets outdated metadata.
+            2 => Box::new(Partition::new(machine, site.machines())),
+            3 | 4 => Box::new(Partition::new(
+                machine,
+                self.source
+                    .machines()
+                    .chain(self.mirror.machines())
+                    .filter(|it| !site.machines().any(|own| own == *it)),
+            )),
+            5 => Box::new(node.machine.conditions.flaky_network.hold()),
+            6 => Box::new(node.machine.conditions.slow_disk.hold()),
+            _ => Box::new(self.disconnect()),
+        };
+        duration.await;
+    }
+
+    /// The source loses records that the mirror has, and may write others at their offsets.
+    async fn unclean_election(&self) {
+        tracing::info!("SIM unclean election");
+        self.heal().await;
+        let (cluster, index) = (&self.source.cluster, PartitionIndex(0));
+        let partition = || {
+            let image = cluster.metadata.image();
+            image
+                .topics()
+                .by_name(UNCLEAN)
+                .and_then(|it| it.partition(index))
+                .cloned()
+                .expect("a partition")
+        };
+        let leader = partition().leader.expect("a leader");
+        let follower = *partition().replicas.iter().find(|id| **id != leader).expect("a follower");
+        let absence = cluster.node(follower).stop(Stop::Kill).await;
+        let write = async |count| {
+            for _ in 0..count {
+                eventually("no service", async || {
+                    clients::write(&self.source, &Ledger::default(), (UNCLEAN, 0)).await
+                })
+                .await;
+            }
+        };
+        write(random::within(1..30)).await;
+        self.await_equal((&self.source, &self.mirror)).await;
+        let copy = self.mirror.log((UNCLEAN, 0)).await;
+        let cut = self.disconnect();
+        let down = cluster.node(leader).stop(Stop::Kill).await;
+        drop(absence);
+        let request =
+            ElectLeadersRequest::default().with_election_type(1).with_topic_partitions(None);
+        eventually("an unclean election does not help", async || {
+            Client::new(cluster).call_any(2, &request.clone().with_timeout_ms(TIMEOUT_MS)).await?;
+            ensure!(partition().leader == Some(follower), "no election");
+            Ok(())
+        })
+        .await;
+        drop(down);
+        write(random::pick(&[0, 40, 40, 40])).await;
+        drop(cut);
+        within(STOP_LIMIT, "the mirror does not stop", async || {
+            let status = self.mirror.status().await?;
+            assert!(
+                self.mirror.try_log((UNCLEAN, 0)).await? == copy,
+                "the copy is spliced or truncated"
+            );
+            ensure!(partitions_in(&status).any(|(_, it)| it["state"] == "stopped"), "{status}");
+            Ok(())
+        })
+        .await;
+        self.mirror.resync(&[UNCLEAN]).await;
+        self.await_equal((&self.source, &self.mirror)).await;
+    }
+
+    async fn await_equal(&self, (original, copy): (&Site, &Site)) {
+        eventually("the copy differs", async || {
+            for partition in PARTITIONS {
+                let (ours, theirs) =
+                    (copy.try_log(partition).await?, original.try_log(partition).await?);
+                ensure!(
+                    ours == theirs,
+                    "{partition:?} has {} records in place of {}",
+                    ours.len(),
+                    theirs.len()
+                );
+            }
+            Ok(())
+        })
+        .await;
+    }
+
+    async fn promote(self: &Rc<Self>, clients: Clients) {
+        tracing::info!("SIM promotion");
+        self.heal().await;
+        // The copy lags when the promotion begins, and the clients stop only later.
+        let cut = self.disconnect();
+        random::pause(0..3000).await;
+        let (required, run) = (self.ledger.len(), Rc::clone(self));
+        drop(cut);
+        let background = spawn_local(async move {
+            random::pause(0..3000).await;
+            clients.stop().await;
+            run.faults().await;
+        });
+        within(STOP_LIMIT, "no promotion succeeds", async || {
+            let status = self.mirror.status().await?;
+            if status["topics"][0]["phase"] == "promoted" {
+                return Ok(());
+            }
+            self.mirror
+                .change(json!({"op": "promote", "quiet_ms": 1500, "timeout_ms": 3000}))
+                .await?;
+            Err(format!("{status}").into())
+        })
+        .await;
+        background.await.expect("no panic");
+        self.heal().await;
+        let lost = self.ledger.missing_in(&self.mirror).await;
+        assert!(lost.iter().all(|it| it.number >= required), "a promotion loses {lost:?}");
+        // A client that was silent for the quiet time may have written later, which must be reported.
+        eventually("late records are not reported", async || {
+            let status = self.mirror.status().await?;
+            for partition in PARTITIONS {
+                let is_late =
+                    self.source.try_log(partition).await? != self.mirror.try_log(partition).await?;
+                let topics = status["topics"].as_array().into_iter().flatten();
+                let mut topic = topics.filter(|it| it["name"] == partition.0);
+                ensure!(!is_late || topic.any(|it| it["late_records"].is_i64()), "{status}");
+            }
+            Ok(())
+        })
+        .await;
+    }
+
+    /// Works on the promoted cluster, returns to the source, and works there again.
+    async fn go_back(self: &Rc<Self>) {
+        let status = self.mirror.await_state("writable").await;
+        let has_late_records =
+            status["topics"].as_array().into_iter().flatten().any(|it| it["late_records"].is_i64());
+        if has_late_records || self.source.ends().await != self.mirror.ends().await {
+            return;
+        }
+        let clients = Clients::start(&self.mirror, &self.ledger);
+        if random::one_in(2) {
+            self.mirror.insist(json!({"op": "return", "is_final": false})).await;
+        }
+        self.faults().await;
+        self.heal().await;
+        clients.await_pipeline().await;
+        clients.stop().await;
+        tracing::info!("SIM return");
+        self.mirror.insist(json!({"op": "return", "is_final": true})).await;
+        self.faults().await;
+        self.heal().await;
+        self.mirror.await_state("copying").await;
+        self.await_equal((&self.mirror, &self.source)).await;
+        let clients = Clients::start(&self.source, &self.ledger);
+        clients.await_pipeline().await;
+        clients.stop().await;
+        self.await_equal((&self.source, &self.mirror)).await;
+        eventually("no service", async || clients::check_pipeline(&self.source, true).await).await;
+        assert_eq!(self.ledger.missing_in(&self.source).await, [], "a return loses records");
+    }
+
+    async fn fail_over(self: &Rc<Self>, clients: Clients) {
+        tracing::info!("SIM failover");
+        self.heal().await;
+        // One leader lags more than the others.
+        let lagging = Partition::new(
+            random::pick(&self.mirror.cluster.nodes).machine.id,
+            self.source.machines(),
+        );
+        random::pause(0..4000).await;
+        let cut = self.disconnect();
+        random::pause(0..2000).await;
+        clients.stop().await;
+        let mut report = Value::Null;
+        eventually("no report", async || {
+            report = self.mirror.status().await?;
+            ensure!(partitions_in(&report).all(|(_, it)| it["state"] != "offline"), "{report}");
+            Ok(())
+        })
+        .await;
+        self.mirror.insist(json!({"op": "failover"})).await;
+        self.mirror.await_state("writable").await;
+        for lost in self.ledger.missing_in(&self.mirror).await {
+            let mut reported = partitions_in(&report).filter(|(topic, it)| {
+                *topic == lost.partition.0 && it["partition"] == lost.partition.1
+            });
+            let cut = reported.next().and_then(|(_, it)| it["high_watermark"].as_i64());
+            assert!(cut <= Some(lost.offset), "the failover's report hides the loss of {lost:?}");
+        }
+        for partition in PARTITIONS {
+            let (copy, original) =
+                (self.mirror.log(partition).await, self.source.log(partition).await);
+            let is_prefix = copy
+                .iter()
+                .zip(&original)
+                .all(|(a, b)| (a.offset, &a.value) == (b.offset, &b.value));
+            assert!(is_prefix, "the copy of {partition:?} is no prefix of its source");
+        }
+        eventually("no service", async || clients::check_pipeline(&self.mirror, false).await).await;
+        let ledger = Rc::default();
+        let clients = Clients::start(&self.mirror, &ledger);
+        clients.await_pipeline().await;
+        clients.stop().await;
+        eventually("no service", async || clients::check_pipeline(&self.mirror, false).await).await;
+        assert_eq!(
+            ledger.missing_in(&self.mirror).await,
+            [],
+            "records are dropped after a failover"
+        );
+        drop((lagging, cut));
+    }
+
+    /// The former source sets its tail aside, and becomes the mirror.
+    async fn mirror_back(self: &Rc<Self>) {
+        tracing::info!("SIM mirror back");
+        // The source's open transaction times out.
+        sleep(Duration::from_secs(random::pick(&[0, 5]))).await;
+        self.source.create_link().await;
+        self.source.resync(&[INPUT, clients::OUTPUT, UNCLEAN]).await;
+        let clients = Clients::start(&self.mirror, &Rc::default());
+        let mut running = JoinSet::new();
+        (0..2).for_each(|_| drop(running.spawn_local(Rc::clone(self).fault())));
+        running.join_all().await;
+        clients.stop().await;
+        self.heal().await;
+        self.source.await_state("copying").await;
+        self.await_equal((&self.mirror, &self.source)).await;
+        self.source.await_equal_replicas().await;
+    }
+}

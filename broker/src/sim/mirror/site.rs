@@ -1,0 +1,234 @@
+//! One of the two clusters, as its operator and its consumers see it.
+
+use std::ops::RangeInclusive;
+use std::path::Path;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
+use kafka_protocol::messages::{CreateTopicsRequest, DescribeClusterRequest, TopicName};
+use kelda_client::client::text;
+use kelda_client::report::MIRROR_TAG;
+use protocol_compat::ErrorCode;
+use protocol_compat::ids::{BrokerId, LeaderEpoch, PartitionIndex, TopicId};
+use serde_json::{Value, json};
+use storage::disk::{FileSystem, OpenMode};
+
+use super::clients::{INPUT, OUTPUT, PARTITIONS};
+use crate::sim::checks::eventually;
+use crate::sim::client::{Client, Outcome, TIMEOUT_MS, check, ensure};
+use crate::sim::cluster::{BROKER_PORT, Cluster};
+use crate::sim::os::network::address;
+use crate::sim::random;
+use crate::sim::workload::UNCLEAN;
+
+const LINK: &str = "other";
+
+/// A topic and a partition.
+pub(super) type Place = (&'static str, i32);
+
+/// A record that is not a marker.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Entry {
+    pub(super) offset: i64,
+    pub(super) value: Bytes,
+    pub(super) is_aborted: bool,
+}
+
+pub(super) struct Site {
+    pub(super) cluster: Rc<Cluster>,
+    number: u8,
+}
+
+/// The partitions in a link's status, with their topics.
+pub(super) fn partitions_in(status: &Value) -> impl Iterator<Item = (&str, &Value)> {
+    status["topics"].as_array().into_iter().flatten().flat_map(|topic| {
+        let partitions = topic["partitions"].as_array().into_iter().flatten();
+        partitions.map(|it| (topic["name"].as_str().unwrap_or_default(), it))
+    })
+}
+
+impl Site {
+    /// Its nodes have the file for a link to site `other`.
+    pub(super) fn start(number: u8, other: u8) -> Rc<Self> {
+        let settings = [
+            "kelda.mirror.dir=/".to_owned(),
+            format!("kelda.cluster.id={number}kU3OEVBNTcwNTJENDM2Qg"),
+        ];
+        let cluster = Cluster::untiered_site(number, &settings);
+        let servers = [1, 2, 3].map(|id| address(other * 3 + id, BROKER_PORT).to_string());
+        let content = Bytes::from(format!("bootstrap.servers={}\n", servers.join(",")));
+        for disk in cluster.nodes.iter().map(|node| node.disk()) {
+            let file = disk
+                .open(Path::new(&format!("/{LINK}.properties")), OpenMode::Create)
+                .expect("a file");
+            file.write_all_at(std::slice::from_ref(&content), 0).expect("a working disk");
+            file.sync_data().and_then(|()| disk.sync_dir(Path::new("/"))).expect("a working disk");
+        }
+        Rc::new(Self { cluster, number })
+    }
+
+    pub(super) fn machines(&self) -> RangeInclusive<u8> {
+        self.number * 3 + 1..=self.number * 3 + 3
+    }
+
+    pub(super) fn client(&self) -> Client {
+        Client::new(&self.cluster)
+    }
+
+    pub(super) async fn create_topics(&self) {
+        for (name, partitions, replicas, min_isr) in
+            [(INPUT, 1, 3, "2"), (OUTPUT, 2, 3, "2"), (UNCLEAN, 1, 2, "1")]
+        {
+            let config = CreatableTopicConfig::default()
+                .with_name(text("min.insync.replicas"))
+                .with_value(Some(text(min_isr)));
+            let topic = CreatableTopic::default()
+                .with_name(TopicName(text(name)))
+                .with_configs(vec![config]);
+            let topic = topic.with_num_partitions(partitions).with_replication_factor(replicas);
+            let request =
+                CreateTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(TIMEOUT_MS);
+            eventually("no topic", async || {
+                let code = self.client().call_any(7, &request).await?.topics[0].error_code;
+                ensure!(code == ErrorCode::TopicAlreadyExists.code(), "not created yet");
+                Ok(())
+            })
+            .await;
+        }
+    }
+
+    pub(super) async fn change(&self, change: Value) -> Outcome {
+        let response =
+            self.client().call_any(1, &controller::mirror::request(LINK, &change)).await?;
+        let row = &response.responses[0];
+        check(row.error_code, &[ErrorCode::InvalidRequest])
+            .map_err(|_| format!("{:?}", row.error_message).into())
+    }
+
+    pub(super) async fn insist(&self, change: Value) {
+        eventually("a change fails", async || self.change(change.clone()).await).await;
+    }
+
+    pub(super) async fn create_link(&self) {
+        let rate = random::pick(&[None, None, Some(1_000_000)]);
+        let configs = json!({"internal.segment.bytes": "400000"});
+        let settings = json!({"topics": ".*", "groups": ".*", "rate": rate, "configs": configs});
+        eventually("no link", async || {
+            let created = self.change(json!({"op": "create", "settings": settings})).await;
+            if controller::mirror::link(&self.cluster.metadata.image(), LINK).is_some() {
+                Ok(())
+            } else {
+                created
+            }
+        })
+        .await;
+    }
+
+    /// The followers report the truncation of committed records.
+    pub(super) async fn resync(&self, topics: &[&str]) {
+        self.cluster.nodes.iter().for_each(|node| node.machine.was_damaged.set(true));
+        self.insist(json!({"op": "resync", "topics": topics})).await;
+    }
+
+    pub(super) async fn status(&self) -> Outcome<Value> {
+        let query = json!({"op": "status", "name": LINK}).to_string();
+        let request =
+            DescribeClusterRequest::default().with_unknown_tagged_field(MIRROR_TAG, query.into());
+        let response = self.client().call_any(1, &request).await?;
+        let mut all: Vec<Value> =
+            serde_json::from_slice(&response.unknown_tagged_fields[&MIRROR_TAG])?;
+        Ok(all.pop().ok_or("no link")?)
+    }
+
+    /// Waits until all partitions are in one state.
+    pub(super) async fn await_state(&self, state: &str) -> Value {
+        let mut status = Value::Null;
+        eventually(&format!("the mirror is not {state}"), async || {
+            status = self.status().await?;
+            let count = partitions_in(&status).filter(|(_, it)| it["state"] == state).count();
+            ensure!(count == PARTITIONS.len(), "{status}");
+            Ok(())
+        })
+        .await;
+        status
+    }
+
+    pub(super) fn leader(
+        &self,
+        (topic, index): Place,
+    ) -> Outcome<(BrokerId, (TopicId, PartitionIndex), LeaderEpoch)> {
+        let (image, index) = (self.cluster.metadata.image(), PartitionIndex(index));
+        let topic = image.topics().by_name(topic).ok_or("no topic")?;
+        let partition = topic.partition(index).ok_or("no partition")?;
+        Ok((partition.leader.ok_or("no leader")?, (topic.id(), index), partition.leader_epoch))
+    }
+
+    /// The records of one replica below its last stable offset, that offset, and its high watermark.
+    async fn read(&self, place: Place, from: Option<BrokerId>) -> Outcome<(Vec<Entry>, i64, i64)> {
+        let (leader, key, epoch) = self.leader(place)?;
+        let (mut client, mut entries, mut offset) = (self.client(), Vec::new(), 0);
+        loop {
+            let fetched = client.fetch(from.unwrap_or(leader), key, epoch, offset).await?;
+            let records = fetched.records.into_iter();
+            entries.extend(records.map(|it| Entry {
+                offset: it.offset,
+                value: it.value.unwrap_or_default(),
+                is_aborted: it.is_aborted,
+            }));
+            if fetched.end == offset {
+                return Ok((entries, offset, fetched.high_watermark));
+            }
+            offset = fetched.end;
+        }
+    }
+
+    /// The records below the last stable offset.
+    pub(super) async fn stable_log(&self, place: Place) -> Outcome<Vec<Entry>> {
+        Ok(self.read(place, None).await?.0)
+    }
+
+    /// Fails while a transaction is open.
+    pub(super) async fn try_log(&self, place: Place) -> Outcome<Vec<Entry>> {
+        let (entries, stable, high_watermark) = self.read(place, None).await?;
+        ensure!(stable == high_watermark, "a transaction is open in {place:?} at offset {stable}");
+        Ok(entries)
+    }
+
+    pub(super) async fn log(&self, place: Place) -> Vec<Entry> {
+        let mut log = Vec::new();
+        eventually("a log cannot be read", async || self.try_log(place).await.map(|it| log = it))
+            .await;
+        log
+    }
+
+    pub(super) async fn ends(&self) -> Vec<i64> {
+        let mut ends = Vec::new();
+        for place in PARTITIONS {
+            eventually("no service", async || {
+                self.read(place, None).await.map(|it| ends.push(it.2))
+            })
+            .await;
+        }
+        ends
+    }
+
+    pub(super) async fn await_equal_replicas(&self) {
+        eventually("replicas are wrong", async || {
+            for place in PARTITIONS {
+                let (expected, (_, (id, index), _)) =
+                    (self.read(place, None).await?, self.leader(place)?);
+                let image = self.cluster.metadata.image();
+                for replica in &image.topics().partition(id, index).ok_or("no partition")?.replicas
+                {
+                    ensure!(
+                        self.read(place, Some(*replica)).await? == expected,
+                        "{place:?} differs on node {replica}"
+                    );
+                }
+            }
+            Ok(())
+        })
+        .await;
+    }
+}

@@ -1,0 +1,283 @@
+//! The commands that start an operation on a mirror and follow it to its end.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use controller::mirror::Phase;
+use indicatif::{HumanCount, HumanDuration, ProgressBar, ProgressFinish, ProgressStyle};
+use kelda_client::error::CliError;
+use kelda_client::escape;
+use serde_json::json;
+
+use super::status::MirrorStatus;
+use super::{Session, matcher, print};
+use crate::group::table;
+use crate::{counted, say};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const LINE_INTERVAL: Duration = Duration::from_secs(10);
+/// How long a promotion waits for idle groups to move here.
+const GROUPS_TIME: Duration = Duration::from_secs(5);
+
+impl Session {
+    /// Polls until `remaining` returns `None`, and shows how fast its number of records falls.
+    fn follow(
+        &mut self,
+        activity: &str,
+        mut remaining: impl FnMut(&MirrorStatus) -> Option<u64>,
+    ) -> Result<MirrorStatus, CliError> {
+        let bar = ProgressBar::new_spinner().with_style(ProgressStyle::default_spinner());
+        let bar = bar.with_finish(ProgressFinish::AndClear);
+        let (mut peak, mut printed) = ((0, Instant::now()), Instant::now());
+        loop {
+            let asked = Instant::now();
+            let status = self.status()?;
+            let Some(left) = remaining(&status) else { return Ok(status) };
+            if status.settings.paused && activity != "Failing over" {
+                return Err(CliError::Failed(format!("mirror {} is paused: resume it", self.name)));
+            }
+            if left >= peak.0 {
+                peak = (left, asked);
+            }
+            let share = left as f64 / (peak.0 - left) as f64;
+            let estimate = Duration::try_from_secs_f64(peak.1.elapsed().as_secs_f64() * share).ok();
+            let estimate =
+                estimate.filter(|_| left > 0).map(|it| format!(", about {}", HumanDuration(it)));
+            let obstacle = status.awaited.clone().or_else(|| status.problems().into_iter().next());
+            let obstacle =
+                obstacle.map(|it| format!(" ({})", escape::line(&it))).unwrap_or_default();
+            let line = format!(
+                "{activity}: {} records left{}{obstacle}",
+                HumanCount(left),
+                estimate.unwrap_or_default()
+            );
+            if bar.is_hidden() && printed.elapsed() >= LINE_INTERVAL {
+                printed = Instant::now();
+                eprintln!("{line}");
+            }
+            bar.set_message(line);
+            bar.tick();
+            // The status of many partitions costs the brokers time.
+            std::thread::sleep(POLL_INTERVAL.max(asked.elapsed() * 3).min(LINE_INTERVAL));
+        }
+    }
+
+    /// Fails if one of these topics has a stopped partition.
+    fn check_running(
+        status: &MirrorStatus,
+        is_relevant: impl Fn(&str) -> bool,
+    ) -> Result<(), CliError> {
+        if !status.partitions().any(|(topic, it)| it.state == "stopped" && is_relevant(&topic.name))
+        {
+            return Ok(());
+        }
+        print::lines("Problem", &status.problems());
+        Err(CliError::Failed(format!(
+            "mirror {} has stopped partitions: see docs/mirror.md",
+            status.name
+        )))
+    }
+
+    pub(super) fn await_copy(&mut self) -> Result<(), CliError> {
+        let start = Instant::now();
+        let status = self.follow("Copying", |status| {
+            let age_ms = u64::try_from(start.elapsed().as_millis()).unwrap_or(u64::MAX);
+            let is_since = |ms: Option<u64>| ms.is_some_and(|ms| ms <= age_ms);
+            let is_current =
+                status.partitions().filter(|(topic, _)| topic.phase.is_copying()).all(|(_, it)| {
+                    it.state == "stopped" || it.state == "copying" && is_since(it.lag_ms)
+                });
+            // A round of offsets also waits for the topics that have yet to be created.
+            let is_stopped = status.partitions().any(|(_, it)| it.state == "stopped");
+            let has_topics =
+                !status.topics.is_empty() || !status.conflicts.is_empty() || age_ms > 10_000;
+            let is_done =
+                is_current && has_topics && (is_stopped || is_since(status.offsets_age_ms));
+            (!is_done).then(|| status.lag())
+        });
+        status.map(drop)
+    }
+
+    pub(super) fn verify(&mut self) -> Result<(), CliError> {
+        self.change(&json!({"op": "verify"}))?;
+        let unverified =
+            |it: &MirrorStatus| it.partitions().filter_map(|(_, it)| it.unverified).sum();
+        let status = self.follow("Verifying", |it| it.is_verifying.then(|| unverified(it)))?;
+        Self::check_running(&status, |_| true)?;
+        let count = status.partitions().filter(|(topic, _)| topic.phase.is_copying()).count();
+        say!(
+            "Verified {}: the source has no other record at any offset of the local logs.",
+            counted(count, "partition")
+        );
+        Ok(())
+    }
+
+    pub(super) fn promote(
+        &mut self,
+        topics: Option<&str>,
+        quiet: Duration,
+        timeout: Duration,
+    ) -> Result<(), CliError> {
+        let (is_selected, before) = (matcher(topics)?, self.status()?);
+        let copied =
+            before.topics.iter().filter(|it| it.phase.is_copying() && is_selected(&it.name));
+        let names = BTreeSet::from_iter(copied.map(|it| it.name.as_str()));
+        Self::check_running(&before, |name| names.contains(name))?;
+        if !before.is_promoting {
+            let ms = |it: Duration| u64::try_from(it.as_millis()).unwrap_or(u64::MAX);
+            let topics = topics.map(|_| &names);
+            self.change(&json!({"op": "promote", "topics": topics, "quiet_ms": ms(quiet), "timeout_ms": ms(timeout)}))?;
+        }
+        let status = self.follow("Promoting", |it| it.is_promoting.then(|| it.lag()))?;
+        if let Some(reason) = &status.promotion_failure {
+            return Err(CliError::Failed(format!("nothing was promoted: {reason}")));
+        }
+        let (start, is_whole) =
+            (Instant::now(), status.topics.iter().all(|it| !it.phase.is_copying()));
+        let status = self.follow("Moving groups", |it| {
+            (is_whole && !it.groups_at("source").is_empty() && start.elapsed() < GROUPS_TIME)
+                .then_some(0)
+        })?;
+        say!("Promoted {}: producers can write here now.", counted(names.len(), "topic"));
+        let groups = status.groups_at("source");
+        if !groups.is_empty() {
+            say!(
+                "Each of these groups moves here when its last member leaves the source: {}",
+                print::some_of(&groups)
+            );
+        }
+        Ok(())
+    }
+
+    pub(super) fn fail_over(&mut self, applies: bool) -> Result<(), CliError> {
+        let before = self.status()?;
+        if before.topics.iter().any(|it| it.phase.is_copying()) {
+            print::loss(&before);
+        } else {
+            say!("No topic is being copied. A failover ends a return, and admits all groups.");
+        }
+        if before.contact_age_ms.is_some_and(|ms| ms < 10_000)
+            && before.problems.is_empty()
+            && !before.settings.paused
+        {
+            say!(
+                "The source still responds. `kelda mirror promote {}` would lose nothing.",
+                self.name
+            );
+        }
+        if !applies {
+            say!("Nothing has changed. Repeat the command with --apply.");
+            return Ok(());
+        }
+        self.change(&json!({"op": "failover"}))?;
+        let start = Instant::now();
+        let status = self.follow("Failing over", |it| {
+            (it.partitions().any(|(_, it)| it.state != "writable")
+                && start.elapsed() < LINE_INTERVAL)
+                .then_some(0)
+        })?;
+        print::lines("Problem", &status.problems());
+        say!(
+            "Failed over: {} and all groups are writable here. Restart transactional producers.",
+            counted(status.topics.len(), "topic")
+        );
+        Ok(())
+    }
+
+    pub(super) fn resync(&mut self, topics: Option<&str>, applies: bool) -> Result<(), CliError> {
+        // A new mirror has not seen the source's topics yet.
+        let start = Instant::now();
+        let before = self.follow("Reading the source", |it| {
+            (it.topics.is_empty() && it.conflicts.is_empty() && start.elapsed() < LINE_INTERVAL)
+                .then_some(0)
+        })?;
+        let (is_selected, mut rows) = (matcher(topics)?, Vec::new());
+        for topic in before.topics.iter().filter(|it| is_selected(&it.name)) {
+            let stopped = topic
+                .partitions
+                .iter()
+                .find(|it| it.state == "stopped" && topic.phase.is_copying());
+            let written =
+                topic.partitions.iter().filter_map(|it| it.high_watermark.checked_sub(it.cut?));
+            let reason = match stopped {
+                Some(it) => format!(
+                    "partition {}: {}",
+                    it.partition,
+                    it.problem.as_deref().unwrap_or_default()
+                ),
+                None if topics.is_none() => continue,
+                None if topic.phase.is_copying() => "it is being copied".to_owned(),
+                None => {
+                    format!("this cluster has written {}", counted(written.sum::<u64>(), "record"))
+                }
+            };
+            rows.push(vec![topic.name.clone(), reason]);
+        }
+        let conflicts = before.conflicts.iter().filter(|it| is_selected(it));
+        rows.extend(
+            conflicts.map(|it| vec![it.clone(), "it is a topic of this cluster".to_owned()]),
+        );
+        if rows.is_empty() {
+            say!("No topic needs a resync. --topics also selects promoted ones.");
+            return Ok(());
+        }
+        table(&["TOPIC", "REASON"], &rows);
+        if !applies {
+            say!(
+                "These topics would become read-only copies, and their records that the source lacks would be set aside."
+            );
+            say!("Nothing has changed. Repeat the command with --apply.");
+            return Ok(());
+        }
+        let names = BTreeSet::from_iter(rows.iter().map(|row| row[0].as_str()));
+        self.change(&json!({"op": "resync", "topics": names}))?;
+        let status = self.follow("Resyncing", |status| {
+            let mut own =
+                status.partitions().filter(|(topic, _)| names.contains(topic.name.as_str()));
+            own.any(|(_, it)| !["copying", "stopped"].contains(&it.state.as_str()))
+                .then(|| status.lag())
+        })?;
+        Self::check_running(&status, |name| names.contains(name))?;
+        say!(
+            "Resynced {}. `kelda log set-aside` lists what each broker has set aside.",
+            counted(names.len(), "topic")
+        );
+        Ok(())
+    }
+
+    pub(super) fn go_back(&mut self, is_final: bool) -> Result<(), CliError> {
+        let phase = if is_final { Phase::Returning } else { Phase::PreparingReturn };
+        let before = self.status()?;
+        if let Some(topic) =
+            before.topics.iter().find(|it| it.late_records.is_some() && it.phase == Phase::Promoted)
+        {
+            return Err(CliError::Failed(format!(
+                "the source has got records for topic {} since the promotion, so the offsets after the cut are taken",
+                topic.name
+            )));
+        }
+        self.change(&json!({"op": "return", "is_final": is_final}))?;
+        let status = self.follow("Writing back", |status| {
+            let own = || status.partitions().filter(|(topic, _)| topic.phase == phase);
+            let is_stopped = own().any(|(_, it)| it.state == "stopped");
+            // Producers are still writing, so a preparation ends near the end.
+            let is_open = own().any(|(_, it)| {
+                is_final || it.lag.is_none_or(|lag| lag > 1_000) || it.problem.is_some()
+            });
+            (is_open && !is_stopped).then(|| status.lag())
+        })?;
+        Self::check_running(&status, |name| {
+            status.topics.iter().any(|it| it.name == name && it.phase == phase)
+        })?;
+        match is_final {
+            true => say!(
+                "Returned: the source has all records and group offsets. Start the clients there; this cluster mirrors it again."
+            ),
+            false => say!(
+                "The source follows this cluster. Stop the clients here, and run `kelda mirror return {}`.",
+                self.name
+            ),
+        }
+        Ok(())
+    }
+}
