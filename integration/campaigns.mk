@@ -52,6 +52,11 @@ migration-test: setup-clients ## Replace each Kafka release under load, and roll
 	for case in $(MIGRATIONS); do KAFKA_VERSION=$${case%%:*} integration/kafka/kafka.sh classes || exit; done
 	KELDA_MIGRATIONS="$(MIGRATIONS)" $(LIVE_TESTS) --nocapture migration::rolling
 
+SOURCES ?= 2.1.1 2.8.2 3.9.1 4.4.0
+mirror-test: setup-clients ## Move applications from each Kafka release through a mirror, and back [SOURCES]
+	for version in $(filter-out 4.%,$(SOURCES)); do integration/kafka/zookeeper.sh fetch $$version || exit; done
+	KELDA_MIRROR_SOURCES="$(SOURCES)" $(LIVE_TESTS) --nocapture mirror::kafka::
+
 # The old binary is KELDA_BEFORE, or else each commit in RELEASE, which is built once.
 # `--test tidy` shares the build with `make test`.
 RELEASE ?= fb66e2a 26cfba5 504feda
@@ -77,7 +82,7 @@ $(BUILD_DIR)/released/%/kelda:
 
 ##@ Simulation and fuzzing
 
-sim: sim-brokers sim-tiered sim-backup sim-registry sim-isolation ## Simulate logs, transactions, replicas, quorums and whole nodes [SEEDS]
+sim: sim-brokers sim-tiered sim-backup sim-registry sim-mirror sim-isolation ## Simulate logs, transactions, replicas, quorums and whole nodes [SEEDS]
 	KELDA_SEEDS=$(SEEDS) $(SIM_TESTS) power_loss journal_crash compaction_model
 	KELDA_SEEDS=0-$(SEEDS) $(SIM_TESTS) transactions_are_atomic replica::sim
 	KELDA_SEEDS=0-$(SEEDS) $(SIM_TESTS) quorums_agree controllers_fail_over
@@ -93,6 +98,9 @@ sim-backup: ## Simulate an operator who clones, loses and restores clusters [SEE
 
 sim-registry: ## Simulate the schema registry under faults and restores [SEEDS]
 	KELDA_SEEDS=0-$(SEEDS) $(SIM_TESTS) no_schema_id_gets --nocapture
+
+sim-mirror: ## Simulate two clusters with a mirror between them [SEEDS]
+	KELDA_SEEDS=0-$(SEEDS) $(SIM_TESTS) a_mirror_is_a_prefix --nocapture
 
 sim-isolation: ## Simulate slow and stalled parties beside a bystander [SEEDS]
 	KELDA_SEEDS=0-$(SEEDS) $(SIM_TESTS) a_bystander_keeps --nocapture

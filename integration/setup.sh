@@ -99,6 +99,7 @@ download_jars() {
     kafka/kafka.sh agent
     for version in 3.9.1 4.0.0; do KAFKA_VERSION=$version kafka/kafka.sh fetch; done
     KAFKA_VERSION=3.9.1 kafka/kafka.sh classes || true
+    kafka/zookeeper.sh fetch 2.8.2
     kafka/tiered.sh fetch
     kafka/tiered.sh plugin
   fi

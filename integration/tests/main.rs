@@ -11,6 +11,7 @@ mod faults;
 mod interop;
 #[cfg(feature = "kafka")]
 mod migration;
+mod mirror;
 mod packages;
 mod protocol;
 mod schemas;
