@@ -6,6 +6,8 @@
 # localhost:9494 for users with a password (docs/security.md).
 # `--profile tiered` adds a broker with MinIO as its object store: localhost:9592, with its console
 # on port 9504 (docs/tiered-storage.md).
+# `--profile mirror` adds a second cluster on localhost:9692, with its console on port 9604. To copy the
+# first, run `docker compose exec kelda-standby kelda mirror create main` (docs/mirror.md).
 # `--profile compat` adds the compatibility suite (integration/compat). Each client is a service
 # that logs its results. The clients run one at a time because their timeouts are short.
 # `--profile compat-secure` runs the schema registry's clients against the broker with TLS and ACLs.
@@ -165,6 +167,33 @@ services:
       - "127.0.0.1:9504:9404"
     volumes:
       - data-tiered:/var/lib/kafka/data
+    stop_grace_period: 30s
+
+  kelda-standby:
+    profiles: [mirror]
+    build: .
+    image: kelda
+    # The file names the source of the mirror `main`.
+    command:
+      - sh
+      - -c
+      - >-
+        mkdir -p /tmp/mirrors &&
+        echo bootstrap.servers=kelda:19092 > /tmp/mirrors/main.properties &&
+        exec /etc/kafka/docker/run
+    environment:
+      KAFKA_LISTENERS: PLAINTEXT://:9692,INTERNAL://:9092
+      KAFKA_ADVERTISED_LISTENERS: PLAINTEXT://localhost:9692,INTERNAL://kelda-standby:9092
+      KAFKA_LISTENER_SECURITY_PROTOCOL_MAP: PLAINTEXT:PLAINTEXT,INTERNAL:PLAINTEXT
+      KAFKA_INTER_BROKER_LISTENER_NAME: INTERNAL
+      KELDA_CLUSTER_ID: c3RhbmRieS1jbHVzdGVyMQ
+      KELDA_MIRROR_DIR: /tmp/mirrors
+      KELDA_CONSOLE_ACCESS: open
+    ports:
+      - "9692:9692"
+      - "127.0.0.1:9604:9404"
+    volumes:
+      - data-standby:/var/lib/kafka/data
     stop_grace_period: 30s
 
   python-serializers:
@@ -399,6 +428,7 @@ volumes:
   data-2:
   data-3:
   data-secure:
+  data-standby:
   data-tiered:
   bucket:
   secrets:

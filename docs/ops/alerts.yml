@@ -172,6 +172,34 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot measure the lag of {{ $value }} group partitions"
           description: "A partition leader or share coordinator is unavailable. KafkaConsumerLag does not cover these partitions."
+      - alert: KeldaMirrorStopped
+        expr: kelda_mirror_partitions{state="stopped"} > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Mirror {{ $labels.mirror }} has stopped {{ $value }} partitions on {{ $labels.instance }}"
+          description: "The copy is intact, but no longer follows the source. `kelda mirror status` names the cause."
+      - alert: KeldaMirrorProblems
+        expr: kelda_mirror_problems > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Mirror {{ $labels.mirror }} has problems on {{ $labels.instance }}"
+          description: "The source is unreachable, or rejects requests. `kelda mirror status` names the cause."
+      - alert: KeldaMirrorLag
+        expr: max by (mirror, topic) (kelda_mirror_lag_seconds) > 300
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The copy of {{ $labels.topic }} in mirror {{ $labels.mirror }} lags by {{ $value | humanizeDuration }}"
+          description: "A failover would lose these records."
+      - alert: KeldaMirrorLateRecords
+        expr: kelda_mirror_late_records > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The source of mirror {{ $labels.mirror }} has {{ $value }} records beyond the cut"
+          description: "A producer wrote to the source after the promotion or failover. This cluster lacks those records."
       - alert: KeldaCoreStalls
         expr: increase(kelda_core_stalls_total[10m]) > 10
         labels: {severity: warning}

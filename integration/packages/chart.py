@@ -240,6 +240,14 @@ class Chart(unittest.TestCase):
         self.deploy("tiered", {**values, "serviceAccountName": "kafka"})
         self.assertEqual(self.stateful_set("tiered")["template"]["spec"]["serviceAccountName"], "kafka")
 
+    def test_a_mirror_finds_its_source_in_a_secret(self) -> None:
+        self.plane.create_namespace("mirror")
+        self.plane.create_secret("mirror", "sources", {"old.properties": "bootstrap.servers=127.0.0.1:9"})
+        self.deploy("mirror", {"replicas": 1, "controllers": 1, "mirror": {"secretName": "sources"}})
+        node = self.node("mirror", 0)
+        self.start([node])
+        self.assertIn("127.0.0.1:9", node.exec("kelda mirror check old 2>&1 || true"))
+
     def test_the_documented_steps_restore_a_topic_and_a_cluster(self) -> None:
         config = {
             "kelda.remote.storage.url": f"file://{WORK}/bucket",

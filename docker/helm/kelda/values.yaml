@@ -57,6 +57,11 @@ tiered:
   # Use the cloud identity of `serviceAccountName` or of the machine instead of keys.
   environmentCredentials: false
 
+mirror:
+  # An existing Secret with an entry NAME.properties for each mirror, and the files that those name.
+  # It is mounted at /etc/kelda/mirrors. See docs/mirror.md.
+  secretName: ""
+
 # Runs `kelda restore` in every pod instead of the broker, and then waits. See docs/kubernetes.md.
 restore:
   enabled: false

@@ -450,3 +450,75 @@ tests:
     input_series:
       - {series: 'kelda_memory_waiting{instance="a",kind="read_ahead"}', values: 3 3 3 0 3 3 3}
     alert_rule_test: [{alertname: KeldaMemoryShareExhausted, eval_time: 6m, exp_alerts: []}]
+
+  - name: KeldaMirrorStopped fires
+    interval: 1m
+    input_series:
+      - {series: 'kelda_mirror_partitions{instance="a",mirror="m",state="stopped"}', values: 2x12}
+    alert_rule_test:
+      - alertname: KeldaMirrorStopped
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {instance: a, mirror: m, state: stopped, severity: critical}
+            exp_annotations:
+              summary: "Mirror m has stopped 2 partitions on a"
+              description: "The copy is intact, but no longer follows the source. `kelda mirror status` names the cause."
+  - name: KeldaMirrorStopped is quiet
+    interval: 1m
+    input_series:
+      - {series: 'kelda_mirror_partitions{instance="a",mirror="m",state="stopped"}', values: 2 0x11}
+    alert_rule_test: [{alertname: KeldaMirrorStopped, eval_time: 12m, exp_alerts: []}]
+
+  - name: KeldaMirrorProblems fires
+    interval: 1m
+    input_series:
+      - {series: 'kelda_mirror_problems{instance="a",mirror="m"}', values: 1x12}
+    alert_rule_test:
+      - alertname: KeldaMirrorProblems
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {instance: a, mirror: m, severity: warning}
+            exp_annotations:
+              summary: "Mirror m has problems on a"
+              description: "The source is unreachable, or rejects requests. `kelda mirror status` names the cause."
+  - name: KeldaMirrorProblems is quiet
+    interval: 1m
+    input_series:
+      - {series: 'kelda_mirror_problems{instance="a",mirror="m"}', values: 1x5 0 1x5}
+    alert_rule_test: [{alertname: KeldaMirrorProblems, eval_time: 12m, exp_alerts: []}]
+
+  - name: KeldaMirrorLag fires
+    interval: 1m
+    input_series:
+      - {series: 'kelda_mirror_lag_seconds{instance="a",mirror="m",topic="t"}', values: 600x12}
+    alert_rule_test:
+      - alertname: KeldaMirrorLag
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {mirror: m, topic: t, severity: warning}
+            exp_annotations:
+              summary: "The copy of t in mirror m lags by 10m 0s"
+              description: "A failover would lose these records."
+  - name: KeldaMirrorLag is quiet
+    interval: 1m
+    input_series:
+      - {series: 'kelda_mirror_lag_seconds{instance="a",mirror="m",topic="t"}', values: 5x12}
+    alert_rule_test: [{alertname: KeldaMirrorLag, eval_time: 12m, exp_alerts: []}]
+
+  - name: KeldaMirrorLateRecords fires
+    interval: 1m
+    input_series:
+      - {series: 'kelda_mirror_late_records{instance="a",mirror="m"}', values: 7x12}
+    alert_rule_test:
+      - alertname: KeldaMirrorLateRecords
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {instance: a, mirror: m, severity: critical}
+            exp_annotations:
+              summary: "The source of mirror m has 7 records beyond the cut"
+              description: "A producer wrote to the source after the promotion or failover. This cluster lacks those records."
+  - name: KeldaMirrorLateRecords is quiet
+    interval: 1m
+    input_series:
+      - {series: 'kelda_mirror_late_records{instance="a",mirror="m"}', values: 0x12}
+    alert_rule_test: [{alertname: KeldaMirrorLateRecords, eval_time: 12m, exp_alerts: []}]

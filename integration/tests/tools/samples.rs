@@ -58,6 +58,7 @@ fn compose_accepts_every_profile() -> Result<()> {
         ("--profile secure", "SASL_SSL://:9494"),
         ("--profile compat-secure", "https://localhost:8081"),
         ("--profile tiered", "endpoint=http://minio:9000"),
+        ("--profile mirror", "KELDA_MIRROR_DIR"),
         ("-f integration/compat/kafka.yml --profile compat", "image: kelda-compat-kafka"),
     ] {
         let config = in_repository(&format!("{compose} -f docker-compose.yml {options} config"))?;

@@ -51,6 +51,9 @@ ssl.truststore.location: /etc/kelda/tls/{{ .Values.tls.truststoreKey }}
 {{- if (.Values.tiered).environmentCredentials -}}
   {{- $_ := set $managed "kelda.remote.storage.environment.credentials" true -}}
 {{- end -}}
+{{- if (.Values.mirror).secretName -}}
+  {{- $_ := set $managed "kelda.mirror.dir" "/etc/kelda/mirrors" -}}
+{{- end -}}
 {{- if (.Values.schemaRegistry).enabled -}}
   {{- $_ := set $managed "kelda.schema.registry.listener" "0.0.0.0:8081" -}}
   {{- if $tls.enabled -}}

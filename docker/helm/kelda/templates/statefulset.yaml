@@ -122,6 +122,9 @@ spec:
             {{- if .Values.tls.enabled }}
             - {name: tls, mountPath: /etc/kelda/tls, readOnly: true}
             {{- end }}
+            {{- if (.Values.mirror).secretName }}
+            - {name: mirrors, mountPath: /etc/kelda/mirrors, readOnly: true}
+            {{- end }}
             {{- with .Values.volumeMounts }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -134,6 +137,12 @@ spec:
           secret:
             secretName: {{ .Values.tls.secretName | quote }}
             # 0440
+            defaultMode: 288
+        {{- end }}
+        {{- with (.Values.mirror).secretName }}
+        - name: mirrors
+          secret:
+            secretName: {{ quote . }}
             defaultMode: 288
         {{- end }}
         {{- with .Values.volumes }}

@@ -123,7 +123,10 @@ impl Prometheus {
         ensure!(targets.len() > 30, "{targets:?}");
         for target in targets {
             let query = target["expr"].as_str().context("no query")?;
-            self.await_series(&query.replace("$instance", ".*").replace("$__rate_interval", "1m"))?;
+            // This cluster has no mirror. `mirror/life.rs` checks those metrics.
+            if !query.contains("kelda_mirror_") {
+                self.await_series(&query.replace("$instance", ".*").replace("$__rate_interval", "1m"))?;
+            }
         }
         for rule in self.get("rules")?["groups"][0]["rules"].as_array().context("no rules")? {
             ensure!(rule["health"] != "err", "{rule}");
@@ -136,6 +139,7 @@ impl Prometheus {
                 // Nor has it tiered storage. The tests in `tiered/` check those metrics.
                 .filter(|word| !word.starts_with("kafka_server_brokertopicmetrics_remote"))
                 .filter(|it| !it.starts_with("kelda_remote_") && !it.starts_with("kelda_backup_"))
+                .filter(|word| !word.starts_with("kelda_mirror_"))
                 .try_for_each(|metric| self.await_series(metric))?;
         }
         Ok(())
