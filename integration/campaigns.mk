@@ -197,6 +197,10 @@ bench-growth: bench-binaries setup-clients ## Measure how costs grow with the cl
 bench-compaction: bench-binaries setup-clients ## Compare the cost of compaction with Kafka's
 	KAFKA_HEAP_OPTS="-Xmx1G -Xms1G" $(BENCHMARK) compaction
 
+bench-mirror: bench-binaries setup-clients ## Compare a mirror with MirrorMaker 2; needs root [PARTS]
+	integration/java.sh mirror -version
+	unshare --net env KAFKA_HEAP_OPTS="-Xmx1G -Xms1G" $(BENCHMARK) mirror $(PARTS)
+
 bench-console: bench-binaries ## Measure the web console's response times and memory [PARTITIONS]
 	$(BENCHMARK) console $(PARTITIONS)
 

@@ -9,6 +9,7 @@ mod console;
 mod failover;
 mod growth;
 mod killloop;
+mod mirror;
 mod schemabench;
 mod upgrade_bucket;
 
@@ -26,6 +27,7 @@ const USAGE: &str = "usage: campaign PROGRAM [ARGUMENTS...]
   compaction [MB [KEYS [ROUNDS]]]
   console [PARTITIONS]
   growth                               See docs/bench/growth.md.
+  mirror [PARTS...]                    See docs/bench/mirror.md.
   schemabench BASELINE [--quick]";
 
 fn usage_error(problem: &str) -> ExitCode {
@@ -47,6 +49,7 @@ fn main() -> ExitCode {
         Some("failover") => failover::main(),
         Some("growth") => growth::main().report(),
         Some("killloop") => killloop::main(),
+        Some("mirror") => mirror::main().report(),
         Some("schemabench") => schemabench::main().report(),
         _ => usage_error("expected a program"),
     }

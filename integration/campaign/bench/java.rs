@@ -6,7 +6,7 @@ use anyhow::{Context, bail};
 
 use super::broker::{Broker, kafka_script};
 
-fn run(class: &str, arguments: &[&str]) -> anyhow::Result<String> {
+pub(crate) fn run(class: &str, arguments: &[&str]) -> anyhow::Result<String> {
     let fetched = Command::new(kafka_script()).arg("fetch").stderr(Stdio::inherit()).output()?;
     let libraries = String::from_utf8(fetched.stdout)?;
     // As Kafka's own scripts run its tools, and unlike `kafka.sh tool`, whose JVM is made for short runs.

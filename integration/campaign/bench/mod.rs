@@ -34,6 +34,8 @@ mod security;
 mod stock;
 mod store;
 
+pub(crate) use self::java::run as run_tool;
+
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 

@@ -6,11 +6,13 @@
 //!   clients.rs    producers, consumers and followers
 //!   http.rs       registry clients, console users and scrapers
 //!   jobs.rs       background jobs
+//!   mirror.rs     a mirror and its source
 //! ```
 
 mod clients;
 mod http;
 mod jobs;
+mod mirror;
 mod rig;
 
 use std::net::{IpAddr, Ipv4Addr};
@@ -116,7 +118,7 @@ pub struct Outcome {
 /// Every cell of the matrix.
 #[must_use]
 pub fn cells() -> Vec<Cell> {
-    [clients::CELLS, http::CELLS, jobs::CELLS].concat()
+    [clients::CELLS, http::CELLS, jobs::CELLS, mirror::CELLS].concat()
 }
 
 impl Cell {

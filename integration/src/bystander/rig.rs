@@ -40,10 +40,10 @@ pub(super) struct Rig {
     admin: Option<String>,
     nodes: Vec<Broker>,
     _container: Option<Container>,
-    _store: TempDir,
+    store: TempDir,
 }
 
-fn free_address() -> String {
+pub(super) fn free_address() -> String {
     format!("127.0.0.1:{}", free_port_pair())
 }
 
@@ -72,6 +72,7 @@ impl Rig {
             first.set("kelda.schema.registry.listener", &registry);
             first.set("kelda.remote.storage.url", &format!("file://{}", store.path().display()));
             first.set("kelda.backup.interval.ms", "0");
+            first.set("kelda.mirror.dir", &store.path().display().to_string());
             settings.iter().for_each(|(name, value)| first.set(name, value));
         }
         if kind == Kind::Kelda {
@@ -89,8 +90,7 @@ impl Rig {
         nodes.iter_mut().for_each(Broker::wait_until_served);
         let http = matches!(needs, Needs::Kelda(_)).then(|| [admin.clone(), registry]);
         let admin = (kind == Kind::Kelda).then_some(admin);
-        let rig =
-            Self { address, secured, http, admin, nodes, _container: container, _store: store };
+        let rig = Self { address, secured, http, admin, nodes, _container: container, store };
         let all_listed = || {
             let metadata = Client::connect(&rig.address).ok()?.try_metadata(9, &[]).ok()?;
             (metadata.brokers.len() == rig.nodes.len()).then_some(())
@@ -98,6 +98,11 @@ impl Rig {
         wait_for(Duration::from_secs(60), all_listed).context("a broker is not listed")?;
         rig.create_on(&[1, 2], BYSTANDER_TOPIC, 1, &[])?;
         Ok(rig)
+    }
+
+    /// The `kelda.mirror.dir` of node 1.
+    pub(super) fn files(&self) -> &Path {
+        self.store.path()
     }
 
     /// Creates the party's topic, on nodes 1 and 3.
@@ -157,7 +162,12 @@ impl Rig {
     }
 }
 
-fn add_listener(node: &Broker, name: &str, protocol: &str, [bound, advertised]: [&str; 2]) {
+pub(super) fn add_listener(
+    node: &Broker,
+    name: &str,
+    protocol: &str,
+    [bound, advertised]: [&str; 2],
+) {
     let (address, controller) = (node.address(), node.controller());
     node.set(
         "listeners",
@@ -188,7 +198,7 @@ fn add_link(node: &Broker, rate: Option<usize>) -> Result<()> {
     Ok(())
 }
 
-fn connect_link(follower: TcpStream, leader: &str, rate: usize) -> Result<()> {
+pub(super) fn connect_link(follower: TcpStream, leader: &str, rate: usize) -> Result<()> {
     let leader = TcpStream::connect(leader)?;
     for (from, to) in [(follower.try_clone()?, leader.try_clone()?), (leader, follower)] {
         to.set_nodelay(true)?;

@@ -13,6 +13,11 @@ fn assert_served(names: &[&str]) {
 }
 
 #[test]
+fn a_mirror_copies_from_a_slow_source_and_in_huge_batches() {
+    assert_served(&["mirror/slow", "mirror/huge"]);
+}
+
+#[test]
 fn slow_uploads_finish() {
     assert_served(&["producer/slow"]);
 }
