@@ -12,7 +12,7 @@ use integration::harness::{
     Broker, Kind, Program, free_port_pair, kafka_script, repository, run, spawn_bound, wait_for,
 };
 use integration::wire::Client;
-use integration::wire::batch::{Batch, Record};
+use integration::wire::batch::{Batch, Record, now_ms};
 use integration::wire::requests::produce_request;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
@@ -159,10 +159,9 @@ impl Load {
     fn write(&self) -> Option<()> {
         if let Some(client) = &mut *self.target.lock().expect("no panic") {
             let number = self.count.load(Ordering::Relaxed);
-            let batch = Batch::of(vec![Record::keyed(
-                "speaker",
-                &format!("line {number} word{}", number % 7),
-            )]);
+            let batch = Batch::of(vec![
+                Record::keyed("speaker", &format!("line {number} word{}", number % 7)).at(now_ms()),
+            ]);
             let request =
                 produce_request(LINES, (number % 2).try_into().expect("small"), -1, batch.bytes());
             let is_written =
@@ -250,12 +249,8 @@ fn move_and_return(version: &str, load: &Load) {
     let (mut application, consumers) =
         (start_application(&kafka), Consumers::start(&kafka, &files));
     await_consumed(&files, load.await_more());
-    assert!(
-        wait_for(LIMIT, || (!dump(&kafka, RESULTS, 0, "read_committed").is_empty()).then_some(()))
-            .is_some(),
-        "{}",
-        application.log()
-    );
+    let first_result = ["-C", "-q", "-c", "1", "-o", "beginning", "-b", &kafka, "-t", RESULTS];
+    assert!(run(Command::new("kcat").args(first_result), LIMIT).is_ok(), "{}", application.log());
     mirror.point_at(&kafka, "");
     mirror.run("mirror create old");
     let has_groups = || {
@@ -268,7 +263,12 @@ fn move_and_return(version: &str, load: &Load) {
     // A rolling restart: the new members wait for the old ones to leave.
     let moved = Consumers::start(&kelda, &files);
     await_consumed(&files, load.await_more());
-    consumers.stop();
+    let Consumers([java, kcat]) = consumers;
+    java.stop();
+    // kcat commits a record that arrives during its shutdown, without printing it.
+    await_consumed(&files, load.switch(None));
+    kcat.stop();
+    load.switch(Some(&kafka));
     await_consumed(&files, load.await_more());
     assert!(
         mirror

@@ -3,7 +3,7 @@
 use protocol_compat::batch::{Attributes, BatchHeader};
 use protocol_compat::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestamp};
 
-use super::{Producers, Verdict};
+use super::{Inherited, Producers, Verdict};
 use crate::format::marker::EndTxnMarker;
 use crate::log::AppendError;
 
@@ -73,6 +73,29 @@ fn out_of_order(result: Result<Verdict, AppendError>) -> bool {
 #[test]
 fn an_unknown_producer_may_begin_with_any_sequence() {
     assert_eq!(T::new().send(3, 500, 2).expect("appended"), Verdict::Append);
+}
+
+#[test]
+fn an_inherited_producer_neither_fences_nor_deduplicates_a_new_one() {
+    let inherit = |t: &mut T| {
+        t.producers.inherited = Some(Inherited { end: Offset(t.end), until: Timestamp(i64::MAX) });
+    };
+    let mut t = T::new();
+    let theirs = t.header(0, 0, 1, 0);
+    t.append(theirs).expect("appended");
+    inherit(&mut t);
+    assert!(matches!(t.append(theirs), Ok(Verdict::Duplicate(_))));
+    assert_eq!(t.send(0, 0, 1).expect("another timestamp"), Verdict::Append);
+    assert!(matches!(t.send(0, 0, 1), Ok(Verdict::Duplicate(past)) if past.last_offset.0 == 1));
+    assert!(out_of_order(t.send(0, 5, 1)));
+
+    let mut t = T::new();
+    t.send_txn(9, 0).expect("appended");
+    t.end_txn(9, 50, false).expect("committed");
+    inherit(&mut t);
+    assert_eq!(t.send_txn(1, 0).expect("a lower epoch"), Verdict::Append);
+    t.end_txn(1, 2, false).expect("a lower coordinator epoch");
+    assert!(t.send_txn(0, 0).is_err() && t.end_txn(1, 1, false).is_err());
 }
 
 #[test]

@@ -125,7 +125,9 @@ impl Prometheus {
             let query = target["expr"].as_str().context("no query")?;
             // This cluster has no mirror. `mirror/life.rs` checks those metrics.
             if !query.contains("kelda_mirror_") {
-                self.await_series(&query.replace("$instance", ".*").replace("$__rate_interval", "1m"))?;
+                self.await_series(
+                    &query.replace("$instance", ".*").replace("$__rate_interval", "1m"),
+                )?;
             }
         }
         for rule in self.get("rules")?["groups"][0]["rules"].as_array().context("no rules")? {
