@@ -214,6 +214,8 @@ pub struct PartitionNote {
     pub needs_resync: bool,
     /// It must set aside all records.
     pub needs_new_copy: bool,
+    /// It must set aside the records from this leader epoch on, which clients wrote here.
+    pub cut_epoch: Option<i32>,
     /// The producers that a return uses at the source.
     pub producers: Vec<ReturnProducer>,
 }

@@ -80,12 +80,16 @@ fn advance(core: Rc<Core>, partition: Rc<Partition>, offset: i64) -> LogStart {
             return Err(ErrorCode::PolicyViolation);
         }
         partition.high_watermark_known().await?;
+        let kept_from = crate::partition::mirrored::kept_for_return(&core, &partition);
         let start = {
             let mut replica = partition.replica.borrow_mut();
             let log = replica.log_mut();
             let offset = if offset == HIGH_WATERMARK { log.high_watermark().0 } else { offset };
             if offset < 0 || offset > log.high_watermark().0 {
                 return Err(ErrorCode::OffsetOutOfRange);
+            }
+            if kept_from.is_some_and(|from| offset > from.0) {
+                return Err(ErrorCode::PolicyViolation);
             }
             let start = log.advance_log_start(Offset(offset));
             replica.announce();

@@ -8,6 +8,7 @@ use controller::config_defs::is_topic_config;
 use controller::mirror::{self, LinkSettings};
 use futures_util::future::join_all;
 use protocol_compat::ids::Offset;
+use protocol_compat::system_topics::SCHEMAS;
 use serde::Serialize;
 
 use super::rules::marks::{Marks, Named};
@@ -49,6 +50,7 @@ impl Findings {
     ) -> Result<(), String> {
         mirror::name_error(name).map_or(Ok(()), Err)?;
         let selection = Selection::new(&settings.topics, &settings.groups, settings.schemas)?;
+        self.check_settings(core, settings);
         let source = Arc::new(Source::new(name));
         source.reload(&core.shared).await?;
         let client = SourceClient::new(core, &source);
@@ -63,6 +65,12 @@ impl Findings {
         if view.topics.is_empty() {
             self.warnings
                 .insert("no topic that the login may describe matches --topics".to_owned());
+        }
+        if settings.schemas && !view.topics.contains_key(SCHEMAS.name) {
+            self.warnings.insert(format!(
+                "the source has no topic {} that the login may describe",
+                SCHEMAS.name
+            ));
         }
         if selection.has_groups() && self.groups.is_empty() {
             self.warnings
@@ -105,6 +113,21 @@ impl Findings {
             Err(_) => {}
         }
         Ok(())
+    }
+
+    /// Finds what the controller would refuse.
+    fn check_settings(&mut self, core: &Core, settings: &LinkSettings) {
+        let invalid = settings.configs.iter().filter(|(name, value)| !is_topic_config(name, value));
+        self.errors.extend(
+            invalid.map(|(name, value)| format!("{name}={value} is not a valid topic config")),
+        );
+        let brokers = core.image().brokers().count();
+        if settings.replication_factor.is_some_and(|it| usize::from(it.unsigned_abs()) > brokers) {
+            self.errors.insert("the replication factor exceeds the number of brokers".to_owned());
+        }
+        if settings.acls && core.shared.authorizer.is_none() {
+            self.errors.insert("--acls needs an authorizer on this cluster".to_owned());
+        }
     }
 
     /// Fetches at the end of each topic's first partition.

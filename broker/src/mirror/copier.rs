@@ -19,7 +19,7 @@ use super::rules::batches::{self, Compared, Plain};
 use super::rules::cursor::{Cursor, Purpose, Verdict};
 use super::rules::marks::Named;
 use crate::core::Core;
-use crate::partition::{Partition, origin, place, reader};
+use crate::partition::{Partition, mirrored, origin, place, reader};
 use crate::runtime::lock;
 
 /// An outdated leader of the source is replaced within this time.
@@ -127,15 +127,20 @@ impl Copier {
         source: Range<Offset>,
     ) -> Result<(), Halt> {
         self.source.set(Some((source.start, source.end)));
-        let (local, is_empty) = {
+        let (local, is_empty, cut) = {
             let partition = self.leader()?;
             let replica = partition.replica.borrow();
             let log = replica.log();
             (
                 log.local_log_start_offset()..log.high_watermark(),
                 log.log_start_offset() == log.staged(),
+                self.note.cut_epoch.and_then(|epoch| mirrored::start_of_epoch(log, epoch)),
             )
         };
+        // Clients wrote these records here, whatever a comparison would find.
+        if let Some(cut) = cut.filter(|cut| *cut < local.end && !is_empty) {
+            return self.set_aside(core, Some(cut), source.start);
+        }
         let mut verdict = self.cursor.borrow_mut().located(local, source);
         if self.purpose == Purpose::Resync && self.note.needs_new_copy && !is_empty {
             verdict = Verdict::Restart;
@@ -186,16 +191,18 @@ impl Copier {
         // The cleaner may have removed values that only the removed records had replaced.
         let from =
             from.filter(|from| log.first_dirty_offset().is_none_or(|cleaned| cleaned <= *from));
+        let from = from.filter(|from| *from > log.log_start_offset());
         let first = from.unwrap_or_else(|| log.log_start_offset());
         if log.is_tiered() && first < log.remote_end().max(log.local_log_start_offset()) {
-            return Err("tiered storage has records that the source lacks: delete the topic to copy it again".into());
+            let problem = "tiered storage has records that the source lacks: delete the topic to copy it again";
+            return Err(Halt::Stop(StopCause::Diverged, problem.to_owned()));
         }
         let bytes = log.bytes_copied_by_truncation(first);
         if bytes > 0 && !partition.space.take_reserve(bytes) {
             return Err("the log directory has too little space to set the records aside".into());
         }
         let (name, end) = (partition.name(), log.staged());
-        tracing::warn!(partition = %name, from = %first, %end, "mirror resync: setting aside the records that the source lacks");
+        tracing::warn!(partition = %name, from = %first, %end, "setting aside the records that the mirror's source lacks");
         drop(replica);
         place::truncate_as_leader(core, &partition, from.ok_or(source_start));
         Err(Halt::Done)
@@ -212,10 +219,17 @@ impl Copier {
                 );
                 return Err(Halt::Stop(StopCause::Overtaken, problem));
             }
-            self.append(core, vec![batches::filler(start)?])?;
+            // The marker of an open transaction may be among the skipped offsets.
+            let has_open = self.leader()?.replica.borrow().log().oldest_transaction().is_some();
+            if !has_open {
+                self.append(core, vec![batches::filler(start)?])?;
+            }
             if !is_new {
                 tracing::warn!(partition = %self.leader()?.name(), from = %position, to = %start, "the mirror's source has deleted records before they were copied");
                 lock(&link.source.health).skipped_offsets += (start.0 - position.0).unsigned_abs();
+            }
+            if has_open {
+                return self.set_aside(core, None, start);
             }
         }
         self.heard(core, link, start, end);
@@ -279,7 +293,7 @@ impl Copier {
         &self,
         core: &Rc<Core>,
         link: &LocalLink,
-        mut records: Bytes,
+        (mut records, source_end): (Bytes, Offset),
         is_current: impl Fn() -> bool,
     ) -> Result<(), Halt> {
         let current = || if is_current() { Ok(()) } else { Err(Halt::Done) };
@@ -313,6 +327,7 @@ impl Copier {
                     Vec::from_iter(batch)
                 }
             };
+            batches::check_gaps(&batches, position, source_end)?;
             self.append(core, batches)?;
             if !records.is_empty() {
                 tokio::task::yield_now().await;
@@ -389,7 +404,7 @@ impl Copier {
             self.heard(core, link, start, source_end);
             return Ok(());
         };
-        let nothing = Compared { end: range.end, has_match: false, mismatch: None };
+        let nothing = Compared { end: range.end, matched: None, mismatch: None };
         let verdict = self.cursor.borrow_mut().compared(nothing);
         self.follow(core, link, verdict)
     }

@@ -241,7 +241,7 @@ pub(super) async fn run(core: Rc<Core>, link: Rc<LocalLink>) {
         let mut unsettled = dispatcher.unsettled.take();
         unsettled.retain(|key| matches!(link.work.borrow().get(key), Some(Work::Copy(it, _)) if !it.settle(&core, &link)));
         let look = (!unsettled.is_empty()).then(|| now + BACKOFF_MIN * 2);
-        dispatcher.unsettled.borrow_mut().append(&mut unsettled);
+        dispatcher.unsettled.borrow_mut().extend(unsettled);
         let next =
             first_due().filter(|_| has_view).map(|(due, _)| due).into_iter().chain(look).min();
         tokio::select! {

@@ -302,16 +302,21 @@ impl Fetcher<'_> {
         if data.error_code != 0 {
             return Err(self.rejected(data.error_code, "READ"));
         }
-        let size = records.len();
+        let (size, end) = (records.len(), Offset(data.high_watermark));
         if size > 0 {
-            copier.take(self.core, self.link, records, || is_current(asked)).await?;
+            copier.take(self.core, self.link, (records, end), || is_current(asked)).await?;
             self.feed.session.borrow_mut().touch(copier.key);
         }
         if !copier.cursor.borrow().is_copying() {
             return Ok(());
         }
-        let end = Offset(data.high_watermark);
-        copier.heard(self.core, self.link, Offset(data.log_start_offset.max(0)), end);
+        let start = Offset(data.log_start_offset.max(0));
+        if start > copier.position() {
+            return Err(
+                format!("the source's log starts at offset {start}, beyond the copy").into()
+            );
+        }
+        copier.heard(self.core, self.link, start, end);
         copier.route.borrow_mut().backoff = Duration::ZERO;
         if size >= TAIL_PARTITION_BYTES / 2
             && (copier.position() < end || self.feed.lane != Lane::Tail)

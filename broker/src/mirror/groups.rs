@@ -31,14 +31,21 @@ pub(crate) async fn ask_filtered(
     filter: Option<TopicFilter>,
 ) -> GroupResponse {
     use GroupRequestBody as Body;
-    let consumes = matches!(
-        request.body,
-        Body::JoinGroup(_)
-            | Body::ConsumerGroupHeartbeat(_)
-            | Body::StreamsGroupHeartbeat(_)
-            | Body::OffsetCommit(_)
-    );
-    if consumes && is_held(core, group) {
+    let is_mirrored = |topic: &CommitTopic| {
+        let image = core.image();
+        image
+            .topics()
+            .by_name(&topic.name)
+            .is_some_and(|it| mirror::topic(&image, it.id()).is_some())
+    };
+    let consumes = || match &request.body {
+        Body::JoinGroup(_) | Body::ConsumerGroupHeartbeat(_) | Body::StreamsGroupHeartbeat(_) => {
+            true
+        }
+        Body::OffsetCommit(commit) => commit.topics.iter().any(is_mirrored),
+        _ => false,
+    };
+    if !core.mirrors.0.borrow().is_empty() && consumes() && is_held(core, group) {
         // Clients retry this error for as long as it takes.
         return refuse(request, ErrorCode::CoordinatorLoadInProgress);
     }
@@ -47,9 +54,6 @@ pub(crate) async fn ask_filtered(
 
 /// Also notes that a client waits for the group.
 fn is_held(core: &Core, group: &str) -> bool {
-    if core.mirrors.0.borrow().is_empty() {
-        return false;
-    }
     let image = core.image();
     let held = mirror::group(&image, group).filter(|(_, home)| *home != GroupHome::Here);
     let Some(link) = held.and_then(|(link, _)| core.mirrors.link(&link)) else { return false };

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-use controller::mirror::{Phase, Promotion};
+use controller::mirror::{self, Phase, Promotion};
+use protocol_compat::ids::PartitionIndex;
 use protocol_compat::system_topics::OFFSETS;
 use serde_json::json;
 use storage::mutation::Protection;
@@ -147,8 +148,6 @@ async fn promoted_marks(
         if is_promoting(topic.phase) {
             view.leader(&(name.clone(), 0))
                 .map_err(|problem| format!("topic {name}: {problem}"))?;
-        } else if promotion.is_whole && topic.phase.is_copying() {
-            return Err(format!("topic {name} is newer than the promotion"));
         }
     }
     let partitions =
@@ -223,8 +222,12 @@ async fn count_late_records(core: &Rc<Core>, link: &LocalLink) -> Result<(), Str
         let cluster: ClusterReport = report::collect(core, link).await;
         let cuts =
             cluster.each(core, &topics, is_cut).filter(|(name, _)| view.leader(name).is_ok());
-        let cuts =
-            BTreeMap::from_iter(cuts.filter_map(|(name, report)| Some((name, report?.cut?))));
+        let image = core.image();
+        let cuts = BTreeMap::from_iter(cuts.filter_map(|(name, report)| {
+            // A cancelled return has written records beyond the cut.
+            let note = mirror::note(&image, topics[&name.0].0, PartitionIndex(name.1));
+            Some((name, if note.producers.is_empty() { report?.cut? } else { report?.log_end }))
+        }));
         for (name, mark) in link.client.marks(&view, cuts.keys().cloned()).await? {
             if mark.offset > cuts[&name] {
                 let count = late.entry(name.0.to_string()).or_default();

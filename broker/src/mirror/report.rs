@@ -126,6 +126,9 @@ fn of_partition(core: &Core, link: &LocalLink, partition: &Partition) -> Partiti
     match link.work.borrow().get(&(partition.topic.id, partition.index)) {
         Some(Work::Copy(copier, verifier)) => {
             of_copier(core, link, copier, &mut report);
+            let epoch = partition.topic.mirrored().map(|it| it.epoch);
+            report.copied_from =
+                epoch.and_then(|it| mirrored::start_of_epoch(log, it)).map(|it| it.0);
             let running = verifier
                 .as_ref()
                 .filter(|it| !it.cursor.borrow().is_copying() && !copier.is_stopped.get());
@@ -264,8 +267,13 @@ async fn status_of(core: &Rc<Core>, link: &LocalLink) -> Value {
         .max()
         .or_else(|| definition.outage.map(|it| it.since_ms));
     let late = BTreeMap::from_iter(health().flat_map(|it| &it.late_records));
+    let is_waiting = definition.promotion.is_some()
+        || topics.values().any(|(_, it)| it.phase == Phase::Returning);
     let topics = partitions.into_iter().map(|(name, partitions)| {
-        let (phase, late) = (topics[&name].1.phase, late.get(&name.to_string()));
+        let phase = topics[&name].1.phase;
+        let late = late
+            .get(&name.to_string())
+            .filter(|_| matches!(phase, Phase::Promoted | Phase::FailedOver));
         json!({"name": &*name, "phase": phase, "late_records": late, "partitions": partitions})
     });
     json!({
@@ -275,7 +283,7 @@ async fn status_of(core: &Rc<Core>, link: &LocalLink) -> Value {
         "promotion_failure": definition.promotion_failure,
         "is_verifying": definition.verification.is_some(),
         "has_failed_over": definition.has_failed_over,
-        "awaited": health().find_map(|it| it.awaited.as_ref()),
+        "awaited": health().find_map(|it| it.awaited.as_ref()).filter(|_| is_waiting),
         "contact_age_ms": age(contact_ms),
         "lag_at_outage": definition.outage.map(|it| it.lag_records),
         "offsets_age_ms": age(health().map(|it| it.round_ms).min().flatten()),

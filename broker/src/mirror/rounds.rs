@@ -12,11 +12,11 @@ use futures_util::future::join_all;
 use protocol_compat::system_topics::OFFSETS;
 use serde_json::json;
 use storage::mutation::Protection;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::link::{LinkTopics, LocalLink};
 use super::rules::marks::{self, CopyState, Marks, Reports};
-use super::source::{Address, GroupOffsets};
+use super::source::{Address, GroupOffsets, refresh};
 use super::{groups, report, topics};
 use crate::coordination::host;
 use crate::core::Core;
@@ -33,7 +33,11 @@ const RENEWAL_INTERVAL: Duration = Duration::from_secs(3_600);
 /// A round that waits for longer is reported.
 const PATIENCE: Duration = Duration::from_secs(5);
 
+/// A group that has moved here is reported for this time after a commit at the source.
+const SPLIT_TIME: Duration = Duration::from_secs(300);
+
 const TASK: &str = "groups";
+const SPLIT_TASK: &str = "moved groups";
 
 /// A selected group at the source.
 struct Found {
@@ -50,12 +54,21 @@ struct Rounds {
     link: Rc<LocalLink>,
     /// The source's offsets that were committed last, and when.
     committed: BTreeMap<String, (GroupOffsets, Instant)>,
+    /// The source's offsets of the groups that have moved here, and when they last changed.
+    moved: BTreeMap<String, (GroupOffsets, Option<Instant>)>,
+    moved_at: Instant,
     cost: Duration,
 }
 
 pub(super) async fn run(core: Rc<Core>, link: Rc<LocalLink>) {
-    let mut rounds =
-        Rounds { core, link: Rc::clone(&link), committed: BTreeMap::new(), cost: Duration::ZERO };
+    let mut rounds = Rounds {
+        core,
+        link: Rc::clone(&link),
+        committed: BTreeMap::new(),
+        moved: BTreeMap::new(),
+        moved_at: Instant::now(),
+        cost: Duration::ZERO,
+    };
     loop {
         link.resumed().await;
         let (start_ms, promotion) = (rounds.core.wall_clock().0, link.definition().promotion);
@@ -90,10 +103,52 @@ impl Rounds {
         Ok(())
     }
 
-    async fn round(&mut self) -> Result<(), String> {
-        let (selection, topics) = (self.link.selection()?, self.link.topics(&self.core));
+    fn homes(&self) -> BTreeMap<String, GroupHome> {
         let mut homes = mirror::groups_of(&self.core.image(), &self.link.name);
         homes.retain(|id, _| self.is_own(id));
+        homes
+    }
+
+    /// Reports a group that has moved here and still commits at the source.
+    async fn watch_moved(&mut self, homes: &BTreeMap<String, GroupHome>, topics: &LinkTopics) {
+        let (link, has_failed_over) = (&self.link, self.link.definition().has_failed_over);
+        let is_moved = |id: &String| homes.get(id) == Some(&GroupHome::Here) && !has_failed_over;
+        self.moved.retain(|id, _| is_moved(id));
+        let (view, ids) =
+            (link.source.view(), Vec::from_iter(homes.keys().filter(|id| is_moved(id))));
+        let is_due = self.moved_at.elapsed() >= PATIENCE + times(ids.len(), TIME_PER_GROUP * 10)
+            && !lock(&link.source.health).problems.contains_key(refresh::TASK);
+        if let Some(via) = view.brokers.values().next().filter(|_| is_due) {
+            let read = async |id: &&String| {
+                let coordinator = link.client.group_coordinator(via, id).await.ok()?;
+                link.client.group_offsets(&coordinator, id, false).await.ok()
+            };
+            let results = timeout(PATIENCE, concurrent::map(&ids, read)).await.unwrap_or_default();
+            for (id, offsets) in ids.iter().zip(results) {
+                let Some(mut offsets) = offsets else { continue };
+                offsets.retain(|(name, _), _| topics.contains_key(name));
+                let known =
+                    self.moved.entry(String::clone(id)).or_insert_with(|| (offsets.clone(), None));
+                if offsets.iter().any(|(name, new)| known.0.get(name).is_some_and(|old| old != new))
+                {
+                    known.1 = Some(Instant::now());
+                }
+                known.0 = offsets;
+            }
+            self.moved_at = Instant::now();
+        }
+        let split =
+            self.moved.iter().find(|(_, it)| it.1.is_some_and(|at| at.elapsed() < SPLIT_TIME));
+        let problem = split.map(|(id, _)| {
+            format!("group {id} has moved here, but still commits at the source: both sides process its records")
+        });
+        link.source.report(SPLIT_TASK, problem.map_or(Ok(()), Err));
+    }
+
+    async fn round(&mut self) -> Result<(), String> {
+        let (selection, topics) = (self.link.selection()?, self.link.topics(&self.core));
+        let homes = self.homes();
+        self.watch_moved(&homes, &topics).await;
         self.committed.retain(|id, _| homes.get(id) == Some(&GroupHome::Source));
         if topics.values().any(|(_, it)| it.phase == Phase::Returning) {
             return self.hand_back(&topics).await;
@@ -244,7 +299,8 @@ impl Rounds {
         found: &[Found],
         topics: &LinkTopics,
     ) -> Result<(Marks, Reports), String> {
-        let (core, link, generation) = (&self.core, &self.link, self.link.generation.get());
+        let (core, link) = (&Rc::clone(&self.core), &Rc::clone(&self.link));
+        let (generation, mut looked) = (link.generation.get(), Instant::now());
         // A coordinator has seen each leader that took a part of its transactions.
         let view = link
             .client
@@ -278,8 +334,17 @@ impl Rounds {
             {
                 return Err(behind);
             }
-            if start.elapsed() >= PATIENCE {
+            if looked.elapsed() >= PATIENCE {
+                let view = link.source.view();
+                if marks.keys().any(|(name, _)| !view.topics.contains_key(name)) {
+                    return Err(behind);
+                }
                 link.source.report(TASK, Err(format!("group offsets wait for {behind}")));
+                // A group that is new at the source must not start here meanwhile.
+                let homes = self.homes();
+                let (mut new, _) = self.read_source(&homes, topics).await;
+                self.register(&mut new, &homes).await?;
+                looked = Instant::now();
             }
             sleep((start.elapsed() / 2).clamp(INTERVAL_MIN / 2, INTERVAL) + size).await;
         }

@@ -302,7 +302,7 @@ impl Writer {
         let response = self.link.client.call(&self.leader()?.0, 9, |_| request.clone()).await?;
         let result = response.responses.into_iter().flat_map(|it| it.partition_responses).next();
         match result.ok_or("the source's response has no partition")? {
-            it if it.error_code != 0 => Err(explain(it.error_code, "WRITE").into()),
+            it if it.error_code != 0 => Err(rejected(it.error_code)),
             it if it.base_offset == offset.0 => Ok(()),
             it => Err(diverged(format!(
                 "another producer writes to the source: offset {offset} became {}",
@@ -333,7 +333,11 @@ impl Writer {
         if response.error_code != 0 {
             return Err(explain(
                 response.error_code,
-                if count > 0 { "WRITE" } else { "IDEMPOTENT_WRITE" },
+                if count > 0 {
+                    "WRITE"
+                } else {
+                    "WRITE on the topics, or before Kafka 2.8 IDEMPOTENT_WRITE"
+                },
             )
             .into());
         }
@@ -424,6 +428,19 @@ impl Writer {
         }
         Ok(())
     }
+}
+
+/// A batch that the source's configs rule out needs an operator.
+fn rejected(code: i16) -> Halt {
+    let config = match ErrorCode::from_code(code) {
+        Some(ErrorCode::InvalidTimestamp) => "message.timestamp.before.max.ms",
+        Some(ErrorCode::MessageTooLarge) => "max.message.bytes",
+        Some(ErrorCode::RecordListTooLarge) => "segment.bytes",
+        Some(ErrorCode::InvalidRecord) => "rules for records",
+        _ => return explain(code, "WRITE").into(),
+    };
+    let why = explain(code, "WRITE");
+    diverged(format!("{why}: change the topic's {config} there, and repeat the return"))
 }
 
 fn succeeded(code: i16) -> Result<(), Halt> {

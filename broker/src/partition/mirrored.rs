@@ -55,7 +55,11 @@ fn refusal_of(
 /// The first offset that this cluster has written, in a leader's log. Once retention has passed
 /// it, the result is too high, but not above the log start offset.
 pub(crate) fn cut_offset(log: &Log, topic: &MirroredTopic) -> Option<Offset> {
-    let (epoch, _) = topic.cut?;
+    start_of_epoch(log, topic.cut?.0)
+}
+
+/// The first offset of this leader epoch or a later one, in a leader's log.
+pub(crate) fn start_of_epoch(log: &Log, epoch: i32) -> Option<Offset> {
     let is_reached = log.latest_leader_epoch()? >= LeaderEpoch(epoch);
     Some(log.offset_for_leader_epoch(LeaderEpoch(epoch - 1)).filter(|_| is_reached)?.end_offset)
 }
@@ -110,4 +114,10 @@ pub(crate) fn awaits_return(core: &Core, partition: &Partition) -> bool {
         topic.phase.is_writing_back()
             || topic.phase == Phase::Promoted && is_recent && !topic.link.is_empty()
     })
+}
+
+/// The offset from which DeleteRecords must leave the records, for the same reason.
+pub(crate) fn kept_for_return(core: &Core, partition: &Partition) -> Option<Offset> {
+    let topic = partition.topic.mirrored().filter(|_| awaits_return(core, partition))?;
+    cut_offset(partition.replica.borrow().log(), &topic)
 }

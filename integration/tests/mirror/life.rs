@@ -10,13 +10,13 @@ use protocol_compat::ErrorCode;
 
 use super::{LIMIT, Site, committed};
 
-fn write(site: &Site, topic: &str, values: &[&str]) {
+pub(super) fn write(site: &Site, topic: &str, values: &[&str]) {
     for value in values {
         assert_eq!(site.client().produce(topic, 0, Batch::value(value).bytes()).error_code, 0);
     }
 }
 
-fn pair(topics: &[&str]) -> (Site, Site) {
+pub(super) fn pair(topics: &[&str]) -> (Site, Site) {
     let (source, mirror) = (Site::start(&[]), Site::start(&[]));
     mirror.point_at(&source.address(), "");
     source.point_at(&mirror.address(), "");
@@ -49,11 +49,11 @@ fn assert_equal(a: &Site, b: &Site, topic: &str) {
     assert_eq!(a, b);
 }
 
-fn offset_of(site: &Site, group: &str) -> Option<i64> {
+pub(super) fn offset_of(site: &Site, group: &str) -> Option<i64> {
     eventually(|| Router::new(vec![site.address()]).committed(group)).expect("an offset")
 }
 
-fn commit(site: &Site, group: &str, offset: i64) {
+pub(super) fn commit(site: &Site, group: &str, offset: i64) {
     retry_write(|| Router::new(vec![site.address()]).commit(group, "orders", offset))
         .expect("committed");
 }
@@ -130,6 +130,12 @@ fn a_promotion_waits_for_open_transactions_and_a_return_keeps_all_offsets() {
 
     write_transactions(&mirror, "orders");
     mirror.run("mirror return old --prepare");
+    mirror.run("mirror return old --cancel");
+    await_leaders(&mut mirror.client(), "orders", 1);
+    let (code, _) = mirror.client().delete_records("orders", 0, 9);
+    assert_eq!(code, ErrorCode::PolicyViolation.code());
+    mirror.fail("mirror return old --cancel", 1);
+    mirror.run("mirror return old --prepare");
     mirror.broker.kill();
     mirror.broker.start_again();
     await_leaders(&mut mirror.client(), "orders", 1);
@@ -177,7 +183,9 @@ fn a_failover_drops_no_record_and_the_old_cluster_follows_afterwards() {
     assert!(source.run("mirror create old").contains("topic orders exists here"));
     assert!(source.run("mirror resync old").contains("Nothing has changed"));
     assert_eq!(source.client().read_committed("orders", 0).len(), 3);
+    commit(&source, "only-at-the-old-site", 4);
     source.run("mirror resync old --apply");
+    assert_eq!(offset_of(&source, "only-at-the-old-site"), Some(2));
     source.await_copy();
     assert_equal(&source, &mirror, "orders");
     let said = super::text(

@@ -26,6 +26,8 @@ const HONEST: u8 = 0;
 const HUGE_FRAME: u8 = 1;
 const HUGE_COUNT: u8 = 2;
 const BAD_CRC: u8 = 3;
+const BAD_OFFSET: u8 = 4;
+const BAD_START: u8 = 5;
 
 fn read_frame(stream: &mut TcpStream) -> Result<Vec<u8>> {
     let mut size = [0; 4];
@@ -56,6 +58,8 @@ fn merged(batches: &[u8], mood: u8) -> Bytes {
     let mut bytes = Batch::of(records).bytes();
     bytes[..8].copy_from_slice(&first.to_be_bytes());
     bytes[17] ^= u8::from(mood == BAD_CRC);
+    // The first records are sound, so that the comparison passes.
+    bytes[2] = u8::from(mood == BAD_OFFSET && first == 21);
     bytes.into()
 }
 
@@ -72,6 +76,7 @@ fn serve(mut client: TcpStream, broker: &str, port: u16, mood: &AtomicU8) -> Res
             1 => change(&mut frame, version, |it: &mut FetchResponse| {
                 for data in it.responses.iter_mut().flat_map(|it| &mut it.partitions) {
                     data.records = data.records.as_ref().map(|it| merged(it, mood));
+                    data.log_start_offset += i64::from(mood == BAD_START) << 40;
                 }
             })?,
             3 => change(&mut frame, version, |it: &mut MetadataResponse| {
@@ -134,6 +139,8 @@ fn a_service_without_ids_epochs_or_configs_is_copied_and_cannot_harm_the_copy() 
     mirror.await_status("DESCRIBE_CONFIGS");
     assert_copied();
     for (bad, problem) in [
+        (BAD_OFFSET, "beyond the source's end"),
+        (BAD_START, "beyond the copy"),
         (HUGE_FRAME, "declares 2147483647 bytes"),
         (HUGE_COUNT, "invalid response"),
         (BAD_CRC, "is corrupt"),
@@ -153,7 +160,7 @@ fn a_service_without_ids_epochs_or_configs_is_copied_and_cannot_harm_the_copy() 
     mirror.await_status("1 paused");
     super::succeed(&source.address(), "topic delete orders");
     create_named(&mut source.connect(), "orders", 1, &[]);
-    ["new"; 9].into_iter().for_each(write);
+    ["new"; 11].into_iter().for_each(write);
     mirror.run("mirror resume old");
     mirror.await_status("stopped: the source has another record");
     assert_eq!(committed(&mut mirror.client(), "orders", 0), copy);

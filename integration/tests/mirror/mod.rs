@@ -1,6 +1,7 @@
 //! Mirrors between real processes, through `kelda mirror`.
 
 mod access;
+mod drills;
 #[cfg(feature = "kafka")]
 mod kafka;
 mod life;

@@ -126,6 +126,25 @@ pub(crate) fn take_converted(
     Ok((first_batch(&builder.build()?)?, records))
 }
 
+/// No CRC covers a base offset, so a gap must end below the source's high watermark. Batches without
+/// a gap may pass it, because Kafka reads it before the records.
+pub(crate) fn check_gaps(
+    batches: &[CheckedBatch],
+    mut position: Offset,
+    source_end: Offset,
+) -> Result<(), BatchError> {
+    for CheckedBatch { header, .. } in batches {
+        if header.base_offset > position && header.base_offset >= source_end {
+            return Err(corrupt(format!(
+                "a batch starts at offset {}, beyond the source's end",
+                header.base_offset
+            )));
+        }
+        position = header.next_offset();
+    }
+    Ok(())
+}
+
 /// A batch without records that makes a log end at `end`.
 pub(crate) fn filler(end: Offset) -> Result<CheckedBatch, BatchError> {
     let options = BatchOptions { base_offset: Offset(end.0 - 1), ..BatchOptions::default() };
@@ -143,8 +162,8 @@ pub(crate) fn has_gap(position: Offset, header: &BatchHeader) -> bool {
 pub(crate) struct Compared {
     /// The offsets below this one were compared.
     pub(crate) end: Offset,
-    /// Whether both sides have an equal record there.
-    pub(crate) has_match: bool,
+    /// The end of our last batch with a record that both sides have, before any mismatch.
+    pub(crate) matched: Option<Offset>,
     pub(crate) mismatch: Option<Offset>,
 }
 
@@ -165,7 +184,7 @@ pub(crate) fn compare(
     let end_of = |side: &[CheckedBatch]| side.last().map(|it| it.header.next_offset());
     let end = end_of(&theirs).unwrap_or(range.start).min(end_of(&ours).unwrap_or(range.end));
     let range = range.start..end.clamp(range.start, range.end);
-    let identity = |it: &CheckedBatch| (it.header.base_offset, it.header.crc, it.bytes.len());
+    let identity = |it: &CheckedBatch| (it.header.next_offset(), it.header.crc, it.bytes.len());
     for side in [&mut theirs, &mut ours] {
         side.retain(|CheckedBatch { header, .. }| {
             header.records_count > 0
@@ -180,7 +199,7 @@ pub(crate) fn compare(
         different.flat_map(|batch| records_of(&batch, limit_bytes))
     });
     let (mut their, mut our) = (theirs.next().transpose()?, ours.next().transpose()?);
-    let (mut has_match, mut mismatch) = (false, None);
+    let (mut matched, mut mismatch) = (None, None);
     while let (Some(x), Some(y)) = (&their, &our) {
         let (at, order) = (x.1.offset, x.1.offset.cmp(&y.1.offset));
         if order.is_eq() && range.contains(&at) {
@@ -188,7 +207,7 @@ pub(crate) fn compare(
                 mismatch = Some(at);
                 break;
             }
-            has_match = true;
+            matched = Some(y.0.next_offset());
         }
         if order.is_le() {
             their = theirs.next().transpose()?;
@@ -197,8 +216,8 @@ pub(crate) fn compare(
             our = ours.next().transpose()?;
         }
     }
-    has_match |= equal.first().is_some_and(|(base, ..)| mismatch.is_none_or(|at| *base < at));
-    Ok(Compared { end: range.end, has_match, mismatch })
+    let last_equal = equal.iter().map(|it| it.0).rfind(|end| mismatch.is_none_or(|at| *end <= at));
+    Ok(Compared { end: range.end, matched: matched.max(last_equal), mismatch })
 }
 
 type Entry = (BatchHeader, Record);
@@ -253,16 +272,20 @@ mod tests {
     #[test]
     fn only_a_record_that_both_sides_have_can_differ() {
         let ours = log(&[&[(0, "a"), (1, "b")], &[(2, "c")], &[(4, "e")]]);
-        for (theirs, end, has_match, mismatch) in [
-            (ours.clone(), 5, true, None),
-            (log(&[&[(0, "a")], &[(1, "b"), (2, "c"), (3, "d")]]), 4, true, None),
-            (log(&[&[(3, "d")], &[(9, "z")]]), 5, false, None),
-            (log(&[&[(0, "a"), (1, "b")], &[(2, "x")]]), 3, true, Some(2)),
-            (log(&[&[(0, "x"), (1, "b")], &[(2, "c")]]), 3, false, Some(0)),
-            (ours.slice(..30), 0, false, None),
+        for (theirs, end, matched, mismatch) in [
+            (ours.clone(), 5, Some(5), None),
+            (log(&[&[(0, "a")], &[(1, "b"), (2, "c"), (3, "d")]]), 4, Some(3), None),
+            (log(&[&[(3, "d")], &[(9, "z")]]), 5, None, None),
+            (log(&[&[(0, "a"), (1, "b")], &[(2, "x")]]), 3, Some(2), Some(2)),
+            (log(&[&[(0, "x"), (1, "b")], &[(2, "c")]]), 3, None, Some(0)),
+            (ours.slice(..30), 0, None, None),
         ] {
             let compared = compare((theirs, ours.clone()), Offset(0)..Offset(5), -1, LIMIT);
-            let expected = Compared { end: Offset(end), has_match, mismatch: mismatch.map(Offset) };
+            let expected = Compared {
+                end: Offset(end),
+                matched: matched.map(Offset),
+                mismatch: mismatch.map(Offset),
+            };
             assert_eq!(compared.expect("valid"), expected);
         }
     }

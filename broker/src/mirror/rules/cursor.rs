@@ -36,7 +36,8 @@ struct Comparison {
     to: Offset,
     /// The logs differ here at the latest.
     common_end: Offset,
-    has_match: bool,
+    /// The logs are equal below this offset.
+    matched: Option<Offset>,
 }
 
 /// What the copier must do.
@@ -106,12 +107,12 @@ impl Cursor {
         if from >= to {
             return self.confirm();
         }
-        self.compare(Comparison { floor, from, to, common_end: to, has_match: false })
+        self.compare(Comparison { floor, from, to, common_end: to, matched: None })
     }
 
     pub(crate) fn compared(&mut self, compared: Compared) -> Verdict {
         let Mode::Comparing(mut it) = self.mode else { return Verdict::Fetch };
-        it.has_match |= compared.has_match;
+        it.matched = it.matched.max(compared.matched);
         match compared.mismatch {
             Some(offset) if self.purpose != Purpose::Resync => return Verdict::Diverged(offset),
             Some(offset) => it.common_end = offset,
@@ -121,15 +122,17 @@ impl Cursor {
             }
             None => {}
         }
-        if !it.has_match && it.from > it.floor && self.purpose != Purpose::Verify {
+        if it.matched.is_none() && it.from > it.floor && self.purpose != Purpose::Verify {
             let span = (it.to.0 - it.from.0).saturating_mul(WINDOW);
             let from = it.floor.max(Offset(it.from.0.saturating_sub(span)));
             return self.compare(Comparison { from, to: it.from, ..it });
         }
-        match it.common_end {
-            end if end == self.local_end => self.confirm(),
-            end if it.has_match => Verdict::Truncate(end),
-            _ => Verdict::Restart,
+        // The records after the last match may have replaced some that the source has compacted.
+        match it.matched.map(|end| end.min(it.common_end)) {
+            _ if self.purpose != Purpose::Resync => self.confirm(),
+            Some(end) if end == self.local_end => self.confirm(),
+            Some(end) => Verdict::Truncate(end),
+            None => Verdict::Restart,
         }
     }
 
@@ -171,8 +174,8 @@ mod tests {
             let end = range.end.0.min(range.start.0 + 7);
             let present = || (range.start.0..end).filter(|it| !gap.contains(it));
             let mismatch = present().find(|it| *it >= split).map(Offset);
-            let has_match = present().any(|it| it < split);
-            verdict = cursor.compared(Compared { end: Offset(end), has_match, mismatch });
+            let matched = present().rfind(|it| *it < split).map(|it| Offset(it + 1));
+            verdict = cursor.compared(Compared { end: Offset(end), matched, mismatch });
         }
         verdict
     }
@@ -182,6 +185,12 @@ mod tests {
         fn a_resync_keeps_exactly_the_common_prefix(split in 1..5_000_i64, local in 0..900_i64, source in 0..900_i64) {
             let expected = if local == 0 { Verdict::Confirmed } else { Verdict::Truncate(Offset(split)) };
             prop_assert_eq!(run(Purpose::Resync, 0..split + local, 0..split + source, split, 0..0), expected);
+        }
+
+        #[test]
+        fn a_resync_keeps_nothing_that_compaction_hides(split in 1..500_i64, local in 1..900_i64, hidden in 1..5_000_i64) {
+            let verdict = run(Purpose::Resync, 0..split + local, 0..9_000, split, split..split + hidden);
+            prop_assert_eq!(verdict, Verdict::Truncate(Offset(split)));
         }
 
         #[test]

@@ -160,6 +160,10 @@ pub(in crate::mirror) fn describe(to: &Address, error: &io::Error) -> String {
         ErrorKind::UnexpectedEof => {
             format!("{to} closed the connection: it is stopping, or has another security.protocol")
         }
+        // A TLS alert, read as the size of a response.
+        _ if error.to_string().contains("frame size exceeds") => {
+            format!("{to} does not speak the protocol that security.protocol names: {error}")
+        }
         _ => format!("the connection to {to} failed: {error}"),
     }
 }

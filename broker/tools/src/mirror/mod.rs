@@ -1,5 +1,6 @@
 //! `kelda mirror`. The brokers do the work, so an interrupted command leaves its operation running.
 
+mod groups;
 mod operations;
 mod print;
 pub(crate) mod status;
@@ -54,7 +55,7 @@ enum Action {
         #[arg(long, value_name = "ID", allow_hyphen_values = true)]
         cluster_id: Option<String>,
     },
-    /// Stop all requests to the source.
+    /// Stop all requests to the source, and cancel a promotion.
     Pause(Named),
     /// Continue after a pause or a restore.
     Resume(Named),
@@ -101,6 +102,9 @@ enum Action {
         /// Keep the topics writable, and only start to write their records back.
         #[arg(long)]
         prepare: bool,
+        /// End a return, and make the topics writable here. It can start again later.
+        #[arg(long, conflicts_with = "prepare")]
+        cancel: bool,
     },
     /// Delete a mirror whose topics are promoted or failed over. The topics stay.
     Delete(Named),
@@ -137,7 +141,8 @@ struct Definition {
     /// The replicas of new topics. Default: three, as far as there are brokers.
     #[arg(long, short = 'r', value_parser = clap::value_parser!(i16).range(1..))]
     replication_factor: Option<i16>,
-    /// A config for new topics, such as remote.storage.enable=true. It replaces the source's value.
+    /// A config for new topics, such as remote.storage.enable=true; NAME= removes it. One that the
+    /// mirror copies replaces the source's value in all topics.
     #[arg(long, short = 'c', value_name = "NAME=VALUE")]
     config: Vec<String>,
 }
@@ -287,7 +292,8 @@ impl Mirror {
             Action::Resync { named, topics, apply } => {
                 open(&named.name)?.resync(topics.as_deref(), apply)
             }
-            Action::Return { named, prepare } => open(&named.name)?.go_back(!prepare),
+            Action::Return { named, cancel: true, .. } => open(&named.name)?.cancel_return(),
+            Action::Return { named, prepare, .. } => open(&named.name)?.go_back(!prepare),
             Action::Delete(Named { name }) => {
                 let mut session = open(&name)?;
                 let held = session.status()?.groups_at("source").join(", ");

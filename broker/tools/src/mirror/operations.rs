@@ -28,7 +28,7 @@ impl Session {
     ) -> Result<MirrorStatus, CliError> {
         let bar = ProgressBar::new_spinner().with_style(ProgressStyle::default_spinner());
         let bar = bar.with_finish(ProgressFinish::AndClear);
-        let (mut peak, mut printed) = ((0, Instant::now()), Instant::now());
+        let (mut peak, mut next_line) = ((0, Instant::now()), Instant::now() + LINE_INTERVAL / 3);
         loop {
             let asked = Instant::now();
             let status = self.status()?;
@@ -46,13 +46,14 @@ impl Session {
             let obstacle = status.awaited.clone().or_else(|| status.problems().into_iter().next());
             let obstacle =
                 obstacle.map(|it| format!(" ({})", escape::line(&it))).unwrap_or_default();
+            let count = (left > 0).then(|| format!(": {} records left", HumanCount(left)));
             let line = format!(
-                "{activity}: {} records left{}{obstacle}",
-                HumanCount(left),
+                "{activity}{}{}{obstacle}",
+                count.unwrap_or_default(),
                 estimate.unwrap_or_default()
             );
-            if bar.is_hidden() && printed.elapsed() >= LINE_INTERVAL {
-                printed = Instant::now();
+            if bar.is_hidden() && next_line <= asked {
+                next_line = asked + LINE_INTERVAL;
                 eprintln!("{line}");
             }
             bar.set_message(line);
@@ -123,11 +124,20 @@ impl Session {
             before.topics.iter().filter(|it| it.phase.is_copying() && is_selected(&it.name));
         let names = BTreeSet::from_iter(copied.map(|it| it.name.as_str()));
         Self::check_running(&before, |name| names.contains(name))?;
+        if names.is_empty() && topics.is_some() {
+            return Err(CliError::Failed(
+                "--topics matches no topic that is being copied".to_owned(),
+            ));
+        }
         if !before.is_promoting {
             let ms = |it: Duration| u64::try_from(it.as_millis()).unwrap_or(u64::MAX);
             let topics = topics.map(|_| &names);
             self.change(&json!({"op": "promote", "topics": topics, "quiet_ms": ms(quiet), "timeout_ms": ms(timeout)}))?;
         }
+        eprintln!(
+            "kelda: the promotion continues without this command; `kelda mirror pause {}` cancels it",
+            self.name
+        );
         let status = self.follow("Promoting", |it| it.is_promoting.then(|| it.lag()))?;
         if let Some(reason) = &status.promotion_failure {
             return Err(CliError::Failed(format!("nothing was promoted: {reason}")));
@@ -151,12 +161,16 @@ impl Session {
 
     pub(super) fn fail_over(&mut self, applies: bool) -> Result<(), CliError> {
         let before = self.status()?;
-        if before.topics.iter().any(|it| it.phase.is_copying()) {
-            print::loss(&before);
+        let is_copying = before.topics.iter().any(|it| it.phase.is_copying());
+        if is_copying {
+            let mut unset = before.groups_at("source");
+            unset.retain(|id| self.cluster.offsets(id).is_ok_and(|it| it.is_empty()));
+            print::loss(&before, &unset);
         } else {
             say!("No topic is being copied. A failover ends a return, and admits all groups.");
         }
-        if before.contact_age_ms.is_some_and(|ms| ms < 10_000)
+        if is_copying
+            && before.contact_age_ms.is_some_and(|ms| ms < 10_000)
             && before.problems.is_empty()
             && !before.settings.paused
         {
@@ -230,6 +244,8 @@ impl Session {
             return Ok(());
         }
         let names = BTreeSet::from_iter(rows.iter().map(|row| row[0].as_str()));
+        let mut groups = self.idle_groups(&before, &names)?;
+        self.rewind(&mut groups, &before, |it| it.cut)?;
         self.change(&json!({"op": "resync", "topics": names}))?;
         let status = self.follow("Resyncing", |status| {
             let mut own =
@@ -237,6 +253,15 @@ impl Session {
             own.any(|(_, it)| !["copying", "stopped"].contains(&it.state.as_str()))
                 .then(|| status.lag())
         })?;
+        if !groups.is_empty() {
+            eprintln!(
+                "kelda: do not interrupt this command: it has yet to move the offsets of local groups back"
+            );
+            // Only then is it known which groups follow the source.
+            self.await_copy()?;
+            let status = self.status()?;
+            self.rewind(&mut groups, &status, |it| it.copied_from)?;
+        }
         Self::check_running(&status, |name| names.contains(name))?;
         say!(
             "Resynced {}. `kelda log set-aside` lists what each broker has set aside.",
@@ -245,8 +270,19 @@ impl Session {
         Ok(())
     }
 
+    pub(super) fn cancel_return(&mut self) -> Result<(), CliError> {
+        if !self.status()?.topics.iter().any(|it| it.phase.is_writing_back()) {
+            return Err(CliError::Failed(format!(
+                "mirror {} has no return in progress",
+                self.name
+            )));
+        }
+        self.change(&json!({"op": "cancel_return"}))?;
+        say!("Cancelled the return: its topics are writable here.");
+        Ok(())
+    }
+
     pub(super) fn go_back(&mut self, is_final: bool) -> Result<(), CliError> {
-        let phase = if is_final { Phase::Returning } else { Phase::PreparingReturn };
         let before = self.status()?;
         if let Some(topic) =
             before.topics.iter().find(|it| it.late_records.is_some() && it.phase == Phase::Promoted)
@@ -256,6 +292,26 @@ impl Session {
                 topic.name
             )));
         }
+        // The topics stay writable until the source has accepted most records.
+        if !is_final || before.topics.iter().all(|it| it.phase != Phase::Returning) {
+            self.write_back(false)?;
+        }
+        if is_final {
+            self.write_back(true)?;
+            say!(
+                "Returned: the source has all records and group offsets. Start the clients there; this cluster mirrors it again."
+            );
+        } else {
+            say!(
+                "The source follows this cluster. Stop the clients here, and run `kelda mirror return {}`.",
+                self.name
+            );
+        }
+        Ok(())
+    }
+
+    fn write_back(&mut self, is_final: bool) -> Result<(), CliError> {
+        let phase = if is_final { Phase::Returning } else { Phase::PreparingReturn };
         self.change(&json!({"op": "return", "is_final": is_final}))?;
         let status = self.follow("Writing back", |status| {
             let own = || status.partitions().filter(|(topic, _)| topic.phase == phase);
@@ -268,16 +324,6 @@ impl Session {
         })?;
         Self::check_running(&status, |name| {
             status.topics.iter().any(|it| it.name == name && it.phase == phase)
-        })?;
-        match is_final {
-            true => say!(
-                "Returned: the source has all records and group offsets. Start the clients there; this cluster mirrors it again."
-            ),
-            false => say!(
-                "The source follows this cluster. Stop the clients here, and run `kelda mirror return {}`.",
-                self.name
-            ),
-        }
-        Ok(())
+        })
     }
 }

@@ -138,8 +138,8 @@ pub(super) fn status(mirrors: &[MirrorStatus], json: Option<&Value>) -> Result<(
     }
 }
 
-/// What a failover would lose.
-pub(super) fn loss(mirror: &MirrorStatus) {
+/// What a failover would lose. The groups in `unset` have no offsets here.
+pub(super) fn loss(mirror: &MirrorStatus, unset: &[&str]) {
     let copied = || mirror.partitions().filter(|(topic, _)| topic.phase.is_copying());
     let rows = copied().map(|(topic, it)| {
         let is_known = it.state != "offline";
@@ -167,7 +167,14 @@ pub(super) fn loss(mirror: &MirrorStatus) {
             "Transactions that are open at a cut are aborted there, even if another partition has their commit."
         );
     }
-    let groups = mirror.groups_at("source");
+    if !unset.is_empty() {
+        say!(
+            "These groups have no offsets here yet, and skip records unless their auto.offset.reset is earliest: {}",
+            some_of(unset)
+        );
+    }
+    let mut groups = mirror.groups_at("source");
+    groups.retain(|id| unset.binary_search(id).is_err());
     if !groups.is_empty() {
         say!(
             "These groups repeat their work since their offsets were copied (age: {}): {}",

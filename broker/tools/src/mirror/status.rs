@@ -52,6 +52,7 @@ pub(super) struct PartitionStatus {
     pub(super) lag: Option<u64>,
     pub(super) lag_ms: Option<u64>,
     pub(super) cut: Option<u64>,
+    pub(super) copied_from: Option<u64>,
     pub(super) unverified: Option<u64>,
     pub(super) problem: Option<String>,
 }

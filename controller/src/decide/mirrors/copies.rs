@@ -24,6 +24,7 @@ use crate::records::metadata::{ConfigRecord, RemoveAccessControlEntryRecord};
 const PARTITIONS_MAX: usize = 10_000;
 const PRODUCERS_MAX: usize = 200;
 const TEXT_BYTES_MAX: usize = 1_000;
+const RETENTION: [&str; 2] = ["retention.ms", "retention.bytes"];
 
 #[derive(Deserialize)]
 pub(super) struct SourceTopic {
@@ -99,7 +100,7 @@ impl Editor<'_, '_> {
     fn create_topic(&mut self, source: &SourceTopic) -> Decided {
         let mut configs = self.configs_of(source);
         if self.link.settings.keep {
-            for name in ["retention.ms", "retention.bytes"] {
+            for name in RETENTION {
                 configs.entry(name.to_owned()).or_insert_with(|| "-1".to_owned());
             }
         }
@@ -122,10 +123,15 @@ impl Editor<'_, '_> {
             }
         }
         self.records.append(&mut records);
+        // The topic joins a promotion of all topics, whose earlier checks then no longer count.
+        let mut phase = Phase::Mirroring;
+        if let Some(promotion) = self.link.promotion.as_mut().filter(|it| it.is_whole) {
+            (phase, promotion.id) = (Phase::Promoting, self.context.next_offset);
+        }
         let topic = MirroredTopic {
             link: self.name.to_owned(),
             source_id: source.id.clone(),
-            phase: Phase::Mirroring,
+            phase,
             first_epoch: epoch,
             epoch,
             since_ms: self.now_ms,
@@ -175,15 +181,30 @@ impl Editor<'_, '_> {
         all.extend(changed.clone());
         configs::validate_topic(self.context, &all)
             .map_err(|refusal| RequestError::new(refusal.code, refusal.message))?;
-        self.records.extend(changed.into_iter().map(|(name, value)| {
-            MetadataRecord::Config(ConfigRecord {
-                resource_type: ConfigResourceKind::Topic as i8,
-                resource_name: local.name().to_string(),
-                name,
-                value: Some(value),
-            })
-        }));
+        changed.into_iter().for_each(|(name, value)| self.set_config(local, name, value));
         Ok(())
+    }
+
+    fn set_config(&mut self, topic: &TopicImage, name: String, value: String) {
+        self.records.push(MetadataRecord::Config(ConfigRecord {
+            resource_type: ConfigResourceKind::Topic as i8,
+            resource_name: topic.name().to_string(),
+            name,
+            value: Some(value),
+        }));
+    }
+
+    /// The copies' own retention begins to apply, so it must not be the source's.
+    pub(super) fn lift_retention(&mut self) {
+        let image = self.context.image;
+        for (id, _) in self.topics_in(Phase::is_copying) {
+            let Some(topic) = image.topics().by_id(id) else { continue };
+            for name in RETENTION {
+                let value =
+                    self.link.settings.configs.get(name).map_or("-1", String::as_str).to_owned();
+                self.set_config(topic, name.to_owned(), value);
+            }
+        }
     }
 
     /// Only the current leader counts: a resync may have answered what an earlier one found.

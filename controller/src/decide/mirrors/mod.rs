@@ -49,6 +49,7 @@ enum Change {
     Return {
         is_final: bool,
     },
+    CancelReturn,
     Verify,
     /// The remaining changes come from brokers.
     Promoted {
@@ -152,6 +153,7 @@ impl Editor<'_, '_> {
             Change::Failover => self.fail_over(),
             Change::Resync { topics } => self.resync(&topics)?,
             Change::Return { is_final } => self.start_return(is_final)?,
+            Change::CancelReturn => self.cancel_return(),
             Change::Verify => self.link.verification = Some(self.context.next_offset),
             Change::Promoted { id } => self.end_promotion(id, None),
             Change::NotPromoted { id, reason } => self.end_promotion(id, Some(reason)),
@@ -180,11 +182,15 @@ impl Editor<'_, '_> {
         for (name, value) in changed {
             *all.get_mut(&name).ok_or_else(|| invalid(format!("Unknown setting {name}.")))? = value;
         }
-        if all.to_string().len() > SETTINGS_BYTES_MAX {
+        let mut settings: LinkSettings = serde_json::from_value(all)
+            .map_err(|error| invalid(format!("Invalid setting: {error}.")))?;
+        // A change names only the configs that differ. An empty value removes one.
+        settings.configs =
+            self.link.settings.configs.clone().into_iter().chain(settings.configs).collect();
+        settings.configs.retain(|_, value| !value.is_empty());
+        if serde_json::json!(settings).to_string().len() > SETTINGS_BYTES_MAX {
             return Err(invalid(format!("The settings exceed {SETTINGS_BYTES_MAX} bytes.")));
         }
-        let settings: LinkSettings = serde_json::from_value(all)
-            .map_err(|error| invalid(format!("Invalid setting: {error}.")))?;
         if settings.rate == Some(0) || settings.replication_factor.is_some_and(|it| it < 1) {
             return Err(invalid("The rate and the replication factor must be above 0."));
         }
@@ -197,7 +203,13 @@ impl Editor<'_, '_> {
             let message = format!("{name}={value} is not a valid topic config.");
             return Err(RequestError::new(ErrorCode::InvalidConfig, message));
         }
-        self.link.settings = settings;
+        let before = std::mem::replace(&mut self.link.settings, settings);
+        if self.link.settings.keep && !before.keep {
+            self.lift_retention();
+        }
+        if let Some(promotion) = self.link.promotion.filter(|_| self.link.settings.paused) {
+            self.end_promotion(promotion.id, Some("the mirror was paused".to_owned()));
+        }
         Ok(())
     }
 

@@ -15,7 +15,10 @@ use crate::mirror::{self, GroupHome, MirroredTopic, PartitionNote, Phase, Promot
 const REASON_CHARS_MAX: usize = 2_000;
 
 impl Editor<'_, '_> {
-    fn topics_in(&self, is_selected: impl Fn(Phase) -> bool) -> Vec<(TopicId, MirroredTopic)> {
+    pub(super) fn topics_in(
+        &self,
+        is_selected: impl Fn(Phase) -> bool,
+    ) -> Vec<(TopicId, MirroredTopic)> {
         let all = mirror::topics_of(self.context.image, self.name).into_values();
         all.filter(|(_, topic)| is_selected(topic.phase)).collect()
     }
@@ -111,20 +114,29 @@ impl Editor<'_, '_> {
         self.link.promotion_failure = failure.map(|it| it.chars().take(REASON_CHARS_MAX).collect());
     }
 
-    /// Also ends a return, which can then start again where it was.
-    pub(super) fn fail_over(&mut self) {
-        for topic in self.topics_in(Phase::is_copying) {
-            self.cut(topic, Phase::FailedOver);
-        }
+    /// The notes stay, so that the return can start again where it was.
+    pub(super) fn cancel_return(&mut self) {
         for (id, topic) in self.topics_in(Phase::is_writing_back) {
             let epoch = self.raise(id);
             self.set_topic(id, &MirroredTopic { phase: Phase::Promoted, epoch, ..topic });
         }
+        self.admit_groups(GroupHome::Leaving);
+    }
+
+    fn admit_groups(&mut self, from: GroupHome) {
         for (group, home) in mirror::groups_of(self.context.image, self.name) {
-            if home != GroupHome::Here {
+            if home == from {
                 self.set(&format!("{}{group}", mirror::GROUP), &(self.name, GroupHome::Here));
             }
         }
+    }
+
+    pub(super) fn fail_over(&mut self) {
+        for topic in self.topics_in(Phase::is_copying) {
+            self.cut(topic, Phase::FailedOver);
+        }
+        self.cancel_return();
+        self.admit_groups(GroupHome::Source);
         if self.link.promotion.take().is_some() {
             self.link.promotion_failure = Some("a failover has replaced it".to_owned());
         }
@@ -174,7 +186,17 @@ impl Editor<'_, '_> {
             is_recreated |= cause == Some(StopCause::Recreated);
             let needs_new_copy = note.needs_new_copy
                 || matches!(cause, Some(StopCause::Recreated | StopCause::Stale));
-            let note = PartitionNote { needs_resync: true, needs_new_copy, ..Default::default() };
+            let cut_epoch = before
+                .as_ref()
+                .filter(|it| it.link == self.name)
+                .and_then(|it| Some(it.cut?.0))
+                .or(note.cut_epoch);
+            let note = PartitionNote {
+                needs_resync: true,
+                needs_new_copy,
+                cut_epoch,
+                ..Default::default()
+            };
             self.set(&note_key(id, index), &note);
         }
         let before = before.filter(|it| it.link == self.name);

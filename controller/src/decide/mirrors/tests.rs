@@ -140,3 +140,38 @@ fn a_backup_has_the_links_paused() {
     restored.commit(&Vec::from_iter(records.iter().filter_map(mirror::for_backup)));
     assert!(mirror::link(restored.image(), "old").expect("a link").settings.paused);
 }
+
+#[test]
+fn altering_merges_configs_and_keep_lifts_the_retention_of_the_source() {
+    let mut bed = mirroring();
+    for settings in [
+        json!({"configs": {"segment.ms": "9", "preallocate": "true"}}),
+        json!({"keep": true, "configs": {"retention.bytes": "7", "segment.ms": ""}}),
+    ] {
+        change(&mut bed, json!({"op": "alter", "settings": settings})).expect("altered");
+    }
+    let settings = mirror::link(bed.image(), "old").expect("a link").settings;
+    assert_eq!(Vec::from_iter(settings.configs.keys()), ["preallocate", "retention.bytes"]);
+    let configs = bed.image().configs().of_topic("t").expect("configs");
+    assert_eq!(
+        Vec::from_iter(configs.iter().map(|(k, v)| format!("{k}={v}"))),
+        ["retention.bytes=7", "retention.ms=-1"]
+    );
+}
+
+#[test]
+fn a_new_topic_joins_a_promotion_and_a_pause_cancels_it() {
+    let mut bed = mirroring();
+    let phases = |bed: &Bed| {
+        Vec::from_iter(mirror::topics_of(bed.image(), "old").values().map(|it| it.1.phase))
+    };
+    change(&mut bed, json!({"op": "promote", "quiet_ms": 1, "timeout_ms": 1})).expect("started");
+    let id = mirror::link(bed.image(), "old").and_then(|it| it.promotion).expect("in progress").id;
+    let mut new = source(1, "b", "5");
+    new["topics"][0]["name"] = "new".into();
+    change(&mut bed, new).expect("created");
+    change(&mut bed, json!({"op": "promoted", "id": id})).expect("ignored");
+    assert_eq!(phases(&bed), [Phase::Promoting; 2]);
+    change(&mut bed, json!({"op": "alter", "settings": {"paused": true}})).expect("paused");
+    assert_eq!(phases(&bed), [Phase::Mirroring; 2]);
+}

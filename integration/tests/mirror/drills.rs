@@ -1,0 +1,72 @@
+//! What a resync leaves of a drill, and what the source does meanwhile.
+
+use integration::harness::{retry_write, wait_for};
+use integration::wire::router::Router;
+use integration::wire::transactions::{Generation, Transactional};
+use integration::wire::{await_leaders, create_named};
+
+use super::LIMIT;
+use super::life::{commit, offset_of, pair, write};
+
+#[test]
+fn a_resync_removes_only_the_drill_and_moves_its_groups_back() {
+    let (source, mirror) = pair(&["orders"]);
+    write(&source, "orders", &["a", "b"]);
+    mirror.run("mirror create old --keep");
+    mirror.await_copy();
+    mirror.run("mirror failover old --apply");
+    write(&mirror, "orders", &["drill", "drill"]);
+    commit(&mirror, "drill", 4);
+    // The two sides now have no offset in common.
+    assert_eq!(source.client().delete_records("orders", 0, 2).0, 0);
+    mirror.run("mirror resync old --topics .* --apply");
+    write(&source, "orders", &["c"]);
+    mirror.await_copy();
+    assert_eq!(mirror.client().read_committed("orders", 0), ["a", "b", "c"]);
+    assert_eq!(offset_of(&mirror, "drill"), Some(2));
+}
+
+#[test]
+fn a_marker_that_retention_takes_leaves_no_open_transaction() {
+    let (source, mirror) = pair(&["orders"]);
+    let mut open = Transactional::new(&mut source.client(), "open", Generation::Second);
+    open.write(&mut source.client(), "orders", 0, "deleted");
+    mirror.run("mirror create old");
+    mirror.await_copy();
+    mirror.run("mirror pause old");
+    mirror.await_status("1 paused");
+    open.end(&mut source.client(), true);
+    open.wait_for_state(&mut source.client(), "CompleteCommit");
+    write(&source, "orders", &["deleted too", "kept"]);
+    assert_eq!(source.client().delete_records("orders", 0, 3).0, 0);
+    mirror.run("mirror resume old");
+    mirror.run("mirror promote old --quiet 0.1s");
+    await_leaders(&mut mirror.client(), "orders", 1);
+    let fetched = mirror.client().fetch_committed("orders", 0, 3);
+    assert_eq!((fetched.log_start_offset, fetched.last_stable_offset), (3, 4));
+}
+
+#[test]
+fn only_a_commit_for_a_copy_moves_a_group_and_later_commits_at_the_source_are_reported() {
+    let (source, mirror) = pair(&["orders"]);
+    write(&source, "orders", &["a", "b"]);
+    commit(&source, "readers", 1);
+    create_named(&mut mirror.client(), "local", 1, &[]);
+    mirror.run("mirror create old");
+    mirror.await_copy();
+    retry_write(|| Router::new(vec![mirror.address()]).commit("readers", "local", 0))
+        .expect("committed");
+    assert_eq!(mirror.status()["groups"]["readers"], "source");
+    commit(&mirror, "readers", 2);
+    assert_eq!(mirror.status()["groups"]["readers"], "here");
+    let mut offset = 0;
+    let is_reported = wait_for(LIMIT, || {
+        offset += 1;
+        commit(&source, "readers", offset);
+        mirror.status()["problems"]
+            .to_string()
+            .contains("still commits at the source")
+            .then_some(())
+    });
+    assert!(is_reported.is_some());
+}
