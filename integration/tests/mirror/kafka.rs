@@ -56,7 +56,7 @@ fn start_kafka(version: &str, files: &TempDir) -> (String, Box<dyn std::any::Any
     });
     let address = format!("127.0.0.1:{port}");
     let is_up = wait_for(LIMIT, || {
-        kelda(&address, "topic create probe --timeout 2").status.success().then_some(())
+        kelda(&address, "topic create probe -p 1 -r 1 --timeout 2").status.success().then_some(())
     });
     assert!(is_up.is_some(), "{:?}", std::fs::read_to_string(files.path().join("broker.log")));
     (address, Box::new(processes))
@@ -200,7 +200,10 @@ struct Ending<'a>(&'a Load);
 fn write_old_formats(kafka: &str) -> Vec<&'static str> {
     let topics = [("v0", "0.9.0"), ("v1", "0.10.2")];
     for (topic, format) in topics {
-        succeed(kafka, &format!("topic create {topic} -c message.format.version={format}"));
+        succeed(
+            kafka,
+            &format!("topic create {topic} -p 1 -r 1 -c message.format.version={format}"),
+        );
         for codec in ["none", "gzip", "snappy", "lz4"] {
             let line = format!("seq 30 | kcat -P -b {kafka} -t {topic} -z {codec}");
             run(Command::new("sh").args(["-c", &line]), LIMIT).expect("kcat writes");
@@ -218,7 +221,7 @@ fn move_and_return(version: &str, load: &Load) {
     let start_application = |address: &str| {
         let state = TempDir::new_in(files.path()).expect("a directory").keep();
         let line = format!(
-            "words bootstrap.servers={address} application.id=application processing.guarantee={guarantee} state.dir={} replication.factor=1",
+            "words bootstrap.servers={address} application.id=application processing.guarantee={guarantee} state.dir={} replication.factor=1 session.timeout.ms=10000",
             state.display()
         );
         Program::start(
@@ -229,7 +232,7 @@ fn move_and_return(version: &str, load: &Load) {
         )
     };
     for topic in [LINES, "application-replies", RESULTS] {
-        succeed(&kafka, &format!("topic create {topic} -p 2"));
+        succeed(&kafka, &format!("topic create {topic} -p 2 -r 1"));
     }
     let old_formats = if version < "3" { write_old_formats(&kafka) } else { Vec::new() };
     let assert_equal = || {
