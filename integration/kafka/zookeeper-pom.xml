@@ -23,6 +23,12 @@
         </exclusion>
       </exclusions>
     </dependency>
+    <!-- Kafka 3.9 brings no logger. -->
+    <dependency>
+      <groupId>org.slf4j</groupId>
+      <artifactId>slf4j-simple</artifactId>
+      <version>1.7.36</version>
+    </dependency>
   </dependencies>
   <build>
     <plugins>
