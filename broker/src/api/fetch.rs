@@ -143,6 +143,9 @@ pub async fn handle(
     }
     core.counters.told(FETCH, core.now(), response.error_code, 1);
     core.counters.mark_fetch(is_follower);
+    if is_follower {
+        core.shared.contact.follower_fetched(core.now());
+    }
     connection.complete(core, place, |out| {
         for chunk in chunks {
             match chunk {

@@ -95,6 +95,8 @@ pub struct Contact {
     start: Instant,
     controller_ms: AtomicU64,
     brokers_ms: AtomicU64,
+    /// Of any follower's Fetch request, even a rejected one.
+    follower_ms: AtomicU64,
     /// The session timeout of the controller that last renewed the session, or 0.
     session_ms: AtomicU64,
 }
@@ -106,6 +108,7 @@ impl Default for Contact {
             start: monotonic(),
             controller_ms: never(),
             brokers_ms: never(),
+            follower_ms: never(),
             session_ms: AtomicU64::new(0),
         }
     }
@@ -114,6 +117,11 @@ impl Default for Contact {
 impl Contact {
     fn ms(&self, now: Instant) -> u64 {
         u64::try_from(now.saturating_duration_since(self.start).as_millis()).unwrap_or(0)
+    }
+
+    /// Notes a follower's Fetch request.
+    pub(crate) fn follower_fetched(&self, now: Instant) {
+        self.follower_ms.store(self.ms(now), Ordering::Relaxed);
     }
 
     /// The controller has called the broker in service.
@@ -325,9 +333,9 @@ impl Shared {
             && (self.is_silent(&self.contact.brokers_ms) || self.progress.stall().is_some())
     }
 
-    /// Whether another broker has fetched from this one, or responded to it, within this time.
-    pub(crate) fn has_heard_broker(&self, within_ms: u64) -> bool {
-        let heard_ms = self.contact.brokers_ms.load(Ordering::Relaxed);
+    /// Whether a follower has sent a Fetch request within this time.
+    pub(crate) fn has_heard_follower(&self, within_ms: u64) -> bool {
+        let heard_ms = self.contact.follower_ms.load(Ordering::Relaxed);
         self.contact.ms(monotonic()).checked_sub(heard_ms).is_some_and(|age| age < within_ms)
     }
 

@@ -212,7 +212,7 @@ pub(crate) async fn run(shared: &Shared) {
             }
             continue;
         }
-        if shared.has_heard_broker(timeout_ms.unsigned_abs()) {
+        if shared.has_heard_follower(timeout_ms.unsigned_abs()) {
             shared.progress.has_live_peer.store(true, Ordering::Relaxed);
         }
         if let Some(stuck) = stuck {
