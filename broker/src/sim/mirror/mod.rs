@@ -1,5 +1,5 @@
 //! The course of a run with two clusters: a mirror under faults on both sides, perhaps an unclean
-//! election at the source, and then a promotion with a return, or a failover with a mirror back.
+//! election at the source, and then a promotion with a return, or a failover with a resync of either side.
 
 mod clients;
 mod site;
@@ -58,7 +58,14 @@ pub(super) async fn two_clusters() -> usize {
         run.go_back().await;
     } else {
         run.fail_over(clients).await;
-        run.mirror_back().await;
+        if random::one_in(2) {
+            run.follow(&run.source, &run.mirror).await;
+        } else {
+            // The source's open transaction times out.
+            sleep(Duration::from_secs(random::pick(&[0, 5]))).await;
+            run.source.create_link().await;
+            run.follow(&run.mirror, &run.source).await;
+        }
     }
     run.ledger.len()
 }
@@ -310,21 +317,18 @@ impl Run {
         drop((lagging, cut));
     }
 
-    /// The former source sets its tail aside, and becomes the mirror.
-    async fn mirror_back(self: &Rc<Self>) {
-        tracing::info!("SIM mirror back");
-        // The source's open transaction times out.
-        sleep(Duration::from_secs(random::pick(&[0, 5]))).await;
-        self.source.create_link().await;
-        self.source.resync(&[INPUT, clients::OUTPUT, UNCLEAN]).await;
-        let clients = Clients::start(&self.mirror, &Rc::default());
+    /// After a failover, `copy` sets its tail aside and follows `original`.
+    async fn follow(self: &Rc<Self>, original: &Rc<Site>, copy: &Site) {
+        tracing::info!("SIM resync");
+        copy.resync(&[INPUT, clients::OUTPUT, UNCLEAN]).await;
+        let clients = Clients::start(original, &Rc::default());
         let mut running = JoinSet::new();
         (0..2).for_each(|_| drop(running.spawn_local(Rc::clone(self).fault())));
         running.join_all().await;
         clients.stop().await;
         self.heal().await;
-        self.source.await_state("copying").await;
-        self.await_equal((&self.mirror, &self.source)).await;
-        self.source.await_equal_replicas().await;
+        copy.await_state("copying").await;
+        self.await_equal((original, copy)).await;
+        copy.await_equal_replicas().await;
     }
 }
