@@ -41,6 +41,7 @@ const MODULES: &[(&str, &[&str])] = &[
             "in_sync",
             "metadata",
             "metrics",
+            "mirror",
             "moves",
             "net",
             "partitions",
