@@ -125,7 +125,7 @@ impl Findings {
         if settings.replication_factor.is_some_and(|it| usize::from(it.unsigned_abs()) > brokers) {
             self.errors.insert("the replication factor exceeds the number of brokers".to_owned());
         }
-        if settings.acls && core.shared.authorizer.is_none() {
+        if settings.acls && core.config().authorizer().is_none() {
             self.errors.insert("--acls needs an authorizer on this cluster".to_owned());
         }
     }
