@@ -46,6 +46,9 @@ fn a_wrong_address_password_or_acl_is_named_and_the_mirror_recovers() {
     at_source(&format!("user create mirror --password-file {}", password.display()));
     at_source("acl allow mirror -o describe -t orders");
 
+    let without = Broker::start(&[("kelda.mirror.dir", "")]);
+    let said = text(&super::kelda(&without.address(), "mirror check old"));
+    assert!(said.contains("kelda.mirror.dir is not set"), "{said}");
     assert!(mirror.fail("mirror create old", 1).contains("old.properties"));
     mirror.fail("mirror check ../old", 2);
     mirror.point_at(&format!("127.0.0.1:{}", free_port_pair()), "");
