@@ -516,10 +516,26 @@ pub(crate) async fn ask_filtered(
     request: GroupRequest,
     filter: Option<TopicFilter>,
 ) -> GroupResponse {
+    let needs_stable =
+        matches!(&request.body, GroupRequestBody::OffsetFetch(it) if it.require_stable);
     match shard_of(core, group) {
+        // A transactional pipeline would process its input again from an outdated offset.
+        Some(partition) if needs_stable && may_be_replaced(core, partition) => {
+            GroupShard::refuse(request, ErrorCode::NotCoordinator)
+        }
         Some(partition) => send::<GroupShard>(core, partition, request, filter).await,
         None => GroupShard::refuse(request, ErrorCode::CoordinatorNotAvailable),
     }
+}
+
+/// Whether this broker is cut off, and another can lead this partition of the offsets topic.
+fn may_be_replaced(core: &Core, partition: PartitionIndex) -> bool {
+    core.shared.is_cut_off()
+        && core
+            .image()
+            .topics()
+            .by_name(OFFSETS_TOPIC)
+            .is_some_and(|topic| topic.partition(partition).is_some_and(|it| it.isr.len() > 1))
 }
 
 /// The broker that coordinates a group; `None` while there is none.
