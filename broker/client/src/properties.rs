@@ -226,17 +226,25 @@ fn ignored_logins(properties: &Properties) -> impl Iterator<Item = (&str, String
     set(properties, names).map(move |name| (name, reason.clone()))
 }
 
-/// Warns once on standard error about credentials that a connection to a broker does not use.
-/// The command then runs as another principal than its user may expect.
-pub(crate) fn warn_of_ignored_credentials(properties: &Properties) {
-    static WARNED: Once = Once::new();
+/// A warning for each property that looks misspelled, and for credentials that a connection to a
+/// broker does not use. No warning contains a secret.
+#[must_use]
+pub fn warnings(properties: &Properties) -> Vec<String> {
+    properties.keys().filter_map(|it| warning(it)).chain(ignored_credentials(properties)).collect()
+}
+
+fn ignored_credentials(properties: &Properties) -> impl Iterator<Item = String> {
     let key = protocol(properties).filter(|it| !it.uses_tls()).and_then(|protocol| {
         let reason = format!("security.protocol={} has no TLS", protocol.name());
         Some((set(properties, &KEYS).next()?, reason))
     });
-    WARNED.call_once(|| {
-        for (name, reason) in ignored_logins(properties).take(1).chain(key) {
-            eprintln!("kelda: ignored {name}: {reason}");
-        }
-    });
+    let ignored = ignored_logins(properties).take(1).chain(key);
+    ignored.map(|(name, reason)| format!("ignored {name}: {reason}"))
+}
+
+/// Warns once on standard error about credentials that a connection to a broker does not use.
+/// The command then runs as another principal than its user may expect.
+pub(crate) fn warn_of_ignored_credentials(properties: &Properties) {
+    static WARNED: Once = Once::new();
+    WARNED.call_once(|| ignored_credentials(properties).for_each(|it| eprintln!("kelda: {it}")));
 }

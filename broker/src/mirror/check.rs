@@ -53,6 +53,7 @@ impl Findings {
         self.check_settings(core, settings);
         let source = Arc::new(Source::new(name));
         source.reload(&core.shared).await?;
+        self.warnings.extend(source.warnings());
         let client = SourceClient::new(core, &source);
         let mut view = client.view_of(&client.bootstrap()).await?;
         view.topics.retain(|name, _| selection.has_topic(name));

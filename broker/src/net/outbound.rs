@@ -274,8 +274,12 @@ impl Outbound {
             let response: m::SaslAuthenticateResponse =
                 self.call(SASL_AUTHENTICATE, &request, limit).await?;
             if response.error_code != 0 {
+                let hint = match self.dialer.is_foreign {
+                    true => format!("the {mechanism} credentials in the mirror's file"),
+                    false => format!("this node's {mechanism} credentials in sasl.jaas.config"),
+                };
                 return Err(denied(format!(
-                    "{}: check this node's {mechanism} credentials in sasl.jaas.config",
+                    "{}: check {hint}",
                     response
                         .error_message
                         .as_deref()
@@ -349,9 +353,16 @@ fn denied(cause: String) -> io::Error {
 }
 
 /// Logs a failed handshake or login, and delays the caller's retry if the peer rejected it.
-async fn back_off(dialer: &Dialer, address: &str, error: io::Error) -> io::Error {
+async fn back_off(dialer: &Dialer, address: &str, mut error: io::Error) -> io::Error {
     match kelda_tls::explain_io(&error, Side::Client) {
-        Some(cause) => dialer.failed(address, &format!("TLS handshake: {cause}")),
+        Some(cause) => {
+            let cause = format!("TLS handshake: {cause}");
+            dialer.failed(address, &cause);
+            // A mirror's status shows the error.
+            if dialer.is_foreign {
+                error = denied(cause);
+            }
+        }
         None if error.kind() == io::ErrorKind::PermissionDenied => {
             dialer.failed(address, &error.to_string());
         }

@@ -146,7 +146,8 @@ impl Dialer {
     pub(crate) fn failed(&self, address: &str, cause: &str) {
         if let Some(held_back) = lock(&self.failures).line(monotonic()) {
             let (listener, protocol) = (&self.target.listener, self.protocol().name());
-            tracing::error!(%address, %listener, %protocol, held_back, "failed to authenticate with another node: {cause}");
+            let peer = if self.is_foreign { "a mirror's source" } else { "another node" };
+            tracing::error!(%address, %listener, %protocol, held_back, "failed to authenticate with {peer}: {cause}");
         }
     }
 

@@ -56,7 +56,11 @@ fn a_wrong_address_password_or_acl_is_named_and_the_mirror_recovers() {
     mirror.point_at(&mirror.address(), "");
     assert!(mirror.fail("mirror check old", 1).contains("the id of this cluster"));
     mirror.point_at(&secured, &login("wrong"));
-    assert!(mirror.fail("mirror check old", 1).contains("the login to"));
+    assert!(mirror.fail("mirror check old", 1).contains("credentials in the mirror's file"));
+    mirror.point_at(&secured, &login(PASSWORD).replace("security.protocol", "security.protocl"));
+    let said = mirror.fail("mirror check old", 1);
+    assert!(said.contains("did you mean security.protocol?"), "{said}");
+    assert!(said.contains("ignored sasl.username"), "{said}");
     mirror.point_at(&secured, &login(PASSWORD));
     assert!(mirror.fail("mirror check old", 1).contains("needs READ on the topic"));
 

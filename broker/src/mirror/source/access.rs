@@ -24,6 +24,13 @@ pub(super) struct Access {
 }
 
 impl Source {
+    /// What the file has that no connection uses.
+    pub(in crate::mirror) fn warnings(&self) -> Vec<String> {
+        let access = lock(&self.access).clone();
+        let all = access.iter().flat_map(|it| kelda_client::properties::warnings(&it.properties));
+        all.map(|warning| format!("{}.properties: {warning}", self.name)).collect()
+    }
+
     /// Reads the file again, with the key stores that it names. Returns whether anything changed.
     /// New connections keep the last valid content.
     pub(in crate::mirror) async fn reload(&self, shared: &Shared) -> Result<bool, String> {

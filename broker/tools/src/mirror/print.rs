@@ -67,8 +67,9 @@ pub(super) fn findings(by_broker: &BTreeMap<i32, Value>) -> Result<(), CliError>
                 some_of(&Vec::from_iter(principals.iter().map(String::as_str)))
             );
         }
-        lines("Warning", &texts(&found["warnings"]));
     }
+    let warnings = BTreeSet::from_iter(by_broker.values().flat_map(|it| texts(&it["warnings"])));
+    lines("Warning", &Vec::from_iter(warnings));
     let ids = BTreeSet::from_iter(by_broker.values().filter_map(|it| it["cluster_id"].as_str()));
     let mut errors = Vec::from_iter(
         errors.iter().map(|(text, ids)| format!("broker {}: {text}", ids.join(", "))),
