@@ -99,6 +99,8 @@ pub struct MirrorLink {
     pub promotion_failure: Option<String>,
     /// The id of the comparison of all records that is in progress.
     pub verification: Option<i64>,
+    /// A pause or a failover has ended the last verification.
+    pub is_verification_cancelled: bool,
     /// What the brokers knew when they lost the source. It outlasts their restarts.
     pub outage: Option<Outage>,
 }
@@ -107,8 +109,11 @@ pub struct MirrorLink {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Promotion {
-    /// Unique for the link.
+    /// Unique for the link. It changes when a topic joins the promotion.
     pub id: i64,
+    /// The id that it started with.
+    #[serde(default)]
+    pub first_id: i64,
     /// How long the source's end offsets must not change.
     pub quiet_ms: u64,
     /// How long the promotion may go without progress.
@@ -216,8 +221,20 @@ pub struct PartitionNote {
     pub needs_new_copy: bool,
     /// It must set aside the records from this leader epoch on, which clients wrote here.
     pub cut_epoch: Option<i32>,
+    /// What the groups must do before the leader may set records aside.
+    pub rewind: Option<Rewind>,
     /// The producers that a return uses at the source.
     pub producers: Vec<ReturnProducer>,
+}
+
+/// A limit for the offsets of all groups in a partition, beyond which a resync replaces the records.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Rewind {
+    /// The highest offset that a group may have.
+    pub offset: i64,
+    /// A later rewind has a higher id. `None` once all coordinators have applied this one.
+    pub pending_id: Option<i64>,
 }
 
 /// A transactional id, a producer id and its epoch.
@@ -304,6 +321,16 @@ pub fn topics_of(
 #[must_use]
 pub fn note(image: &MetadataImage, id: TopicId, index: PartitionIndex) -> PartitionNote {
     get(image, &format!("{NOTE}{id}.{index}")).unwrap_or_default()
+}
+
+/// The rewinds in the notes on a topic's partitions.
+#[must_use]
+pub fn rewinds(image: &MetadataImage, id: TopicId) -> Vec<(PartitionIndex, Rewind)> {
+    let prefix = format!("{NOTE}{id}.");
+    let notes = entries::<PartitionNote>(image, &prefix);
+    notes
+        .filter_map(|(index, it)| Some((PartitionIndex(index.parse().ok()?), it.rewind?)))
+        .collect()
 }
 
 /// The link that has seen a group at its source, and the group's home.

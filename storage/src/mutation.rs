@@ -91,6 +91,8 @@ pub enum Protection {
     PromotionWait,
     /// A mirror commits a group's offsets only after the records that were written before them.
     OffsetsBehindRecords,
+    /// A resync replaces records only after all groups have moved back before them.
+    RewindFirst,
 }
 
 thread_local! {

@@ -27,8 +27,8 @@ pub(super) async fn describe(
     }
     if let Some(Ok(query)) = wanted.get(&MIRROR_TAG).map(|it| serde_json::from_slice(it)) {
         let json = match query {
-            MirrorQuery::Status { name } => {
-                serde_json::to_vec(&report::status(core, name.as_deref()).await)
+            MirrorQuery::Status { name, refresh } => {
+                serde_json::to_vec(&report::status(core, name.as_deref(), refresh).await)
             }
             MirrorQuery::Report { name } => {
                 serde_json::to_vec(&report::of_broker(core, &name).await)

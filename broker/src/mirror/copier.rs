@@ -10,6 +10,7 @@ use controller::mirror::{PartitionNote, StopCause};
 use protocol_compat::batch::produce::CheckedBatch;
 use protocol_compat::hot::replication::Place as Key;
 use protocol_compat::ids::{LeaderEpoch, Offset};
+use serde_json::json;
 use storage::mutation::Protection;
 use tokio::time::Instant;
 
@@ -139,7 +140,7 @@ impl Copier {
         };
         // Clients wrote these records here, whatever a comparison would find.
         if let Some(cut) = cut.filter(|cut| *cut < local.end && !is_empty) {
-            return self.set_aside(core, Some(cut), source.start);
+            return self.set_aside(core, link, Some(cut));
         }
         let mut verdict = self.cursor.borrow_mut().located(local, source);
         if self.purpose == Purpose::Resync && self.note.needs_new_copy && !is_empty {
@@ -152,7 +153,7 @@ impl Copier {
 
     fn follow(&self, core: &Rc<Core>, link: &LocalLink, verdict: Verdict) -> Result<(), Halt> {
         let shorter_since = self.shorter_since.take();
-        let (source_start, source_end) = self.source.get().unwrap_or_default();
+        let (_, source_end) = self.source.get().unwrap_or_default();
         match verdict {
             Verdict::Fetch => Ok(()),
             Verdict::Confirmed if self.purpose == Purpose::Verify => Err(Halt::Done),
@@ -173,19 +174,20 @@ impl Copier {
                 StopCause::Diverged,
                 format!("the source has another record at offset {offset}"),
             )),
-            Verdict::Truncate(offset) => self.set_aside(core, Some(offset), source_start),
-            Verdict::Restart => self.set_aside(core, None, source_start),
+            Verdict::Truncate(offset) => self.set_aside(core, link, Some(offset)),
+            Verdict::Restart => self.set_aside(core, link, None),
         }
     }
 
-    /// Sets aside the records from `from` on, or all of them.
+    /// Sets aside the records from `from` on, or all of them, once no group is beyond that offset.
     fn set_aside(
         &self,
         core: &Rc<Core>,
+        link: &LocalLink,
         from: Option<Offset>,
-        source_start: Offset,
     ) -> Result<(), Halt> {
-        let partition = self.leader()?;
+        let (partition, (source_start, _)) =
+            (self.leader()?, self.source.get().unwrap_or_default());
         let replica = partition.replica.borrow();
         let log = replica.log();
         // The cleaner may have removed values that only the removed records had replaced.
@@ -196,6 +198,16 @@ impl Copier {
         if log.is_tiered() && first < log.remote_end().max(log.local_log_start_offset()) {
             let problem = "tiered storage has records that the source lacks: delete the topic to copy it again";
             return Err(Halt::Stop(StopCause::Diverged, problem.to_owned()));
+        }
+        let limit = from.unwrap_or(source_start);
+        let rewind = self.note.rewind.filter(|it| it.offset <= limit.0);
+        let is_rewound = rewind.is_some_and(|it| it.pending_id.is_none());
+        if limit < log.staged() && !is_rewound && !Protection::RewindFirst.is_disabled() {
+            // Each change of the note starts a new copier.
+            if rewind.is_none() {
+                link.note(self.key, self.leader_epoch.0, json!({"rewind_to": limit.0}));
+            }
+            return Err(Halt::Done);
         }
         let bytes = log.bytes_copied_by_truncation(first);
         if bytes > 0 && !partition.space.take_reserve(bytes) {
@@ -219,17 +231,12 @@ impl Copier {
                 );
                 return Err(Halt::Stop(StopCause::Overtaken, problem));
             }
-            // The marker of an open transaction may be among the skipped offsets.
-            let has_open = self.leader()?.replica.borrow().log().oldest_transaction().is_some();
-            if !has_open {
-                self.append(core, vec![batches::filler(start)?])?;
+            if self.leader()?.replica.borrow().log().oldest_transaction().is_some() {
+                return self.remove_open_transactions(core, link);
             }
+            self.append(core, vec![batches::filler(start)?])?;
             if !is_new {
-                tracing::warn!(partition = %self.leader()?.name(), from = %position, to = %start, "the mirror's source has deleted records before they were copied");
-                lock(&link.source.health).skipped_offsets += (start.0 - position.0).unsigned_abs();
-            }
-            if has_open {
-                return self.set_aside(core, None, start);
+                self.count_skipped(link, position..start)?;
             }
         }
         self.heard(core, link, start, end);
@@ -237,8 +244,37 @@ impl Copier {
         if self.purpose == Purpose::Resync { Err(Halt::Done) } else { Ok(()) }
     }
 
+    /// The source has deleted all of the copy's offsets, and perhaps the markers of these transactions.
+    fn remove_open_transactions(&self, core: &Rc<Core>, link: &LocalLink) -> Result<(), Halt> {
+        if self.purpose == Purpose::Copy {
+            link.note(self.key, self.leader_epoch.0, json!({"needs_resync": true}));
+            return Err(Halt::Done);
+        }
+        let (stable, is_tiered) = {
+            let partition = self.leader()?;
+            let replica = partition.replica.borrow();
+            (replica.log().last_stable_offset(), replica.log().is_tiered())
+        };
+        if link.definition().settings.keep || is_tiered {
+            return self.set_aside(core, link, Some(stable));
+        }
+        self.count_skipped(link, self.position()..self.source.get().unwrap_or_default().0)?;
+        self.set_aside(core, link, None)
+    }
+
+    fn count_skipped(&self, link: &LocalLink, skipped: Range<Offset>) -> Result<(), Halt> {
+        let (from, to) = (skipped.start, skipped.end);
+        tracing::warn!(partition = %self.leader()?.name(), %from, %to, "the mirror's source has deleted records before they were copied");
+        lock(&link.source.health).skipped_offsets += (to.0 - from.0).unsigned_abs();
+        Ok(())
+    }
+
     pub(super) fn position(&self) -> Offset {
         self.cursor.borrow().position()
+    }
+
+    pub(super) fn is_behind(&self) -> bool {
+        self.source.get().is_some_and(|(_, end)| self.position() < end)
     }
 
     /// Takes the offsets of a response whose records have been appended.
@@ -273,7 +309,7 @@ impl Copier {
             let is_done = replica.isr().is_some_and(|it| it.is_confirmed(partition.min_isr()))
                 && replica.log().high_watermark() == replica.log().staged();
             if is_done {
-                link.note(self.key, self.leader_epoch.0, serde_json::json!({"is_resynced": true}));
+                link.note(self.key, self.leader_epoch.0, json!({"is_resynced": true}));
             }
             return is_done;
         }

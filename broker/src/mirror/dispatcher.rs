@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use controller::mirror::StopCause;
 use protocol_compat::hot::replication::Place as Key;
+use protocol_compat::ids::Offset;
 use serde_json::json;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
@@ -32,6 +33,15 @@ pub(super) enum Lane {
     Tail,
     Bulk(u8),
     Verify,
+    /// For partitions that get no records although they are behind. Only a response without any
+    /// records shows that the source has none for them.
+    Probe,
+}
+
+impl Lane {
+    pub(super) fn usual(copier: &Copier) -> Self {
+        if copier.purpose == Purpose::Verify { Self::Verify } else { Self::Tail }
+    }
 }
 
 /// Where a copier is.
@@ -44,6 +54,8 @@ pub(super) struct Route {
     pub(super) turn: u64,
     /// When it last had a backlog.
     pub(super) behind_at: Option<Instant>,
+    /// Its position at its feed's last look, if it was behind then.
+    pub(super) looked_at: Option<Offset>,
     pub(super) backoff: Duration,
     due: Option<Instant>,
 }
@@ -67,6 +79,7 @@ impl Dispatcher {
     pub(super) fn remove(&self, copier: &Copier) {
         let mut route = copier.route.borrow_mut();
         route.turn += 1;
+        route.looked_at = None;
         if let Some(feed) = route.feed.take() {
             feed.remove(copier);
         }
@@ -121,21 +134,20 @@ impl Dispatcher {
         }
     }
 
-    /// Moves a copier to another connection to the same leader: one for backlogs, or back.
+    pub(super) fn bulk_lane(&self) -> Lane {
+        Lane::Bulk(self.next_bulk_lane.replace((self.next_bulk_lane.get() + 1) % BULK_LANES))
+    }
+
+    /// Moves a copier to another connection to the same leader.
     pub(super) fn change_lane(
         &self,
         core: &Rc<Core>,
         link: &Rc<LocalLink>,
         copier: &Rc<Copier>,
-        from: &Feed,
+        (from, to): (&Feed, Lane),
     ) {
-        let mut lane = Lane::Tail;
-        if from.lane == Lane::Tail {
-            lane = Lane::Bulk(self.next_bulk_lane.get());
-            self.next_bulk_lane.update(|it| (it + 1) % BULK_LANES);
-        }
         self.remove(copier);
-        self.join(core, link, copier, (from.address.clone(), lane));
+        self.join(core, link, copier, (from.address.clone(), to));
     }
 
     fn join(
@@ -175,8 +187,7 @@ impl Dispatcher {
             }
         })?;
         copier.route.borrow_mut().epoch = epoch;
-        let lane = if copier.purpose == Purpose::Verify { Lane::Verify } else { Lane::Tail };
-        self.join(core, link, copier, (address.clone(), lane));
+        self.join(core, link, copier, (address.clone(), Lane::usual(copier)));
         Ok(())
     }
 

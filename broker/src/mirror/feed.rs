@@ -233,7 +233,7 @@ impl Fetcher<'_> {
         let bytes = self.take(response, charge).await;
         if throttle_ms == 0 {
             self.feed.heard_ms.set(self.core.wall_clock().0);
-            self.look(bytes == 0);
+            self.look(bytes == 0, bytes <= max_bytes / 2);
         }
         let pause = self.link.source.charge(rate, bytes, self.core.now());
         let pause = pause.max(Duration::from_millis(throttle_ms).min(THROTTLE_MAX));
@@ -323,32 +323,46 @@ impl Fetcher<'_> {
         {
             copier.route.borrow_mut().behind_at = Some(Instant::now());
             if self.feed.lane == Lane::Tail {
-                self.link.dispatcher.change_lane(self.core, self.link, copier, self.feed);
+                self.move_to(copier, self.link.dispatcher.bulk_lane());
             }
         }
         Ok(())
     }
 
-    /// Visits all members, but rarely.
-    fn look(&mut self, is_response_empty: bool) {
-        if is_response_empty && self.looked.elapsed() >= LOOK_INTERVAL {
+    fn move_to(&self, copier: &Rc<Copier>, lane: Lane) {
+        self.link.dispatcher.change_lane(self.core, self.link, copier, (self.feed, lane));
+    }
+
+    /// Visits all members, but rarely. A response without room leaves out partitions anyway.
+    fn look(&mut self, is_response_empty: bool, had_room: bool) {
+        if had_room && self.looked.elapsed() >= LOOK_INTERVAL {
             self.looked = Instant::now();
             for asked in self.feed.asked().into_iter().map(asked) {
-                let before = asked.0.position();
-                let outcome = asked.0.found_nothing(self.core, self.link);
-                if outcome.is_err() || asked.0.position() != before {
-                    self.conclude(&asked, outcome);
+                let (copier, position) = (&asked.0, asked.0.position());
+                let behind = copier.is_behind().then_some(position);
+                let before = std::mem::replace(&mut copier.route.borrow_mut().looked_at, behind);
+                let has_stalled = behind.is_some() && before == behind;
+                if self.feed.lane != Lane::Probe {
+                    if has_stalled {
+                        self.move_to(copier, Lane::Probe);
+                    }
+                } else if behind.is_none() || before.is_some() && !has_stalled {
+                    self.move_to(copier, Lane::usual(copier));
+                } else if is_response_empty {
+                    let outcome = copier.found_nothing(self.core, self.link);
+                    if outcome.is_err() || copier.position() != position {
+                        self.conclude(&asked, outcome);
+                    }
                 }
             }
         }
         if matches!(self.feed.lane, Lane::Bulk(_)) && self.swept.elapsed() >= BULK_TIME {
             self.swept = Instant::now();
             for copier in self.feed.asked() {
-                let is_behind = copier.source.get().is_some_and(|(_, end)| copier.position() < end);
-                if !is_behind
+                if !copier.is_behind()
                     && copier.route.borrow().behind_at.is_none_or(|it| it.elapsed() >= BULK_TIME)
                 {
-                    self.link.dispatcher.change_lane(self.core, self.link, &copier, self.feed);
+                    self.move_to(&copier, Lane::Tail);
                 }
             }
         }

@@ -13,6 +13,7 @@ use kelda_coordinator::group::{GroupRequest, GroupRequestBody, GroupResponse, Re
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::{Offset, PartitionIndex};
 
+use super::rules::marks::Named;
 use super::source::GroupOffsets;
 use crate::coordination::host;
 use crate::core::Core;
@@ -31,25 +32,31 @@ pub(crate) async fn ask_filtered(
     filter: Option<TopicFilter>,
 ) -> GroupResponse {
     use GroupRequestBody as Body;
-    let is_mirrored = |topic: &CommitTopic| {
-        let image = core.image();
-        image
-            .topics()
-            .by_name(&topic.name)
-            .is_some_and(|it| mirror::topic(&image, it.id()).is_some())
-    };
-    let consumes = || match &request.body {
+    let waits = || match &request.body {
         Body::JoinGroup(_) | Body::ConsumerGroupHeartbeat(_) | Body::StreamsGroupHeartbeat(_) => {
-            true
+            is_held(core, group)
         }
-        Body::OffsetCommit(commit) => commit.topics.iter().any(is_mirrored),
+        Body::OffsetCommit(commit) => commit.topics.iter().any(|it| must_wait(core, group, it)),
         _ => false,
     };
-    if !core.mirrors.0.borrow().is_empty() && consumes() && is_held(core, group) {
+    if !core.mirrors.0.borrow().is_empty() && waits() {
         // Clients retry this error for as long as it takes.
         return refuse(request, ErrorCode::CoordinatorLoadInProgress);
     }
     host::ask_filtered(core, group, request, filter).await
+}
+
+/// A commit for a mirrored topic waits for its group to move here, and cannot undo a rewind.
+fn must_wait(core: &Core, group: &str, topic: &CommitTopic) -> bool {
+    let links = core.mirrors.0.borrow();
+    let Some(link) = links.values().find(|it| it.topics(core).contains_key(&topic.name)) else {
+        return false;
+    };
+    let rewinds = link.rewinds(core);
+    let is_ahead = |it: &CommitPartition| {
+        rewinds.lowered(&(Arc::clone(&topic.name), it.partition.0), it.offset.0).is_some()
+    };
+    is_held(core, group) || topic.partitions.iter().any(is_ahead)
 }
 
 /// Also notes that a client waits for the group.
@@ -89,8 +96,12 @@ pub(super) async fn list(
     Ok(groups.map(|it| (it.group_id.to_string(), !["Empty", "Dead"].contains(&it.state))).collect())
 }
 
-/// Fails while a transaction has offsets of the group.
-pub(super) async fn offsets(core: &Rc<Core>, group: &str) -> Result<GroupOffsets, String> {
+/// A group's offsets in the selected partitions. Fails while a transaction has one of them.
+pub(super) async fn offsets(
+    core: &Rc<Core>,
+    group: &str,
+    is_selected: impl Fn(&Named) -> bool,
+) -> Result<GroupOffsets, String> {
     let fetch = OffsetFetch {
         group_id: group.into(),
         member_epoch: -1,
@@ -102,23 +113,24 @@ pub(super) async fn offsets(core: &Rc<Core>, group: &str) -> Result<GroupOffsets
     else {
         return Err(failed(ErrorCode::UnknownServerError));
     };
-    let mut codes = fetched
-        .topics
-        .iter()
-        .flat_map(|it| &it.partitions)
-        .map(|it| it.error)
-        .chain([fetched.error]);
-    if let Some(code) = codes.find(|code| *code != ErrorCode::None) {
-        return Err(failed(code));
+    if fetched.error != ErrorCode::None {
+        return Err(failed(fetched.error));
     }
-    let all = fetched
-        .topics
-        .iter()
-        .flat_map(|topic| topic.partitions.iter().map(move |it| (&topic.name, it)));
-    let all = all.filter_map(|(name, it)| {
-        Some(((Arc::clone(name), it.partition.0), (it.offset?.0, Arc::clone(&it.metadata))))
-    });
-    Ok(all.collect())
+    let mut offsets = GroupOffsets::new();
+    for topic in &fetched.topics {
+        for it in &topic.partitions {
+            let name = (Arc::clone(&topic.name), it.partition.0);
+            match (it.error, it.offset) {
+                _ if !is_selected(&name) => {}
+                (ErrorCode::None, None) => {}
+                (ErrorCode::None, Some(offset)) => {
+                    offsets.insert(name, (offset.0, Arc::clone(&it.metadata)));
+                }
+                (code, _) => return Err(failed(code)),
+            }
+        }
+    }
+    Ok(offsets)
 }
 
 /// Commits without a leader epoch: a consumer would compare the source's with this cluster's.
@@ -128,9 +140,6 @@ pub(super) async fn commit(
     offsets: &GroupOffsets,
 ) -> Result<(), String> {
     let (image, mut topics) = (core.image(), BTreeMap::<_, Vec<_>>::new());
-    if mirror::group(&image, group).is_none_or(|(_, home)| home != GroupHome::Source) {
-        return Err("the group has moved".to_owned());
-    }
     for ((name, index), (offset, metadata)) in offsets {
         let (partition, offset, metadata) =
             (PartitionIndex(*index), Offset(*offset), Arc::clone(metadata));

@@ -18,6 +18,7 @@ use tokio::time::sleep;
 use super::copier::Copier;
 use super::dispatcher::{self, Dispatcher};
 use super::rules::cursor::Purpose;
+use super::rules::rewinds::Rewinds;
 use super::rules::selection::Selection;
 use super::source::{Source, SourceClient, refresh};
 use super::write_back::WriteBack;
@@ -52,6 +53,7 @@ pub(super) struct LocalLink {
     definition: watch::Sender<Rc<MirrorLink>>,
     selection: RefCell<Result<Rc<Selection>, String>>,
     topics: RefCell<Option<Rc<LinkTopics>>>,
+    rewinds: RefCell<Option<Rc<Rewinds>>>,
     notes: RefCell<Vec<Value>>,
     has_notes: Notify,
     tasks: RefCell<Vec<AbortHandle>>,
@@ -71,6 +73,7 @@ impl LocalLink {
             definition: watch::Sender::default(),
             selection: RefCell::new(Err(String::new())),
             topics: RefCell::default(),
+            rewinds: RefCell::default(),
             notes: RefCell::default(),
             has_notes: Notify::new(),
             tasks: RefCell::default(),
@@ -151,8 +154,21 @@ impl LocalLink {
         Rc::clone(self.topics.borrow_mut().get_or_insert_with(read))
     }
 
+    pub(super) fn rewinds(&self, core: &Core) -> Rc<Rewinds> {
+        let read = || {
+            let (image, topics) = (core.image(), self.topics(core));
+            let all = topics.iter().flat_map(|(name, (id, _))| {
+                let rewinds = mirror::rewinds(&image, *id).into_iter();
+                rewinds.map(|(index, rewind)| ((Arc::clone(name), index.0), rewind))
+            });
+            Rc::new(Rewinds(all.collect()))
+        };
+        Rc::clone(self.rewinds.borrow_mut().get_or_insert_with(read))
+    }
+
     pub(super) fn forget_topics(&self) {
         self.topics.take();
+        self.rewinds.take();
         self.generation.update(|it| it + 1);
     }
 

@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::link::LocalLink;
 use super::report::{self, ClusterReport};
+use super::rewind;
 use super::rules::marks::{self, CopyState, Marks};
 use super::source::refresh;
 use super::topics::source_partitions;
@@ -42,6 +43,7 @@ pub(super) async fn run(core: Rc<Core>, link: Rc<LocalLink>) {
             (health.awaited, health.late_records) = (None, BTreeMap::new());
             continue;
         }
+        rewind::end(&core, &link).await;
         if let Some(promotion) = definition.promotion {
             promote(&core, &link, promotion).await;
         }
@@ -70,7 +72,11 @@ async fn promote(core: &Rc<Core>, link: &LocalLink, promotion: Promotion) {
         Duration::from_millis(promotion.timeout_ms.saturating_add(promotion.quiet_ms).min(1 << 40));
     let (mut least, mut deadline) = (i64::MAX, Instant::now() + limit);
     let mut obstacle = "the source does not respond".to_owned();
-    while link.definition().promotion == Some(promotion) && is_manager(core) {
+    let first_id = promotion.first_id;
+    while let Some(promotion) = link.definition().promotion.filter(|it| it.first_id == first_id)
+        && is_manager(core)
+    {
+        rewind::end(core, link).await;
         let mut remaining = i64::MAX;
         let change = match timeout_at(
             deadline,
@@ -79,7 +85,7 @@ async fn promote(core: &Rc<Core>, link: &LocalLink, promotion: Promotion) {
         .await
         {
             Ok(Ok(())) => json!({"op": "promoted", "id": promotion.id}),
-            Err(_) => json!({"op": "not_promoted", "id": promotion.id, "reason": obstacle}),
+            Err(_) => json!({"op": "not_promoted", "id": first_id, "reason": obstacle}),
             Ok(Err(found)) => {
                 if remaining < least {
                     (least, deadline) = (remaining, Instant::now() + limit);
@@ -90,7 +96,7 @@ async fn promote(core: &Rc<Core>, link: &LocalLink, promotion: Promotion) {
                 if Instant::now() < deadline {
                     continue;
                 }
-                json!({"op": "not_promoted", "id": promotion.id, "reason": obstacle})
+                json!({"op": "not_promoted", "id": first_id, "reason": obstacle})
             }
         };
         if link.submit(core, &change).await.is_ok() {

@@ -9,14 +9,16 @@
 //!                      dispatcher ─ feed   connections that fetch for the copiers
 //!                      write_back      a return, one task for each partition
 //! every broker         source/refresh  the source's metadata, for all cores
-//!                      groups          the offsets of the groups that it coordinates
+//!                      rounds, rewind  the offsets of the groups that it coordinates
 //! the first broker     topics, manager new topics, configs and ACLs; the end of each operation
 //! on request           report, check
 //! rules/               the decisions, without I/O
 //! ```
 //!
 //! - A copier appends only after it has compared its last records with the source's.
-//! - Records are removed only below the source's log start offset, or by an operator's resync.
+//! - Records are removed only below the source's log start offset, or by a resync. A leader starts
+//!   a resync unasked only if the source has deleted all of the copy's offsets.
+//! - A resync replaces records only after every group has moved back before them.
 //! - A group's offsets are committed only after all records that the source had when they were read.
 //! - No operation has state outside the metadata and the logs, so each continues after a crash.
 
@@ -28,6 +30,7 @@ pub(crate) mod groups;
 mod link;
 mod manager;
 pub(crate) mod report;
+mod rewind;
 mod rounds;
 pub(crate) mod rules;
 mod source;
@@ -52,6 +55,9 @@ pub(crate) enum MirrorQuery {
     /// Of the whole cluster, for one link or for all.
     Status {
         name: Option<String>,
+        /// The broker reads the source's metadata again without waiting for its interval.
+        #[serde(default)]
+        refresh: bool,
     },
     /// Of this broker.
     Report {

@@ -18,6 +18,7 @@ use super::link::{LinkTopics, LocalLink, Work};
 use super::rules::cursor::Purpose;
 use super::rules::marks::{CopyState, Named, PartitionReport, Reports};
 use super::source::LinkHealth;
+use super::topics::first_missing;
 use crate::core::Core;
 use crate::net::nodes;
 use crate::partition::{Partition, mirrored};
@@ -32,6 +33,8 @@ pub(crate) struct BrokerReport {
     pub(crate) health: LinkHealth,
     /// The verification that all cores are running.
     pub(super) verification: Option<i64>,
+    /// The source has selected partitions that do not exist here yet.
+    lacks_partitions: bool,
     pub(crate) topics: BTreeMap<String, Vec<PartitionReport>>,
 }
 
@@ -126,9 +129,6 @@ fn of_partition(core: &Core, link: &LocalLink, partition: &Partition) -> Partiti
     match link.work.borrow().get(&(partition.topic.id, partition.index)) {
         Some(Work::Copy(copier, verifier)) => {
             of_copier(core, link, copier, &mut report);
-            let epoch = partition.topic.mirrored().map(|it| it.epoch);
-            report.copied_from =
-                epoch.and_then(|it| mirrored::start_of_epoch(log, it)).map(|it| it.0);
             let running = verifier
                 .as_ref()
                 .filter(|it| !it.cursor.borrow().is_copying() && !copier.is_stopped.get());
@@ -147,8 +147,11 @@ fn of_partition(core: &Core, link: &LocalLink, partition: &Partition) -> Partiti
 pub(crate) async fn of_broker(core: &Rc<Core>, name: &str) -> Option<BrokerReport> {
     let link = core.mirrors.link(name)?;
     let health = lock(&link.source.health).clone();
+    let (view, topics) = (link.source.view(), link.topics(core));
     let mut report = BrokerReport {
         health,
+        lacks_partitions: first_missing(core, &link, &view, &topics, Phase::is_copying, true)
+            .is_some(),
         verification: link.definition().verification,
         topics: BTreeMap::new(),
     };
@@ -224,7 +227,7 @@ pub(super) async fn collect(core: &Rc<Core>, link: &LocalLink) -> ClusterReport 
 }
 
 /// What `kelda mirror status --json` prints: docs/mirror.md describes the fields.
-pub(crate) async fn status(core: &Rc<Core>, name: Option<&str>) -> Value {
+pub(crate) async fn status(core: &Rc<Core>, name: Option<&str>, refresh: bool) -> Value {
     let links = Vec::from_iter(
         core.mirrors
             .0
@@ -235,6 +238,9 @@ pub(crate) async fn status(core: &Rc<Core>, name: Option<&str>) -> Value {
     );
     let mut all = Vec::new();
     for link in links {
+        if refresh {
+            link.source.outdated.notify_one();
+        }
         all.push(status_of(core, &link).await);
     }
     all.into()
@@ -282,6 +288,8 @@ async fn status_of(core: &Rc<Core>, link: &LocalLink) -> Value {
         "is_promoting": definition.promotion.is_some(),
         "promotion_failure": definition.promotion_failure,
         "is_verifying": definition.verification.is_some(),
+        "is_verification_cancelled": definition.is_verification_cancelled,
+        "lacks_partitions": cluster.responses().any(|it| it.lacks_partitions),
         "has_failed_over": definition.has_failed_over,
         "awaited": health().find_map(|it| it.awaited.as_ref()).filter(|_| is_waiting),
         "contact_age_ms": age(contact_ms),

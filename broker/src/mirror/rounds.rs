@@ -8,7 +8,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use controller::mirror::{self, GroupHome, Phase};
-use futures_util::future::join_all;
 use protocol_compat::system_topics::OFFSETS;
 use serde_json::json;
 use storage::mutation::Protection;
@@ -16,8 +15,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::link::{LinkTopics, LocalLink};
 use super::rules::marks::{self, CopyState, Marks, Reports};
-use super::source::{Address, GroupOffsets, refresh};
-use super::{groups, report, topics};
+use super::source::{Address, GroupLists, GroupOffsets, refresh};
+use super::{groups, report, rewind, topics};
 use crate::coordination::host;
 use crate::core::Core;
 use crate::kraft::auto_create::create_own;
@@ -147,7 +146,14 @@ impl Rounds {
 
     async fn round(&mut self) -> Result<(), String> {
         let (selection, topics) = (self.link.selection()?, self.link.topics(&self.core));
-        let homes = self.homes();
+        let (homes, generation) = (self.homes(), self.link.generation.get());
+        // No round runs beside a rewind, because it could commit an offset that it read earlier.
+        let rewinds = self.link.rewinds(&self.core);
+        if let Some(id) = rewinds.pending_id() {
+            self.committed.clear();
+            rewind::apply(&self.core, &self.link, &rewinds, id).await?;
+            return Err("a resync is moving the groups back".to_owned());
+        }
         self.watch_moved(&homes, &topics).await;
         self.committed.retain(|id, _| homes.get(id) == Some(&GroupHome::Source));
         if topics.values().any(|(_, it)| it.phase == Phase::Returning) {
@@ -173,9 +179,16 @@ impl Rounds {
         if found.is_empty() {
             return outcome;
         }
-        let (marks, reports) = self.await_records(&found, &topics).await?;
+        let (marks, reports) = self.await_records(&found, &topics, generation).await?;
         let results =
             concurrent::map(&found, async |it| self.commit(it, &marks, &reports).await).await;
+        let moving = found.iter().filter(|it| it.is_moving).map(|it| &it.coordinator);
+        let lists = self.link.client.group_lists(BTreeSet::from_iter(moving)).await;
+        let can_move = async |(group, committed): (&Found, Result<(), String>)| {
+            committed?;
+            Ok::<_, String>(group.is_moving && self.is_still_idle(group, &lists).await?)
+        };
+        let results = concurrent::map(found.iter().zip(results), can_move).await;
         let mut moved = Vec::new();
         for (group, result) in found.iter().zip(results) {
             match result {
@@ -204,14 +217,14 @@ impl Rounds {
         let held = homes.iter().filter(|(_, home)| **home == GroupHome::Source);
         let mut groups = BTreeMap::from_iter(held.map(|(id, _)| (id.clone(), None)));
         let (mut outcome, mut via) = (Ok(()), None);
-        let lists = join_all(view.brokers.values().map(|broker| link.client.groups(broker))).await;
-        for (broker, list) in view.brokers.values().zip(lists) {
+        let lists = link.client.group_lists(view.brokers.values()).await;
+        for (broker, list) in &lists {
             match list {
                 Ok(list) => {
                     via = Some(broker);
-                    groups.extend(list.into_keys().map(|id| (id, Some(broker))));
+                    groups.extend(list.keys().map(|id| (id.clone(), Some(broker))));
                 }
-                Err(problem) => outcome = Err(problem),
+                Err(problem) => outcome = Err(problem.clone()),
             }
         }
         let Some(via) = via else {
@@ -234,7 +247,7 @@ impl Rounds {
                 Some(broker) if !is_wanted => Address::clone(broker),
                 _ => link.client.group_coordinator(via, id).await?,
             };
-            let is_moving = is_wanted && !link.client.has_members(&coordinator, id).await?;
+            let is_moving = is_wanted && !link.client.has_members(&coordinator, &lists, id).await?;
             let mut offsets = link.client.group_offsets(&coordinator, id, is_moving).await?;
             offsets.retain(|(name, _), _| topics.contains_key(name));
             Ok::<_, String>(Found {
@@ -298,9 +311,10 @@ impl Rounds {
         &mut self,
         found: &[Found],
         topics: &LinkTopics,
+        generation: u64,
     ) -> Result<(Marks, Reports), String> {
         let (core, link) = (&Rc::clone(&self.core), &Rc::clone(&self.link));
-        let (generation, mut looked) = (link.generation.get(), Instant::now());
+        let mut looked = Instant::now();
         // A coordinator has seen each leader that took a part of its transactions.
         let view = link
             .client
@@ -350,24 +364,26 @@ impl Rounds {
         }
     }
 
-    /// Returns whether the group can move here now.
-    async fn commit(
-        &self,
-        group: &Found,
-        marks: &Marks,
-        reports: &Reports,
-    ) -> Result<bool, String> {
+    async fn commit(&self, group: &Found, marks: &Marks, reports: &Reports) -> Result<(), String> {
         let offsets = GroupOffsets::from_iter(group.offsets.iter().filter_map(
             |(name, (offset, metadata))| {
                 let end = marks.get(name).map(|it| it.offset).or_else(|| reports.get(name)?.cut)?;
                 Some((name.clone(), (end.min(*offset), metadata.clone())))
             },
         ));
-        if !offsets.is_empty() {
-            groups::commit(&self.core, &group.id, &offsets).await?;
+        if mirror::group(&self.core.image(), &group.id).is_none_or(|it| it.1 != GroupHome::Source) {
+            return Err("the group has moved".to_owned());
         }
+        if offsets.is_empty() {
+            return Ok(());
+        }
+        groups::commit(&self.core, &group.id, &offsets).await
+    }
+
+    /// Whether a group has neither got a member nor committed at the source since it was read.
+    async fn is_still_idle(&self, group: &Found, lists: &GroupLists) -> Result<bool, String> {
         let client = &self.link.client;
-        if !group.is_moving || client.has_members(&group.coordinator, &group.id).await? {
+        if client.has_members(&group.coordinator, lists, &group.id).await? {
             return Ok(false);
         }
         let now = client.group_offsets(&group.coordinator, &group.id, true).await?;
@@ -381,11 +397,8 @@ impl Rounds {
             return Ok(());
         };
         let (selection, view, shards) = (link.selection()?, link.source.view(), host::shards(core));
-        let own_offsets = async |id: &str| {
-            let mut offsets = groups::offsets(core, id).await?;
-            offsets.retain(|(name, _), _| topics.contains_key(name));
-            Ok::<_, String>(offsets)
-        };
+        let own_offsets =
+            async |id: &str| groups::offsets(core, id, |(name, _)| topics.contains_key(name)).await;
         for shard in &shards {
             for (id, has_members) in groups::list(core, *shard).await? {
                 let home = || {

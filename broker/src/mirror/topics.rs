@@ -29,8 +29,31 @@ const ACLS_MAX: usize = 10_000;
 
 type Configs = BTreeMap<String, String>;
 
-/// The source's partitions of the link's topics in some phases. Fails if the source has one that is
-/// not here yet; with `needs_all_topics`, also if it has such a topic.
+/// The first of the link's topics in some phases that has more partitions at the source. With
+/// `needs_all_topics`, a selected topic that does not exist here counts too.
+pub(super) fn first_missing<'a>(
+    core: &Core,
+    link: &LocalLink,
+    view: &'a SourceView,
+    topics: &LinkTopics,
+    is_included: impl Fn(Phase) -> bool,
+    needs_all_topics: bool,
+) -> Option<&'a str> {
+    let image = core.image();
+    let selection = link.selection().ok();
+    let selection = selection.filter(|_| needs_all_topics && !link.definition().is_closed);
+    let mut missing =
+        view.topics.iter().filter(|(name, source)| match image.topics().by_name(name) {
+            Some(local) => {
+                local.partition_count() < source.partitions.len()
+                    && topics.get(*name).is_some_and(|(_, it)| is_included(it.phase))
+            }
+            None => selection.as_ref().is_some_and(|it| it.has_topic(name)),
+        });
+    missing.next().map(|(name, _)| &**name)
+}
+
+/// The source's partitions of the link's topics in some phases. Fails if [`first_missing`] finds one.
 pub(super) fn source_partitions(
     core: &Core,
     link: &LocalLink,
@@ -39,22 +62,17 @@ pub(super) fn source_partitions(
     is_included: impl Fn(Phase) -> bool,
     needs_all_topics: bool,
 ) -> Result<Vec<Named>, String> {
-    let (image, selection, mut partitions) = (core.image(), link.selection()?, Vec::new());
-    let needs_all_topics = needs_all_topics && !link.definition().is_closed;
-    for (name, source) in &view.topics {
-        let local_count = image.topics().by_name(name).map(|it| it.partition_count());
-        let is_own = topics.get(name).is_some_and(|(_, it)| is_included(it.phase));
-        let is_due = local_count.is_none() && needs_all_topics && selection.has_topic(name);
-        if is_due || is_own && local_count < Some(source.partitions.len()) {
-            link.source.outdated.notify_one();
-            return Err(format!("topic {name} has partitions that are not copied yet"));
-        }
-        if is_own {
-            partitions
-                .extend((0..).zip(&source.partitions).map(|(index, _)| (Arc::clone(name), index)));
-        }
+    link.selection()?;
+    if let Some(name) = first_missing(core, link, view, topics, &is_included, needs_all_topics) {
+        link.source.outdated.notify_one();
+        return Err(format!("topic {name} has partitions that are not copied yet"));
     }
-    Ok(partitions)
+    let is_own = |name: &str| topics.get(name).is_some_and(|(_, it)| is_included(it.phase));
+    let own = view.topics.iter().filter(|(name, _)| is_own(name));
+    let partitions = own.flat_map(|(name, source)| {
+        (0..).zip(&source.partitions).map(|(index, _)| (Arc::clone(name), index))
+    });
+    Ok(partitions.collect())
 }
 
 #[derive(Default)]

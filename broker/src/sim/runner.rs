@@ -46,7 +46,7 @@ impl Mutation {
     }
 }
 
-pub(super) const MUTATIONS: [Mutation; 29] = [
+pub(super) const MUTATIONS: [Mutation; 30] = [
     Mutation::Safeguard(Safeguard::TopicIdentity),
     Mutation::Safeguard(Safeguard::CrashElection),
     Mutation::Safeguard(Safeguard::EmptyVoter),
@@ -76,6 +76,7 @@ pub(super) const MUTATIONS: [Mutation; 29] = [
     Mutation::Protection(Protection::OverlapCheck),
     Mutation::Protection(Protection::PromotionWait),
     Mutation::Protection(Protection::OffsetsBehindRecords),
+    Mutation::Protection(Protection::RewindFirst),
 ];
 
 /// The choices that an environment variable names, with commas between them, or `all`.

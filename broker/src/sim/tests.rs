@@ -137,6 +137,7 @@ fn is_protection_symptom(protection: storage::mutation::Protection, violation: &
         OverlapCheck => return violation.contains("the copy is spliced"),
         PromotionWait => return violation.contains("a promotion loses"),
         OffsetsBehindRecords => return violation.contains("the pipeline skips"),
+        RewindFirst => return violation.contains("a local group skips"),
         _ => panic!("{protection:?} has no symptom"),
     };
     symptoms.iter().any(|(procedure, symptom)| {
@@ -228,9 +229,10 @@ fn a_disabled_safeguard_of_the_backup_is_detected() {
 }
 
 #[cfg(debug_assertions)]
-fn mirror_mutations() -> [super::runner::Mutation; 3] {
+fn mirror_mutations() -> [super::runner::Mutation; 4] {
     use storage::mutation::Protection::*;
-    [OffsetsBehindRecords, OverlapCheck, PromotionWait].map(super::runner::Mutation::Protection)
+    [OffsetsBehindRecords, OverlapCheck, PromotionWait, RewindFirst]
+        .map(super::runner::Mutation::Protection)
 }
 
 #[cfg(debug_assertions)]

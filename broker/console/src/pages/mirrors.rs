@@ -38,7 +38,11 @@ fn mirror(status: &Value) -> Markup {
             || topic["late_records"].as_u64().map(|_| "the source has records beyond the cut");
         Some(format!("{}: {}", topic["name"].as_str()?, problem.or_else(late)?))
     });
-    let problems = of_brokers.filter(|_| status["has_failed_over"] != true).chain(of_topics);
+    let conflicts = items(&status["conflicts"]).filter_map(|it| {
+        Some(format!("{}: the topic exists here, and is copied only after a resync", it.as_str()?))
+    });
+    let of_brokers = of_brokers.filter(|_| status["has_failed_over"] != true);
+    let problems = of_brokers.chain(of_topics).chain(conflicts);
     let rows = html! {
         @for topic in topics.iter().take(ROWS_MAX) {
             tr {

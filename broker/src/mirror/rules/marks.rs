@@ -59,9 +59,6 @@ pub(crate) struct PartitionReport {
     /// The first offset that this cluster has written.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) cut: Option<i64>,
-    /// Where the copy has continued after its last resync.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) copied_from: Option<i64>,
     /// The offsets that a verification has yet to compare.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) unverified: Option<i64>,

@@ -4,4 +4,5 @@ pub(super) mod batches;
 pub(super) mod cursor;
 pub(super) mod marks;
 pub(super) mod replay;
+pub(crate) mod rewinds;
 pub(crate) mod selection;

@@ -23,6 +23,9 @@ use crate::net::peer::requests::{self, LATEST};
 /// The committed offsets of a group, with their metadata.
 pub(crate) type GroupOffsets = BTreeMap<Named, (i64, Arc<str>)>;
 
+/// The result of [`SourceClient::groups`] for each of some brokers.
+pub(crate) type GroupLists = BTreeMap<Address, Result<BTreeMap<String, bool>, String>>;
+
 /// The newest version that every kind of broker reads as a consumer's request.
 const LIST_OFFSETS_VERSION: i16 = 6;
 const GROUP_COORDINATOR: i8 = 0;
@@ -127,13 +130,23 @@ impl SourceClient {
         Ok(groups.map(|it| (it.group_id.to_string(), !is_idle(&it.group_state))).collect())
     }
 
+    pub(crate) async fn group_lists<'a>(
+        &self,
+        brokers: impl IntoIterator<Item = &'a Address>,
+    ) -> GroupLists {
+        let list = async |broker: &Address| (broker.clone(), self.groups(broker).await);
+        join_all(brokers.into_iter().map(list)).await.into_iter().collect()
+    }
+
     /// DescribeGroups knows only classic groups, and ListGroups has states only since Kafka 2.6.
     pub(crate) async fn has_members(
         &self,
         coordinator: &Address,
+        listed: &GroupLists,
         group: &str,
     ) -> Result<bool, String> {
-        if self.groups(coordinator).await?.get(group) == Some(&true) {
+        let unknown = || format!("its coordinator {coordinator} is not in the source's metadata");
+        if listed.get(coordinator).ok_or_else(unknown)?.as_ref()?.get(group) == Some(&true) {
             return Ok(true);
         }
         let request =

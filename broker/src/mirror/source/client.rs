@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout_at};
 use super::{Address, Source, SourceView};
 use crate::core::Core;
 use crate::net::peer::foreign::ForeignConnection;
-use crate::runtime::budget::Account;
+use crate::runtime::budget::{Account, Owner};
 use crate::runtime::lock;
 
 /// The connections to one broker for requests other than a feed's.
@@ -77,8 +77,9 @@ impl SourceClient {
     pub(crate) async fn connect(&self, to: &Address) -> Result<ForeignConnection, String> {
         let access = lock(&self.source.access).clone().ok_or("the link's file is not loaded")?;
         let open = async {
+            let memory = (&self.memory, Owner::principal(&self.source.name));
             let mut connection =
-                ForeignConnection::open(&access.dialer, (&to.host, to.port), &self.memory).await?;
+                ForeignConnection::open(&access.dialer, (&to.host, to.port), memory).await?;
             let request = MetadataRequest::default().with_topics(Some(Vec::new()));
             let version = connection.version::<MetadataRequest>(METADATA_VERSION)?;
             let found = connection.call(version, &request).await?.0.cluster_id;

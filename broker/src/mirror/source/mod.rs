@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 
 use self::access::Access;
-pub(super) use self::admin::{GroupOffsets, offsets_of};
+pub(super) use self::admin::{GroupLists, GroupOffsets, offsets_of};
 pub(super) use self::client::{SourceClient, describe, explain};
 pub(super) use self::view::{Address, SourceView};
 use crate::quota::bucket::Bucket;
@@ -56,7 +56,7 @@ impl Sources {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct LinkHealth {
-    /// When the source last sent its metadata.
+    /// When the broker asked for the source's metadata that it has.
     pub(crate) contact_ms: Option<i64>,
     /// When the last complete round of group offsets began.
     pub(crate) round_ms: Option<i64>,
@@ -64,6 +64,8 @@ pub(crate) struct LinkHealth {
     pub(crate) round_promotion: Option<i64>,
     /// The epoch of a return, and the partitions of the offsets topic whose groups have returned.
     pub(crate) returned_shards: Option<(i32, Vec<i32>)>,
+    /// The id of a rewind, and the partitions of the offsets topic whose groups have moved back.
+    pub(crate) rewound_shards: Option<(i64, Vec<i32>)>,
     /// By the task that has them.
     pub(crate) problems: BTreeMap<String, String>,
     /// What the current promotion or return waits for.

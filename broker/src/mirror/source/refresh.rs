@@ -51,15 +51,16 @@ async fn refresh(core: &Core, link: &LocalLink, turn: usize) -> Result<(), Strin
         let (first, count) = (turn % all.len().max(1), all.len().min(BROKERS_ASKED));
         Vec::from_iter(all.into_iter().cycle().skip(first).take(count).cloned())
     };
+    let asked_ms = core.wall_clock().0;
     let view = match client.view_of(&some(brokers)).await {
         Ok(view) => Ok(view),
         Err(_) => client.view_of(&some(bootstrap.iter().collect())).await,
     };
     let view = view.map_err(|error| reloaded.clone().err().unwrap_or(error))?;
-    lock(&source.health).contact_ms = Some(core.wall_clock().0);
     client.close(|address| view.brokers.values().any(|it| it == address));
     if view != *known {
         source.view.send_replace(Arc::new(view));
     }
+    lock(&source.health).contact_ms = Some(asked_ms);
     reloaded.map(drop)
 }

@@ -29,6 +29,7 @@ const SMALL_BYTES: usize = 64 << 10;
 pub(crate) struct ForeignConnection {
     stream: Outbound,
     memory: Rc<Account>,
+    owner: Owner,
     correlation_id: i32,
 }
 
@@ -36,11 +37,11 @@ impl ForeignConnection {
     pub(crate) async fn open(
         dialer: &Arc<Dialer>,
         (host, port): (&str, u16),
-        memory: &Rc<Account>,
+        (memory, owner): (&Rc<Account>, Owner),
     ) -> io::Result<Self> {
         let to = Destination::bootstrap(host, port);
         let stream = Box::pin(dial::connect(dialer, &to, SILENCE_MAX)).await?;
-        Ok(Self { stream, memory: Rc::clone(memory), correlation_id: 0 })
+        Ok(Self { stream, memory: Rc::clone(memory), owner, correlation_id: 0 })
     }
 
     /// The newest version up to `newest` that both sides know.
@@ -69,7 +70,7 @@ impl ForeignConnection {
         }
         let charge = match size <= SMALL_BYTES {
             true => self.memory.force(Kind::Mirror, size),
-            false => self.memory.charge(Kind::Mirror, size, Owner::NODE).await,
+            false => self.memory.charge(Kind::Mirror, size, self.owner).await,
         };
         self.stream.allocate_frame();
         let mut since = Instant::now();

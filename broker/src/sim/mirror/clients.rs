@@ -5,6 +5,9 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use kafka_protocol::messages::offset_commit_request::{
+    OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use kafka_protocol::messages::txn_offset_commit_request::{
     TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
@@ -14,7 +17,7 @@ use kelda_client::client::text;
 use kelda_client::clock::wall_clock;
 use protocol_compat::ErrorCode;
 use protocol_compat::batch::{BatchBuilder, BatchOptions, NewRecord, ProducerStamp};
-use protocol_compat::ids::{ProducerEpoch, ProducerId};
+use protocol_compat::ids::{BrokerId, ProducerEpoch, ProducerId};
 use tokio::task::JoinSet;
 
 use super::site::{Place, Site};
@@ -129,10 +132,15 @@ pub(super) async fn write(site: &Site, ledger: &Ledger, partition: Place) -> Out
     Ok(())
 }
 
-async fn committed_offset(client: &mut Client) -> Outcome<i64> {
-    let coordinator = client.coordinator(0, PIPELINE).await?;
+/// The offset of a group that reads one partition.
+pub(super) async fn committed_offset(client: &mut Client, group: &str) -> Outcome<i64> {
+    let coordinator = client.coordinator(0, group).await?;
+    offset_at(client, coordinator, group).await
+}
+
+async fn offset_at(client: &mut Client, coordinator: BrokerId, group: &str) -> Outcome<i64> {
     let request =
-        m::OffsetFetchRequest::default().with_group_id(GroupId(text(PIPELINE))).with_topics(None);
+        m::OffsetFetchRequest::default().with_group_id(GroupId(text(group))).with_topics(None);
     let response = client.call(coordinator, 7, &request.with_require_stable(true)).await?;
     check(response.error_code, &[])?;
     let Some(partition) = response.topics.iter().flat_map(|it| &it.partitions).next() else {
@@ -142,8 +150,19 @@ async fn committed_offset(client: &mut Client) -> Outcome<i64> {
     Ok(partition.committed_offset.max(0))
 }
 
-/// Fails while the mirror holds the group.
-async fn join(client: &mut Client) -> Outcome {
+pub(super) async fn commit(client: &mut Client, group: &str, place: Place, offset: i64) -> Outcome {
+    let partition = OffsetCommitRequestPartition::default().with_partition_index(place.1);
+    let topic = OffsetCommitRequestTopic::default()
+        .with_name(TopicName(text(place.0)))
+        .with_partitions(vec![partition.with_committed_offset(offset)]);
+    let request = m::OffsetCommitRequest::default().with_group_id(GroupId(text(group)));
+    let coordinator = client.coordinator(0, group).await?;
+    let response = client.call(coordinator, 8, &request.with_topics(vec![topic])).await?;
+    Ok(check(response.topics[0].partitions[0].error_code, &[])?)
+}
+
+/// Returns the group's coordinator. Fails while the mirror holds the group.
+async fn join(client: &mut Client) -> Outcome<BrokerId> {
     let coordinator = client.coordinator(0, PIPELINE).await?;
     // A member with an unknown id changes nothing, but is held like any other.
     let request = m::JoinGroupRequest::default()
@@ -152,12 +171,13 @@ async fn join(client: &mut Client) -> Outcome {
     let code =
         client.call(coordinator, 6, &request.with_session_timeout_ms(10_000)).await?.error_code;
     ensure!(ErrorCode::from_code(code).is_some_and(|it| !it.is_retriable()), "the group is held");
-    Ok(())
+    Ok(coordinator)
 }
 
 /// One transaction of the pipeline. Returns whether it has committed.
 async fn process(site: &Site, client: &mut Client) -> Outcome<bool> {
-    join(client).await?;
+    // As for a member, one coordinator serves the whole round: a replaced one cannot commit.
+    let group_coordinator = join(client).await?;
     let (id, coordinator) =
         (TransactionalId(text(PIPELINE)), client.coordinator(1, PIPELINE).await?);
     let request = m::InitProducerIdRequest::default().with_transactional_id(Some(id.clone()));
@@ -170,7 +190,7 @@ async fn process(site: &Site, client: &mut Client) -> Outcome<bool> {
         base_sequence: 0,
     };
     let (position, (leader, key, leader_epoch)) =
-        (committed_offset(client).await?, site.leader((INPUT, 0))?);
+        (offset_at(client, group_coordinator, PIPELINE).await?, site.leader((INPUT, 0))?);
     let input = client.fetch(leader, key, leader_epoch, position).await?;
     let values = Vec::from_iter(input.records.iter().map(|it| it.offset.to_be_bytes().to_vec()));
     ensure!(!values.is_empty(), "no input");
@@ -187,7 +207,6 @@ async fn process(site: &Site, client: &mut Client) -> Outcome<bool> {
         .with_group_id(GroupId(text(PIPELINE)));
     let request =
         request.with_producer_id(producer_id).with_producer_epoch(epoch).with_topics(vec![topic]);
-    let group_coordinator = client.coordinator(0, PIPELINE).await?;
     check(
         client.call(group_coordinator, 5, &request).await?.topics[0].partitions[0].error_code,
         FENCED,
@@ -202,7 +221,7 @@ async fn process(site: &Site, client: &mut Client) -> Outcome<bool> {
 
 /// Both outputs have every input below the pipeline's committed offset; with `is_exact`, once.
 pub(super) async fn check_pipeline(site: &Site, is_exact: bool) -> Outcome {
-    let committed = committed_offset(&mut site.client()).await?;
+    let committed = committed_offset(&mut site.client(), PIPELINE).await?;
     for index in 0..2 {
         let mut counts = BTreeMap::<_, usize>::new();
         // The pipeline's own cluster writes the markers of the output and of the offsets concurrently.

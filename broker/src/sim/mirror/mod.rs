@@ -1,7 +1,9 @@
 //! The course of a run with two clusters: a mirror under faults on both sides, perhaps an unclean
-//! election at the source, and then a promotion with a return, or a failover with a resync of either side.
+//! election at the source, and then a promotion with a return, a failover with a resync of either
+//! side, or a source that deletes records before they are copied.
 
 mod clients;
+mod reader;
 mod site;
 
 use std::rc::Rc;
@@ -13,7 +15,8 @@ use serde_json::{Value, json};
 use tokio::task::{JoinSet, spawn_local};
 use tokio::time::sleep;
 
-use self::clients::{Clients, INPUT, Ledger, PARTITIONS};
+use self::clients::{Clients, INPUT, Ledger, OUTPUT, PARTITIONS};
+use self::reader::Reader;
 use self::site::{Site, partitions_in};
 use super::checks::{eventually, within};
 use super::client::{Client, TIMEOUT_MS, ensure};
@@ -53,7 +56,9 @@ pub(super) async fn two_clusters() -> usize {
     run.heal().await;
     run.mirror.await_state("copying").await;
     run.faults().await;
-    if random::one_in(2) {
+    if random::one_in(8) {
+        run.overtake(clients).await;
+    } else if random::one_in(2) {
         run.promote(clients).await;
         run.go_back().await;
     } else {
@@ -172,8 +177,49 @@ impl Run {
             Ok(())
         })
         .await;
+        let reader = Reader::at_end(&self.mirror, (UNCLEAN, 0)).await;
         self.mirror.resync(&[UNCLEAN]).await;
         self.await_equal((&self.source, &self.mirror)).await;
+        reader.check(&self.mirror).await;
+    }
+
+    /// Runs two faults, and returns when they have ended.
+    async fn two_faults(self: &Rc<Self>) {
+        let mut running = JoinSet::new();
+        (0..2).for_each(|_| drop(running.spawn_local(Rc::clone(self).fault())));
+        running.join_all().await;
+    }
+
+    /// The source deletes records that the copy lacks, often with the marker of an open transaction.
+    async fn overtake(self: &Rc<Self>, clients: Clients) {
+        tracing::info!("SIM overtake");
+        self.heal().await;
+        clients.await_pipeline().await;
+        random::pause(0..700).await;
+        let cut = self.disconnect();
+        clients.await_pipeline().await;
+        self.mirror.expect_truncation();
+        for place in [(OUTPUT, 0), (OUTPUT, 1)] {
+            eventually("no service", async || {
+                let start = self.source.delete_records(place).await?;
+                for site in [&self.source, &self.mirror] {
+                    site.starts.borrow_mut().insert(place, start);
+                }
+                Ok(())
+            })
+            .await;
+        }
+        drop(cut);
+        self.two_faults().await;
+        clients.stop().await;
+        self.await_copy(&self.source, &self.mirror).await;
+    }
+
+    async fn await_copy(&self, original: &Site, copy: &Site) {
+        self.heal().await;
+        copy.await_state("copying").await;
+        self.await_equal((original, copy)).await;
+        copy.await_equal_replicas().await;
     }
 
     async fn await_equal(&self, (original, copy): (&Site, &Site)) {
@@ -256,7 +302,9 @@ impl Run {
         self.mirror.insist(json!({"op": "return", "is_final": true})).await;
         self.faults().await;
         self.heal().await;
-        self.mirror.await_state("copying").await;
+        if !self.await_return().await {
+            return self.cancel_return().await;
+        }
         self.await_equal((&self.mirror, &self.source)).await;
         let clients = Clients::start(&self.source, &self.ledger);
         clients.await_pipeline().await;
@@ -264,6 +312,39 @@ impl Run {
         self.await_equal((&self.source, &self.mirror)).await;
         eventually("no service", async || clients::check_pipeline(&self.source, true).await).await;
         assert_eq!(self.ledger.missing_in(&self.source).await, [], "a return loses records");
+    }
+
+    /// False if the return has stopped. That needs a marker which the source's coordinator has
+    /// written twice after a failure, as Kafka's does.
+    async fn await_return(&self) -> bool {
+        let mut has_returned = false;
+        eventually("the return neither ends nor has a reason to stop", async || {
+            let status = self.mirror.status().await?;
+            has_returned = partitions_in(&status).all(|(_, it)| it["state"] == "copying");
+            let mut is_explained = has_returned;
+            for (topic, it) in partitions_in(&status).filter(|(_, it)| it["state"] == "stopped") {
+                let place = (OUTPUT, it["partition"].as_i64().ok_or("no index")?.try_into()?);
+                let cut = it["cut"].as_i64().ok_or("no cut")?;
+                is_explained = topic == OUTPUT && self.source.has_double_marker(place, cut).await?;
+                ensure!(is_explained, "{status}");
+            }
+            ensure!(is_explained, "{status}");
+            Ok(())
+        })
+        .await;
+        has_returned
+    }
+
+    /// The operator stays, and has lost nothing.
+    async fn cancel_return(&self) {
+        tracing::info!("SIM cancelled return");
+        self.mirror.insist(json!({"op": "cancel_return"})).await;
+        self.mirror.await_state("writable").await;
+        let clients = Clients::start(&self.mirror, &self.ledger);
+        clients.await_pipeline().await;
+        clients.stop().await;
+        eventually("no service", async || clients::check_pipeline(&self.mirror, true).await).await;
+        assert_eq!(self.ledger.missing_in(&self.mirror).await, [], "a return loses records");
     }
 
     async fn fail_over(self: &Rc<Self>, clients: Clients) {
@@ -320,15 +401,20 @@ impl Run {
     /// After a failover, `copy` sets its tail aside and follows `original`.
     async fn follow(self: &Rc<Self>, original: &Rc<Site>, copy: &Site) {
         tracing::info!("SIM resync");
-        copy.resync(&[INPUT, clients::OUTPUT, UNCLEAN]).await;
+        let reader = Reader::at_end(copy, (INPUT, 0)).await;
+        copy.resync(&[INPUT, OUTPUT, UNCLEAN]).await;
         let clients = Clients::start(original, &Rc::default());
-        let mut running = JoinSet::new();
-        (0..2).for_each(|_| drop(running.spawn_local(Rc::clone(self).fault())));
-        running.join_all().await;
+        if random::one_in(4) {
+            // The operator changes their mind at any step of the resync.
+            random::pause(0..3000).await;
+            copy.insist(json!({"op": "failover"})).await;
+            copy.await_state("writable").await;
+            reader.check(copy).await;
+            copy.resync(&[INPUT, OUTPUT, UNCLEAN]).await;
+        }
+        self.two_faults().await;
         clients.stop().await;
-        self.heal().await;
-        copy.await_state("copying").await;
-        self.await_equal((original, copy)).await;
-        copy.await_equal_replicas().await;
+        self.await_copy(original, copy).await;
+        reader.check(copy).await;
     }
 }

@@ -1,12 +1,19 @@
 //! One of the two clusters, as its operator and its consumers see it.
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::path::Path;
 use std::rc::Rc;
 
 use bytes::Bytes;
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
-use kafka_protocol::messages::{CreateTopicsRequest, DescribeClusterRequest, TopicName};
+use kafka_protocol::messages::delete_records_request::{
+    DeleteRecordsPartition, DeleteRecordsTopic,
+};
+use kafka_protocol::messages::{
+    CreateTopicsRequest, DeleteRecordsRequest, DescribeClusterRequest, TopicName,
+};
 use kelda_client::client::text;
 use kelda_client::report::MIRROR_TAG;
 use protocol_compat::ErrorCode;
@@ -38,6 +45,8 @@ pub(super) struct Entry {
 pub(super) struct Site {
     pub(super) cluster: Rc<Cluster>,
     number: u8,
+    /// The offsets below which an operator has deleted records.
+    pub(super) starts: RefCell<BTreeMap<Place, i64>>,
 }
 
 /// The partitions in a link's status, with their topics.
@@ -53,6 +62,7 @@ impl Site {
     pub(super) fn start(number: u8, other: u8) -> Rc<Self> {
         let settings = [
             "kelda.mirror.dir=/".to_owned(),
+            format!("kelda.cores={}", random::pick(&[1, 1, 1, 2, 2, 3])),
             format!("kelda.cluster.id={number}kU3OEVBNTcwNTJENDM2Qg"),
         ];
         let cluster = Cluster::untiered_site(number, &settings);
@@ -65,7 +75,7 @@ impl Site {
             file.write_all_at(std::slice::from_ref(&content), 0).expect("a working disk");
             file.sync_data().and_then(|()| disk.sync_dir(Path::new("/"))).expect("a working disk");
         }
-        Rc::new(Self { cluster, number })
+        Rc::new(Self { cluster, number, starts: RefCell::default() })
     }
 
     pub(super) fn machines(&self) -> RangeInclusive<u8> {
@@ -126,8 +136,26 @@ impl Site {
     }
 
     /// The followers report the truncation of committed records.
-    pub(super) async fn resync(&self, topics: &[&str]) {
+    pub(super) fn expect_truncation(&self) {
         self.cluster.nodes.iter().for_each(|node| node.machine.was_damaged.set(true));
+    }
+
+    /// Deletes all records of a partition, and returns its new log start offset.
+    pub(super) async fn delete_records(&self, place: Place) -> Outcome<i64> {
+        let partition = DeleteRecordsPartition::default().with_partition_index(place.1);
+        let topic = DeleteRecordsTopic::default()
+            .with_name(TopicName(text(place.0)))
+            .with_partitions(vec![partition.with_offset(-1)]);
+        let request =
+            DeleteRecordsRequest::default().with_topics(vec![topic]).with_timeout_ms(TIMEOUT_MS);
+        let response = self.client().call(self.leader(place)?.0, 2, &request).await?;
+        let response = &response.topics[0].partitions[0];
+        check(response.error_code, &[])?;
+        Ok(response.low_watermark)
+    }
+
+    pub(super) async fn resync(&self, topics: &[&str]) {
+        self.expect_truncation();
         self.insist(json!({"op": "resync", "topics": topics})).await;
     }
 
@@ -167,7 +195,8 @@ impl Site {
     /// The records of one replica below its last stable offset, that offset, and its high watermark.
     async fn read(&self, place: Place, from: Option<BrokerId>) -> Outcome<(Vec<Entry>, i64, i64)> {
         let (leader, key, epoch) = self.leader(place)?;
-        let (mut client, mut entries, mut offset) = (self.client(), Vec::new(), 0);
+        let (mut client, mut entries) = (self.client(), Vec::new());
+        let mut offset = self.starts.borrow().get(&place).copied().unwrap_or(0);
         loop {
             let fetched = client.fetch(from.unwrap_or(leader), key, epoch, offset).await?;
             let records = fetched.records.into_iter();
@@ -200,6 +229,13 @@ impl Site {
         eventually("a log cannot be read", async || self.try_log(place).await.map(|it| log = it))
             .await;
         log
+    }
+
+    /// Whether a marker at or after `from` directly follows another.
+    pub(super) async fn has_double_marker(&self, place: Place, from: i64) -> Outcome<bool> {
+        let (entries, stable, _) = self.read(place, None).await?;
+        let is_marker = |offset| entries.iter().all(|it| it.offset != offset);
+        Ok((from.max(1)..stable).any(|offset| is_marker(offset - 1) && is_marker(offset)))
     }
 
     pub(super) async fn ends(&self) -> Vec<i64> {

@@ -1,6 +1,5 @@
 //! `kelda mirror`. The brokers do the work, so an interrupted command leaves its operation running.
 
-mod groups;
 mod operations;
 mod print;
 pub(crate) mod status;
@@ -55,7 +54,7 @@ enum Action {
         #[arg(long, value_name = "ID", allow_hyphen_values = true)]
         cluster_id: Option<String>,
     },
-    /// Stop all requests to the source, and cancel a promotion.
+    /// Stop all requests to the source, and cancel a promotion or a verification.
     Pause(Named),
     /// Continue after a pause or a restore.
     Resume(Named),
@@ -207,8 +206,13 @@ impl Session {
     }
 
     fn status(&mut self) -> Result<MirrorStatus, CliError> {
-        let name = self.name.clone();
-        let json = self.cluster.persist(|it| Ok(status::fetch(it.bootstrap()?, Some(&name))?))?;
+        self.query_status(false)
+    }
+
+    /// With `refresh`, a later status has newer metadata of the source.
+    fn query_status(&mut self, refresh: bool) -> Result<MirrorStatus, CliError> {
+        let query = json!({"op": "status", "name": self.name, "refresh": refresh});
+        let json = self.cluster.persist(|it| Ok(report::mirror(it.bootstrap()?, &query)?))?;
         status::parse(json)?.pop().ok_or_else(|| self.not_found())
     }
 

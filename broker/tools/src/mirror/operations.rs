@@ -81,6 +81,7 @@ impl Session {
 
     pub(super) fn await_copy(&mut self) -> Result<(), CliError> {
         let start = Instant::now();
+        self.query_status(true)?;
         let status = self.follow("Copying", |status| {
             let age_ms = u64::try_from(start.elapsed().as_millis()).unwrap_or(u64::MAX);
             let is_since = |ms: Option<u64>| ms.is_some_and(|ms| ms <= age_ms);
@@ -88,10 +89,11 @@ impl Session {
                 status.partitions().filter(|(topic, _)| topic.phase.is_copying()).all(|(_, it)| {
                     it.state == "stopped" || it.state == "copying" && is_since(it.lag_ms)
                 });
-            // A round of offsets also waits for the topics that have yet to be created.
             let is_stopped = status.partitions().any(|(_, it)| it.state == "stopped");
-            let has_topics =
-                !status.topics.is_empty() || !status.conflicts.is_empty() || age_ms > 10_000;
+            // A topic that cannot be created is among the problems.
+            let has_topics = status.has_failed_over
+                || is_since(status.contact_age_ms)
+                    && (!status.lacks_partitions || status.has_problem_with("topic "));
             let is_done =
                 is_current && has_topics && (is_stopped || is_since(status.offsets_age_ms));
             (!is_done).then(|| status.lag())
@@ -105,6 +107,10 @@ impl Session {
             |it: &MirrorStatus| it.partitions().filter_map(|(_, it)| it.unverified).sum();
         let status = self.follow("Verifying", |it| it.is_verifying.then(|| unverified(it)))?;
         Self::check_running(&status, |_| true)?;
+        if status.is_verification_cancelled {
+            let reason = "a pause or a failover has cancelled the verification";
+            return Err(CliError::Failed(reason.to_owned()));
+        }
         let count = status.partitions().filter(|(topic, _)| topic.phase.is_copying()).count();
         say!(
             "Verified {}: the source has no other record at any offset of the local logs.",
@@ -244,8 +250,7 @@ impl Session {
             return Ok(());
         }
         let names = BTreeSet::from_iter(rows.iter().map(|row| row[0].as_str()));
-        let mut groups = self.idle_groups(&before, &names)?;
-        self.rewind(&mut groups, &before, |it| it.cut)?;
+        self.check_idle_groups(&names)?;
         self.change(&json!({"op": "resync", "topics": names}))?;
         let status = self.follow("Resyncing", |status| {
             let mut own =
@@ -253,20 +258,27 @@ impl Session {
             own.any(|(_, it)| !["copying", "stopped"].contains(&it.state.as_str()))
                 .then(|| status.lag())
         })?;
-        if !groups.is_empty() {
-            eprintln!(
-                "kelda: do not interrupt this command: it has yet to move the offsets of local groups back"
-            );
-            // Only then is it known which groups follow the source.
-            self.await_copy()?;
-            let status = self.status()?;
-            self.rewind(&mut groups, &status, |it| it.copied_from)?;
-        }
         Self::check_running(&status, |name| names.contains(name))?;
         say!(
             "Resynced {}. `kelda log set-aside` lists what each broker has set aside.",
             counted(names.len(), "topic")
         );
+        Ok(())
+    }
+
+    /// The brokers cannot move a group back while it has members.
+    fn check_idle_groups(&mut self, topics: &BTreeSet<&str>) -> Result<(), CliError> {
+        for group in self.cluster.list()? {
+            if group.kind != "share"
+                && !["Empty", "Dead"].contains(&group.state.as_str())
+                && self.cluster.offsets(&group.id)?.keys().any(|it| topics.contains(it.0.as_str()))
+            {
+                return Err(CliError::Failed(format!(
+                    "group {} still consumes these topics here: stop its members first",
+                    group.id
+                )));
+            }
+        }
         Ok(())
     }
 

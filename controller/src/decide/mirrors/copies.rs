@@ -16,7 +16,7 @@ use crate::decide::{acls, configs, partitions, text, topics};
 use crate::error::RequestError;
 use crate::image::TopicImage;
 use crate::image::configs::ConfigResourceKind;
-use crate::mirror::{self, MirroredTopic, Phase, ReturnProducer, StopCause};
+use crate::mirror::{self, MirroredTopic, Phase, ReturnProducer, Rewind, StopCause};
 use crate::records::MetadataRecord;
 use crate::records::metadata::{ConfigRecord, RemoveAccessControlEntryRecord};
 
@@ -43,6 +43,10 @@ pub(super) struct NoteChange {
     partition: i32,
     leader_epoch: i32,
     stopped: Option<(StopCause, String)>,
+    #[serde(default)]
+    needs_resync: bool,
+    /// The offset from which the resync must replace the records.
+    rewind_to: Option<i64>,
     #[serde(default)]
     is_resynced: bool,
     /// A new producer, with the number of those before it.
@@ -224,6 +228,17 @@ impl Editor<'_, '_> {
             // The new epoch also makes the followers forget the high watermark of the removed records.
             self.raise_partition(topic, index, change.leader_epoch.saturating_add(1));
             return self.remove(&key);
+        }
+        if change.needs_resync && !note.needs_resync {
+            // Followers notice a truncation only in a new epoch.
+            self.raise_partition(topic, index, change.leader_epoch.saturating_add(1));
+            note.needs_resync = true;
+        }
+        if let Some(offset) = change.rewind_to
+            && note.needs_resync
+            && note.rewind.is_none_or(|it| it.offset > offset)
+        {
+            note.rewind = Some(Rewind { offset, pending_id: Some(self.context.next_offset) });
         }
         if let Some((cause, reason)) = change.stopped {
             note.stopped

@@ -65,6 +65,10 @@ enum Change {
     Verified {
         id: i64,
     },
+    /// All coordinators have applied the rewinds up to this id.
+    Rewound {
+        id: i64,
+    },
     Outage {
         outage: Option<Outage>,
     },
@@ -154,11 +158,12 @@ impl Editor<'_, '_> {
             Change::Resync { topics } => self.resync(&topics)?,
             Change::Return { is_final } => self.start_return(is_final)?,
             Change::CancelReturn => self.cancel_return(),
-            Change::Verify => self.link.verification = Some(self.context.next_offset),
+            Change::Verify => self.verify()?,
             Change::Promoted { id } => self.end_promotion(id, None),
             Change::NotPromoted { id, reason } => self.end_promotion(id, Some(reason)),
             Change::Returned { epoch } => self.end_return(epoch),
             Change::Verified { id } => drop(self.link.verification.take_if(|it| *it == id)),
+            Change::Rewound { id } => self.end_rewinds(id),
             Change::Outage { outage } => self.link.outage = outage,
             Change::Topics { cluster_id, topics } => self.follow_topics(cluster_id, &topics)?,
             Change::Notes { notes } => notes.into_iter().for_each(|note| self.change_note(note)),
@@ -207,8 +212,11 @@ impl Editor<'_, '_> {
         if self.link.settings.keep && !before.keep {
             self.lift_retention();
         }
-        if let Some(promotion) = self.link.promotion.filter(|_| self.link.settings.paused) {
-            self.end_promotion(promotion.id, Some("the mirror was paused".to_owned()));
+        if self.link.settings.paused {
+            self.cancel_verification();
+            if let Some(promotion) = self.link.promotion {
+                self.end_promotion(promotion.id, Some("the mirror was paused".to_owned()));
+            }
         }
         Ok(())
     }

@@ -10,7 +10,9 @@ use super::{Decided, Editor, invalid, note_key, note_removals};
 use crate::error::RequestError;
 use crate::history;
 use crate::image::{PartitionImage, TopicImage, snapshot_io};
-use crate::mirror::{self, GroupHome, MirroredTopic, PartitionNote, Phase, Promotion, StopCause};
+use crate::mirror::{
+    self, GroupHome, MirroredTopic, PartitionNote, Phase, Promotion, Rewind, StopCause,
+};
 
 const REASON_CHARS_MAX: usize = 2_000;
 
@@ -63,15 +65,29 @@ impl Editor<'_, '_> {
         self.records.extend(note_removals(self.context.image, id));
     }
 
-    fn check_idle(&self) -> Decided {
-        let name = self.name;
+    fn check_resumed(&self) -> Decided {
         if self.link.settings.paused {
-            Err(invalid(format!("Mirror {name} is paused: resume it first.")))
-        } else if self.link.promotion.is_some() {
-            Err(invalid(format!("Mirror {name} is being promoted.")))
-        } else {
-            Ok(())
+            return Err(invalid(format!("Mirror {} is paused: resume it first.", self.name)));
         }
+        Ok(())
+    }
+
+    fn check_idle(&self) -> Decided {
+        if self.link.promotion.is_some() {
+            return Err(invalid(format!("Mirror {} is being promoted.", self.name)));
+        }
+        self.check_resumed()
+    }
+
+    pub(super) fn verify(&mut self) -> Decided {
+        self.check_resumed()?;
+        self.link.verification = Some(self.context.next_offset);
+        self.link.is_verification_cancelled = false;
+        Ok(())
+    }
+
+    pub(super) fn cancel_verification(&mut self) {
+        self.link.is_verification_cancelled |= self.link.verification.take().is_some();
     }
 
     pub(super) fn promote(
@@ -97,13 +113,14 @@ impl Editor<'_, '_> {
             self.set_topic(id, &MirroredTopic { phase: Phase::Promoting, ..topic });
         }
         let (id, is_whole) = (self.context.next_offset, names.is_none());
-        self.link.promotion = Some(Promotion { id, quiet_ms, timeout_ms, is_whole });
+        self.link.promotion = Some(Promotion { id, first_id: id, quiet_ms, timeout_ms, is_whole });
         self.link.promotion_failure = None;
         Ok(())
     }
 
     pub(super) fn end_promotion(&mut self, id: i64, failure: Option<String>) {
-        let Some(promotion) = self.link.promotion.take_if(|it| it.id == id) else { return };
+        let is_meant = |it: &mut Promotion| it.id == id || it.first_id == id && failure.is_some();
+        let Some(promotion) = self.link.promotion.take_if(is_meant) else { return };
         for (id, topic) in self.topics_in(|phase| phase == Phase::Promoting) {
             match failure {
                 Some(_) => self.set_topic(id, &MirroredTopic { phase: Phase::Mirroring, ..topic }),
@@ -141,7 +158,7 @@ impl Editor<'_, '_> {
             self.link.promotion_failure = Some("a failover has replaced it".to_owned());
         }
         (self.link.is_closed, self.link.has_failed_over) = (true, true);
-        self.link.verification = None;
+        self.cancel_verification();
     }
 
     pub(super) fn resync(&mut self, names: &[String]) -> Decided {
@@ -213,6 +230,19 @@ impl Editor<'_, '_> {
             returned_epoch: if was_writing_back { epoch } else { returned_epoch },
         };
         self.set_topic(id, &topic);
+    }
+
+    pub(super) fn end_rewinds(&mut self, last_id: i64) {
+        let image = self.context.image;
+        for (id, _) in self.topics_in(Phase::is_copying) {
+            for (index, rewind) in mirror::rewinds(image, id) {
+                if rewind.pending_id.is_some_and(|it| it <= last_id) {
+                    let rewind = Some(Rewind { pending_id: None, ..rewind });
+                    let note = PartitionNote { rewind, ..mirror::note(image, id, index) };
+                    self.set(&note_key(id, index), &note);
+                }
+            }
+        }
     }
 
     pub(super) fn start_return(&mut self, is_final: bool) -> Decided {

@@ -115,6 +115,38 @@ fn a_stop_from_before_a_resync_is_ignored() {
 }
 
 #[test]
+fn only_the_rewinds_that_the_coordinators_have_seen_end() {
+    let mut bed = mirroring();
+    let id = bed.image().topics().by_name("t").expect("a topic").id();
+    let note = |bed: &mut Bed, field: &str, value: Value| {
+        let note = json!({"topic": id.to_string(), "partition": 0, field: value,
+            "leader_epoch": bed.partition("t", 0).leader_epoch.0});
+        change(bed, json!({"op": "notes", "notes": [note]})).expect("noted");
+        mirror::rewinds(bed.image(), id).pop().map(|(_, it)| (it.offset, it.pending_id))
+    };
+    assert_eq!(note(&mut bed, "rewind_to", 9.into()), None);
+    note(&mut bed, "needs_resync", true.into());
+    assert_eq!(bed.partition("t", 0).leader_epoch.0, topic(&bed).epoch + 1);
+    let (_, first) = note(&mut bed, "rewind_to", 9.into()).expect("a rewind");
+    let (_, second) = note(&mut bed, "rewind_to", 5.into()).expect("a rewind");
+    for (ended, pending) in [(first, second), (second, None)] {
+        change(&mut bed, json!({"op": "rewound", "id": ended})).expect("ended");
+        assert_eq!(note(&mut bed, "rewind_to", 7.into()), Some((5, pending)));
+    }
+    assert_eq!(note(&mut bed, "is_resynced", true.into()), None);
+}
+
+#[test]
+fn a_pause_cancels_a_verification() {
+    let mut bed = mirroring();
+    change(&mut bed, json!({"op": "verify"})).expect("started");
+    change(&mut bed, json!({"op": "alter", "settings": {"paused": true}})).expect("paused");
+    assert!(change(&mut bed, json!({"op": "verify"})).is_err());
+    let link = mirror::link(bed.image(), "old").expect("a link");
+    assert_eq!((link.verification, link.is_verification_cancelled), (None, true));
+}
+
+#[test]
 fn bad_changes_are_refused() {
     let mut bed = mirroring();
     for bad in [
@@ -172,6 +204,9 @@ fn a_new_topic_joins_a_promotion_and_a_pause_cancels_it() {
     change(&mut bed, new).expect("created");
     change(&mut bed, json!({"op": "promoted", "id": id})).expect("ignored");
     assert_eq!(phases(&bed), [Phase::Promoting; 2]);
+    change(&mut bed, json!({"op": "not_promoted", "id": id, "reason": "r"})).expect("ended");
+    assert_eq!(phases(&bed), [Phase::Mirroring; 2]);
+    change(&mut bed, json!({"op": "promote", "quiet_ms": 1, "timeout_ms": 1})).expect("started");
     change(&mut bed, json!({"op": "alter", "settings": {"paused": true}})).expect("paused");
     assert_eq!(phases(&bed), [Phase::Mirroring; 2]);
 }
