@@ -27,6 +27,49 @@ fn a_resync_removes_only_the_drill_and_moves_its_groups_back() {
 }
 
 #[test]
+fn a_resync_moves_groups_back_without_its_command_and_across_a_crash() {
+    let (source, mut mirror) = pair(&["orders"]);
+    write(&source, "orders", &["a", "b"]);
+    mirror.run("mirror create old");
+    mirror.await_copy();
+    source.run("topic delete orders");
+    create_named(&mut source.client(), "orders", 1, &[]);
+    write(&source, "orders", &["x", "y", "z"]);
+    mirror.await_status("orders-0 stopped");
+    commit(&mirror, "local", 2);
+    let change = serde_json::json!({"op": "resync", "topics": ["orders"]});
+    let response = mirror.client().call(1, &controller::mirror::request("old", &change));
+    assert_eq!(response.responses[0].error_code, 0);
+    mirror.broker.kill();
+    mirror.broker.start_again();
+    mirror.await_copy();
+    assert_eq!(mirror.client().read_committed("orders", 0), ["x", "y", "z"]);
+    assert_eq!(offset_of(&mirror, "local"), Some(0));
+}
+
+#[test]
+fn a_promotion_gives_up_although_new_topics_keep_joining_it() {
+    let (source, mirror) = pair(&["orders"]);
+    let mut open = Transactional::new(&mut source.client(), "open", Generation::Second);
+    open.write(&mut source.client(), "orders", 0, "never committed");
+    mirror.run("mirror create old");
+    mirror.await_copy();
+    let change = serde_json::json!({"op": "promote", "quiet_ms": 100, "timeout_ms": 5_000});
+    let response = mirror.client().call(1, &controller::mirror::request("old", &change));
+    assert_eq!(response.responses[0].error_code, 0);
+    let mut count = 0;
+    let has_ended = wait_for(LIMIT, || {
+        let status = mirror.status();
+        if status["topics"].as_array().is_some_and(|it| it.len() > count) {
+            count += 1;
+            create_named(&mut source.client(), &format!("new-{count}"), 1, &[]);
+        }
+        status["promotion_failure"].is_string().then_some(())
+    });
+    assert!(has_ended.is_some());
+}
+
+#[test]
 fn a_marker_that_retention_takes_leaves_no_open_transaction() {
     let (source, mirror) = pair(&["orders"]);
     let mut open = Transactional::new(&mut source.client(), "open", Generation::Second);

@@ -11,12 +11,13 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use integration::harness::{
     Broker, Kind, Program, free_port_pair, kafka_script, repository, run, spawn_bound, wait_for,
 };
-use integration::wire::Client;
 use integration::wire::batch::{Batch, Record, now_ms};
 use integration::wire::requests::produce_request;
+use integration::wire::{Client, await_leaders};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
+use super::life::{commit, offset_of, pair, write};
 use super::{LIMIT, Site, kelda, succeed};
 
 const LINES: &str = "application-lines";
@@ -319,4 +320,29 @@ fn applications_move_with_exact_results_and_return() {
         });
         println!("Kafka {version}: {} lines", load.switch(None));
     }
+}
+
+#[test]
+fn kafka_opens_the_data_of_a_mirror_and_kelda_then_continues() {
+    let (source, mut mirror) = pair(&["orders"]);
+    write(&source, "orders", &["deleted", "a", "b"]);
+    assert_eq!(source.client().delete_records("orders", 0, 1), (0, 1));
+    commit(&source, "readers", 2);
+    mirror.run("mirror create old");
+    mirror.await_copy();
+    let values = |site: &Site| {
+        let records = site.client().read_all("orders", 0, 1).1.into_iter();
+        Vec::from_iter(records.map(|it| (it.offset, it.value)))
+    };
+    for kind in [Kind::Kafka, Kind::Kelda] {
+        mirror.broker.stop();
+        mirror.broker.become_kind(kind);
+        mirror.broker.start_again();
+        await_leaders(&mut mirror.client(), "orders", 1);
+        assert_eq!(values(&mirror), values(&source));
+        assert_eq!(offset_of(&mirror, "readers"), Some(2));
+    }
+    write(&source, "orders", &["c"]);
+    mirror.await_copy();
+    assert_eq!((values(&mirror), values(&source).len()), (values(&source), 3));
 }

@@ -91,8 +91,8 @@ fn a_copy_follows_its_source_and_is_read_only() {
 
     source.run("topic alter orders --partitions 3 --config max.message.bytes=12345");
     create_named(&mut source.client(), "orders-new", 1, &[]);
-    mirror.await_status("3 copying");
-    mirror.await_status("orders-new");
+    let said = mirror.run("mirror status old --wait");
+    assert!(said.contains("3 copying") && said.contains("orders-new"), "{said}");
     assert!(
         wait_for(LIMIT, || mirror.run("topic describe orders").contains("12345").then_some(()))
             .is_some()
@@ -104,6 +104,15 @@ fn a_copy_follows_its_source_and_is_read_only() {
         Scrape::parse(&http::get(&mirror.admin, "/metrics").expect("metrics").body).expect("valid");
     assert_eq!(scrape.value(r#"kelda_mirror_lag_records{mirror="old",topic="orders"}"#), Some(0.0));
     assert_eq!(scrape.value(r#"kelda_mirror_partitions{mirror="old",state="copying"}"#), Some(4.0));
+    for (series, is_zero) in [
+        (r#"kelda_mirror_lag_seconds{mirror="old",topic="orders"}"#, None),
+        (r#"kelda_mirror_fetched_bytes_total{mirror="old"}"#, Some(false)),
+        (r#"kelda_mirror_late_records{mirror="old"}"#, Some(true)),
+        (r#"kelda_mirror_problems{mirror="old"}"#, None),
+    ] {
+        let value = scrape.value(series).expect(series);
+        assert!(is_zero.is_none_or(|it| it == (value == 0.0)), "{series} {value}");
+    }
     assert!(
         super::text(&super::kelda(&mirror.address(), "doctor"))
             .contains("mirror old lags by 0 records")

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 
 use anyhow::Result;
 use bytes::Bytes;
-use integration::harness::Broker;
+use integration::harness::{Broker, wait_for};
 use integration::wire::batch::{self, Batch, Record};
 use integration::wire::create_named;
 use kafka_protocol::messages::{
@@ -17,7 +17,7 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::{Decodable, Encodable};
 use protocol_compat::ErrorCode;
 
-use super::{Site, committed};
+use super::{LIMIT, Site, committed};
 
 /// The newest version of some APIs. None is flexible.
 const VERSIONS: [(i16, i16); 5] = [(1, 5), (2, 2), (3, 5), (10, 1), (32, 2)];
@@ -28,6 +28,8 @@ const HUGE_COUNT: u8 = 2;
 const BAD_CRC: u8 = 3;
 const BAD_OFFSET: u8 = 4;
 const BAD_START: u8 = 5;
+/// Partition 1 has no batch, as after the compaction of an old message format.
+const EMPTY_TAIL: u8 = 6;
 
 fn read_frame(stream: &mut TcpStream) -> Result<Vec<u8>> {
     let mut size = [0; 4];
@@ -76,6 +78,7 @@ fn serve(mut client: TcpStream, broker: &str, port: u16, mood: &AtomicU8) -> Res
             1 => change(&mut frame, version, |it: &mut FetchResponse| {
                 for data in it.responses.iter_mut().flat_map(|it| &mut it.partitions) {
                     data.records = data.records.as_ref().map(|it| merged(it, mood));
+                    data.records.take_if(|_| mood == EMPTY_TAIL && data.partition_index == 1);
                     data.log_start_offset += i64::from(mood == BAD_START) << 40;
                 }
             })?,
@@ -90,12 +93,14 @@ fn serve(mut client: TcpStream, broker: &str, port: u16, mood: &AtomicU8) -> Res
                         .map_or(api.max_version, |it| it.1);
                 }
             })?,
-            32 => change(&mut frame, version, |it: &mut DescribeConfigsResponse| {
-                for result in &mut it.results {
-                    (result.error_code, result.configs) =
-                        (ErrorCode::TopicAuthorizationFailed.code(), Vec::new());
-                }
-            })?,
+            32 if mood != EMPTY_TAIL => {
+                change(&mut frame, version, |it: &mut DescribeConfigsResponse| {
+                    for result in &mut it.results {
+                        (result.error_code, result.configs) =
+                            (ErrorCode::TopicAuthorizationFailed.code(), Vec::new());
+                    }
+                })?
+            }
             _ => {}
         }
         write_frame(&mut client, &frame)?;
@@ -164,4 +169,23 @@ fn a_service_without_ids_epochs_or_configs_is_copied_and_cannot_harm_the_copy() 
     mirror.run("mirror resume old");
     mirror.await_status("stopped: the source has another record");
     assert_eq!(committed(&mut mirror.client(), "orders", 0), copy);
+}
+
+#[test]
+fn a_tail_without_batches_is_passed_beside_a_busy_partition() {
+    let (source, mirror) = (Broker::start(&[]), Site::start(&[]));
+    let (address, mood) = proxy(source.address());
+    mood.store(EMPTY_TAIL, Ordering::Relaxed);
+    mirror.point_at(&address, "");
+    let client = &mut source.connect();
+    create_named(client, "table", 2, &[("cleanup.policy", "compact")]);
+    let batch = || Batch::of(vec![Record::keyed("key", "value")]).bytes();
+    assert_eq!(client.produce("table", 1, batch()).error_code, 0);
+    mirror.run("mirror create old");
+    mirror.await_status("2 copying");
+    let is_passed = wait_for(LIMIT, || {
+        assert_eq!(client.produce("table", 0, batch()).error_code, 0);
+        (mirror.client().list_offset(7, "table", 1, -1).offset == 1).then_some(())
+    });
+    assert!(is_passed.is_some());
 }

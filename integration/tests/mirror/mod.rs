@@ -3,6 +3,8 @@
 mod access;
 mod drills;
 #[cfg(feature = "kafka")]
+mod features;
+#[cfg(feature = "kafka")]
 mod kafka;
 mod life;
 mod managed;

@@ -5,4 +5,4 @@ mod log;
 mod operator;
 mod restore;
 mod takeover;
-mod tiers;
+pub(crate) mod tiers;
