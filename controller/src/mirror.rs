@@ -323,14 +323,12 @@ pub fn note(image: &MetadataImage, id: TopicId, index: PartitionIndex) -> Partit
     get(image, &format!("{NOTE}{id}.{index}")).unwrap_or_default()
 }
 
-/// The rewinds in the notes on a topic's partitions.
+/// The partitions of a topic whose notes are not the default.
 #[must_use]
-pub fn rewinds(image: &MetadataImage, id: TopicId) -> Vec<(PartitionIndex, Rewind)> {
+pub fn notes(image: &MetadataImage, id: TopicId) -> Vec<(PartitionIndex, PartitionNote)> {
     let prefix = format!("{NOTE}{id}.");
-    let notes = entries::<PartitionNote>(image, &prefix);
-    notes
-        .filter_map(|(index, it)| Some((PartitionIndex(index.parse().ok()?), it.rewind?)))
-        .collect()
+    let notes = entries(image, &prefix);
+    notes.filter_map(|(index, it)| Some((PartitionIndex(index.parse().ok()?), it))).collect()
 }
 
 /// The link that has seen a group at its source, and the group's home.

@@ -519,7 +519,7 @@ pub(crate) async fn ask_filtered(
     let needs_stable =
         matches!(&request.body, GroupRequestBody::OffsetFetch(it) if it.require_stable);
     match shard_of(core, group) {
-        // A transactional pipeline would process its input again from an outdated offset.
+        // The consumer would process records again from an outdated offset, even in transactions.
         Some(partition) if needs_stable && may_be_replaced(core, partition) => {
             GroupShard::refuse(request, ErrorCode::NotCoordinator)
         }

@@ -81,6 +81,10 @@ pub(super) async fn visit_all(
             }
         };
         if rules.follower.is_none() {
+            if crate::mirror::is_resyncing(core, &partition) {
+                results.push(failed(ErrorCode::NotLeaderOrFollower));
+                continue;
+            }
             // A consumer takes the high watermark for the end. After a timeout it gets the old one.
             let _ = partition.high_watermark_known().await;
         }

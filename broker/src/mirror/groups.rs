@@ -73,26 +73,38 @@ fn is_held(core: &Core, group: &str) -> bool {
     true
 }
 
-fn own(body: GroupRequestBody) -> GroupRequest {
+pub(super) fn own(body: GroupRequestBody) -> GroupRequest {
     let context =
         RequestContext { api_version: 9, client_id: "kelda-mirror".into(), client_host: "".into() };
     GroupRequest { context, body }
 }
 
-fn failed(code: ErrorCode) -> String {
+pub(super) fn failed(code: ErrorCode) -> String {
     format!("the local coordinator responded with {}", code.name())
 }
 
-/// The groups in a partition of the offsets topic, and whether each has members.
+/// The groups with offsets in a partition of the offsets topic, and whether each has members.
 pub(super) async fn list(
     core: &Rc<Core>,
     shard: PartitionIndex,
+) -> Result<BTreeMap<String, bool>, String> {
+    list_kind(core, shard, false).await
+}
+
+/// As [`list`], or the share groups in their place.
+pub(super) async fn list_kind(
+    core: &Rc<Core>,
+    shard: PartitionIndex,
+    is_share: bool,
 ) -> Result<BTreeMap<String, bool>, String> {
     let request = own(GroupRequestBody::ListGroups(ListGroups::default()));
     let GroupResponse::ListGroups(groups) = host::ask_shard(core, shard, request).await else {
         return Err(failed(ErrorCode::UnknownServerError));
     };
-    let groups = groups.map_err(failed)?.into_iter().filter(|it| &*it.protocol_type != "share");
+    let groups = groups
+        .map_err(failed)?
+        .into_iter()
+        .filter(|it| (&*it.protocol_type == "share") == is_share);
     Ok(groups.map(|it| (it.group_id.to_string(), !["Empty", "Dead"].contains(&it.state))).collect())
 }
 

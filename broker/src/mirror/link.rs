@@ -158,8 +158,8 @@ impl LocalLink {
         let read = || {
             let (image, topics) = (core.image(), self.topics(core));
             let all = topics.iter().flat_map(|(name, (id, _))| {
-                let rewinds = mirror::rewinds(&image, *id).into_iter();
-                rewinds.map(|(index, rewind)| ((Arc::clone(name), index.0), rewind))
+                let notes = mirror::notes(&image, *id).into_iter().filter(|it| it.1.needs_resync);
+                notes.map(|(index, note)| ((Arc::clone(name), index.0), note.rewind))
             });
             Rc::new(Rewinds(all.collect()))
         };

@@ -57,6 +57,9 @@ pub(super) async fn run(core: Rc<Core>, link: Rc<LocalLink>) {
             end_verification(&core, &link, id).await;
         }
         note_outage(&core, &link).await;
+        let topics = link.topics(&core);
+        let is_cut = |name: &str| topics.get(name).is_some_and(|(_, it)| it.cut.is_some());
+        lock(&link.source.health).late_records.retain(|name, _| is_cut(name));
         if next_late_check <= Instant::now() {
             let _ = count_late_records(&core, &link).await;
             next_late_check = Instant::now()

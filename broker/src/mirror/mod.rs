@@ -113,6 +113,14 @@ pub(crate) fn topics_changed(core: &Rc<Core>, changes: &MirrorChanges) {
     }
 }
 
+/// Whether consumers must wait, because a resync is about to replace records that they would read.
+#[inline]
+pub(crate) fn is_resyncing(core: &Core, partition: &Partition) -> bool {
+    let Some(topic) = partition.topic.mirrored() else { return false };
+    let rewinds = core.mirrors.link(&topic.link).map(|link| link.rewinds(core));
+    rewinds.is_some_and(|it| it.0.contains_key(&(partition.topic.name.clone(), partition.index.0)))
+}
+
 pub(crate) fn became_leader(core: &Rc<Core>, partition: &Rc<Partition>) {
     partition::mirrored::end_source_producers(core, partition);
     assign_work(core, partition);

@@ -111,7 +111,12 @@ fn of_copier(core: &Core, link: &LocalLink, copier: &Copier, report: &mut Partit
 
 fn of_partition(core: &Core, link: &LocalLink, partition: &Partition) -> PartitionReport {
     let replica = partition.replica.borrow();
-    let log = replica.log();
+    let (log, topic) = (replica.log(), partition.topic.mirrored());
+    // The records of an earlier cut stay if a failover has ended their resync.
+    let is_noted = topic.as_ref().is_some_and(|it| it.phase == Phase::FailedOver)
+        || super::is_resyncing(core, partition);
+    let note = is_noted.then(|| mirror::note(&core.image(), partition.topic.id, partition.index));
+    let cut_epoch = note.and_then(|it| it.cut_epoch).or_else(|| Some(topic?.cut?.0));
     let mut report = PartitionReport {
         partition: partition.index.0,
         state: CopyState::Writable,
@@ -119,11 +124,7 @@ fn of_partition(core: &Core, link: &LocalLink, partition: &Partition) -> Partiti
         log_end: log.staged().0,
         high_watermark: log.high_watermark().0,
         last_stable: log.last_stable_offset().0,
-        cut: partition
-            .topic
-            .mirrored()
-            .and_then(|it| mirrored::cut_offset(log, &it))
-            .map(|it| it.0),
+        cut: cut_epoch.and_then(|it| mirrored::start_of_epoch(log, it)).map(|it| it.0),
         ..PartitionReport::default()
     };
     match link.work.borrow().get(&(partition.topic.id, partition.index)) {

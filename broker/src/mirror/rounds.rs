@@ -134,12 +134,14 @@ impl Rounds {
                 }
                 known.0 = offsets;
             }
+            // The next look repeats what fails here.
+            let _ = self.release_deleted(&ids, topics).await;
             self.moved_at = Instant::now();
         }
         let split =
             self.moved.iter().find(|(_, it)| it.1.is_some_and(|at| at.elapsed() < SPLIT_TIME));
         let problem = split.map(|(id, _)| {
-            format!("group {id} has moved here, but still commits at the source: both sides process its records")
+            format!("group {id} has moved here, but still commits at the source: both sides process its records. Stop it there, or stop and delete it here")
         });
         link.source.report(SPLIT_TASK, problem.map_or(Ok(()), Err));
     }
@@ -151,8 +153,11 @@ impl Rounds {
         let rewinds = self.link.rewinds(&self.core);
         if let Some(id) = rewinds.pending_id() {
             self.committed.clear();
-            rewind::apply(&self.core, &self.link, &rewinds, id).await?;
-            return Err("a resync is moving the groups back".to_owned());
+            let applied = rewind::apply(&self.core, &self.link, &rewinds, id).await;
+            if applied.is_err() {
+                self.register_new(&topics).await?;
+            }
+            return applied.and_then(|()| Err("a resync is moving the groups back".to_owned()));
         }
         self.watch_moved(&homes, &topics).await;
         self.committed.retain(|id, _| homes.get(id) == Some(&GroupHome::Source));
@@ -306,6 +311,28 @@ impl Rounds {
         Ok(())
     }
 
+    /// A group that is new at the source must not start here while the offsets wait.
+    async fn register_new(&mut self, topics: &LinkTopics) -> Result<(), String> {
+        let homes = self.homes();
+        let (mut new, _) = self.read_source(&homes, topics).await;
+        self.register(&mut new, &homes).await
+    }
+
+    /// Gives the groups that have moved here back to the source, if an operator has deleted them here.
+    async fn release_deleted(&self, moved: &[&String], topics: &LinkTopics) -> Result<(), String> {
+        if moved.is_empty() || !topics.values().all(|(_, it)| it.phase == Phase::Mirroring) {
+            return Ok(());
+        }
+        let (shards, mut local) = (host::shards(&self.core), BTreeMap::new());
+        for shard in &shards {
+            local.append(&mut groups::list(&self.core, *shard).await?);
+        }
+        let is_listed =
+            |id: &str| host::shard_of(&self.core, id).is_some_and(|it| shards.contains(&it));
+        let deleted = moved.iter().filter(|id| is_listed(id) && !local.contains_key(**id));
+        self.set_homes(&Vec::from_iter(deleted.map(|id| (id.as_str(), None)))).await
+    }
+
     /// Waits until the copies have all that the source had when the offsets were read.
     async fn await_records(
         &mut self,
@@ -354,10 +381,7 @@ impl Rounds {
                     return Err(behind);
                 }
                 link.source.report(TASK, Err(format!("group offsets wait for {behind}")));
-                // A group that is new at the source must not start here meanwhile.
-                let homes = self.homes();
-                let (mut new, _) = self.read_source(&homes, topics).await;
-                self.register(&mut new, &homes).await?;
+                self.register_new(topics).await?;
                 looked = Instant::now();
             }
             sleep((start.elapsed() / 2).clamp(INTERVAL_MIN / 2, INTERVAL) + size).await;

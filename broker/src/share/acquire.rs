@@ -71,6 +71,9 @@ impl Taken {
 fn place(core: &Core, topic: TopicId, index: PartitionIndex) -> Result<Rc<Partition>, ErrorCode> {
     let topic = core.partitions.topic_by_id(topic).ok_or(ErrorCode::UnknownTopicId)?;
     match topic.place(index) {
+        Place::Online(partition) if crate::mirror::is_resyncing(core, &partition) => {
+            Err(ErrorCode::NotLeaderOrFollower)
+        }
         Place::Online(partition) => Ok(partition),
         place => Err(place_error(&place)),
     }

@@ -1,12 +1,22 @@
 //! What a resync leaves of a drill, and what the source does meanwhile.
 
 use integration::harness::{retry_write, wait_for};
+use integration::wire::requests::text;
 use integration::wire::router::Router;
 use integration::wire::transactions::{Generation, Transactional};
 use integration::wire::{await_leaders, create_named};
+use kafka_protocol::messages::alter_share_group_offsets_request::{
+    AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
+};
+use kafka_protocol::messages::describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestGroup;
+use kafka_protocol::messages::{
+    AlterShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequest, GroupId, TopicName,
+};
+use protocol_compat::ErrorCode;
+use serde_json::{Value, json};
 
-use super::LIMIT;
 use super::life::{commit, offset_of, pair, write};
+use super::{LIMIT, Site};
 
 #[test]
 fn a_resync_removes_only_the_drill_and_moves_its_groups_back() {
@@ -17,13 +27,68 @@ fn a_resync_removes_only_the_drill_and_moves_its_groups_back() {
     mirror.run("mirror failover old --apply");
     write(&mirror, "orders", &["drill", "drill"]);
     commit(&mirror, "drill", 4);
+    set_share_start(&mirror, 4);
     // The two sides now have no offset in common.
     assert_eq!(source.client().delete_records("orders", 0, 2).0, 0);
     mirror.run("mirror resync old --topics .* --apply");
     write(&source, "orders", &["c"]);
     mirror.await_copy();
     assert_eq!(mirror.client().read_committed("orders", 0), ["a", "b", "c"]);
-    assert_eq!(offset_of(&mirror, "drill"), Some(2));
+    assert_eq!((offset_of(&mirror, "drill"), share_start(&mirror)), (Some(2), 2));
+}
+
+fn set_share_start(site: &Site, offset: i64) {
+    let partition = AlterShareGroupOffsetsRequestPartition::default().with_start_offset(offset);
+    let topic = AlterShareGroupOffsetsRequestTopic::default()
+        .with_topic_name(TopicName(text("orders")))
+        .with_partitions(vec![partition]);
+    let request = AlterShareGroupOffsetsRequest::default().with_group_id(GroupId(text("shared")));
+    let request = request.with_topics(vec![topic]);
+    let is_set = wait_for(LIMIT, || {
+        let response = site.client().call(0, &request);
+        (response.responses.first()?.partitions[0].error_code == 0).then_some(())
+    });
+    assert!(is_set.is_some());
+}
+
+fn share_start(site: &Site) -> i64 {
+    let group = DescribeShareGroupOffsetsRequestGroup::default().with_topics(None);
+    let request = DescribeShareGroupOffsetsRequest::default()
+        .with_groups(vec![group.with_group_id(GroupId(text("shared")))]);
+    site.client().call(0, &request).groups[0].topics[0].partitions[0].start_offset
+}
+
+#[test]
+fn a_resync_without_its_source_holds_consumers_and_a_failover_keeps_its_cut() {
+    let (mut source, mirror) = pair(&["orders"]);
+    write(&source, "orders", &["a"]);
+    mirror.run("mirror create old --keep");
+    mirror.await_copy();
+    source.broker.kill();
+    mirror.run("mirror failover old --apply");
+    write(&mirror, "orders", &["drill", "drill"]);
+    assert!(mirror.fail("mirror resync old --topics .* --apply", 1).contains("does not respond"));
+    start(&mirror, &json!({"op": "resync", "topics": ["orders"]}));
+    mirror.await_status("1 resyncing");
+    let code = mirror.client().fetch("orders", 0, 0).error_code;
+    assert_eq!(code, ErrorCode::NotLeaderOrFollower.code());
+    assert!(mirror.run("mirror failover old --apply").contains("A resync is unfinished"));
+    assert_eq!(mirror.client().read_committed("orders", 0).len(), 3);
+
+    // No comparison can find the drill's records any more.
+    source.broker.start_again();
+    await_leaders(&mut source.client(), "orders", 1);
+    write(&source, "orders", &["deleted", "deleted", "b"]);
+    assert_eq!(source.client().delete_records("orders", 0, 3).0, 0);
+    assert!(mirror.run("mirror resync old --topics .* --apply").contains("has written 2 records"));
+    mirror.await_copy();
+    assert_eq!(mirror.client().read_committed("orders", 0), ["a", "b"]);
+}
+
+/// Starts an operation without the command and its checks.
+fn start(site: &Site, change: &Value) {
+    let response = site.client().call(1, &controller::mirror::request("old", change));
+    assert_eq!(response.responses[0].error_code, 0);
 }
 
 #[test]
@@ -37,9 +102,7 @@ fn a_resync_moves_groups_back_without_its_command_and_across_a_crash() {
     write(&source, "orders", &["x", "y", "z"]);
     mirror.await_status("orders-0 stopped");
     commit(&mirror, "local", 2);
-    let change = serde_json::json!({"op": "resync", "topics": ["orders"]});
-    let response = mirror.client().call(1, &controller::mirror::request("old", &change));
-    assert_eq!(response.responses[0].error_code, 0);
+    start(&mirror, &json!({"op": "resync", "topics": ["orders"]}));
     mirror.broker.kill();
     mirror.broker.start_again();
     mirror.await_copy();
@@ -54,9 +117,7 @@ fn a_promotion_gives_up_although_new_topics_keep_joining_it() {
     open.write(&mut source.client(), "orders", 0, "never committed");
     mirror.run("mirror create old");
     mirror.await_copy();
-    let change = serde_json::json!({"op": "promote", "quiet_ms": 100, "timeout_ms": 5_000});
-    let response = mirror.client().call(1, &controller::mirror::request("old", &change));
-    assert_eq!(response.responses[0].error_code, 0);
+    start(&mirror, &json!({"op": "promote", "quiet_ms": 100, "timeout_ms": 5_000}));
     let mut count = 0;
     let has_ended = wait_for(LIMIT, || {
         let status = mirror.status();
@@ -112,4 +173,9 @@ fn only_a_commit_for_a_copy_moves_a_group_and_later_commits_at_the_source_are_re
             .then_some(())
     });
     assert!(is_reported.is_some());
+    commit(&source, "readers", 1);
+    mirror.run("group delete readers");
+    mirror.await_status("Groups at the source");
+    mirror.await_copy();
+    assert_eq!(offset_of(&mirror, "readers"), Some(1));
 }

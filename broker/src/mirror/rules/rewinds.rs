@@ -6,19 +6,23 @@ use controller::mirror::Rewind;
 
 use super::marks::Named;
 
-/// The rewinds of a link's partitions.
+/// The partitions of a link that are in a resync, with their rewinds once the leaders know them.
 #[derive(Debug, Default)]
-pub(crate) struct Rewinds(pub(crate) BTreeMap<Named, Rewind>);
+pub(crate) struct Rewinds(pub(crate) BTreeMap<Named, Option<Rewind>>);
 
 impl Rewinds {
     /// The id of the newest rewind that some coordinator may not have applied yet.
     pub(crate) fn pending_id(&self) -> Option<i64> {
-        self.0.values().filter_map(|it| it.pending_id).max()
+        self.0.values().flatten().filter_map(|it| it.pending_id).max()
+    }
+
+    pub(crate) fn limit(&self, partition: &Named) -> Option<i64> {
+        Some((*self.0.get(partition)?)?.offset)
     }
 
     /// The offset that must replace a group's, if the resync replaces records below that.
     pub(crate) fn lowered(&self, partition: &Named, offset: i64) -> Option<i64> {
-        self.0.get(partition).map(|it| it.offset).filter(|limit| *limit < offset)
+        self.limit(partition).filter(|limit| *limit < offset)
     }
 }
 

@@ -16,6 +16,8 @@ use crate::{counted, say};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const LINE_INTERVAL: Duration = Duration::from_secs(10);
+/// How long a resync waits for the source's metadata.
+const SOURCE_TIME: Duration = Duration::from_secs(15);
 /// How long a promotion waits for idle groups to move here.
 const GROUPS_TIME: Duration = Duration::from_secs(5);
 
@@ -141,7 +143,7 @@ impl Session {
             self.change(&json!({"op": "promote", "topics": topics, "quiet_ms": ms(quiet), "timeout_ms": ms(timeout)}))?;
         }
         eprintln!(
-            "kelda: the promotion continues without this command; `kelda mirror pause {}` cancels it",
+            "Promoting. Ctrl-C does not cancel this; `kelda mirror pause {}` does.",
             self.name
         );
         let status = self.follow("Promoting", |it| it.is_promoting.then(|| it.lag()))?;
@@ -176,6 +178,7 @@ impl Session {
             say!("No topic is being copied. A failover ends a return, and admits all groups.");
         }
         if is_copying
+            && !applies
             && before.contact_age_ms.is_some_and(|ms| ms < 10_000)
             && before.problems.is_empty()
             && !before.settings.paused
@@ -205,12 +208,21 @@ impl Session {
     }
 
     pub(super) fn resync(&mut self, topics: Option<&str>, applies: bool) -> Result<(), CliError> {
-        // A new mirror has not seen the source's topics yet.
         let start = Instant::now();
+        self.query_status(true)?;
+        let has_responded = |status: &MirrorStatus| {
+            status.contact_age_ms.is_some_and(|ms| u128::from(ms) <= start.elapsed().as_millis())
+        };
         let before = self.follow("Reading the source", |it| {
-            (it.topics.is_empty() && it.conflicts.is_empty() && start.elapsed() < LINE_INTERVAL)
-                .then_some(0)
+            // A new mirror has not seen the source's topics yet.
+            let is_known = has_responded(it) && !(it.topics.is_empty() && it.conflicts.is_empty());
+            (!is_known && start.elapsed() < SOURCE_TIME).then_some(0)
         })?;
+        if !has_responded(&before) {
+            print::lines("Problem", &before.problems());
+            let reason = "the source does not respond, so nothing has changed";
+            return Err(CliError::Failed(reason.to_owned()));
+        }
         let (is_selected, mut rows) = (matcher(topics)?, Vec::new());
         for topic in before.topics.iter().filter(|it| is_selected(&it.name)) {
             let stopped = topic
@@ -238,7 +250,9 @@ impl Session {
             conflicts.map(|it| vec![it.clone(), "it is a topic of this cluster".to_owned()]),
         );
         if rows.is_empty() {
-            say!("No topic needs a resync. --topics also selects promoted ones.");
+            say!(
+                "No topic needs a resync. --topics also selects those that were promoted or failed over."
+            );
             return Ok(());
         }
         table(&["TOPIC", "REASON"], &rows);
@@ -252,6 +266,10 @@ impl Session {
         let names = BTreeSet::from_iter(rows.iter().map(|row| row[0].as_str()));
         self.check_idle_groups(&names)?;
         self.change(&json!({"op": "resync", "topics": names}))?;
+        eprintln!(
+            "Resyncing. Ctrl-C does not cancel this; `kelda mirror failover {} --apply` does.",
+            self.name
+        );
         let status = self.follow("Resyncing", |status| {
             let mut own =
                 status.partitions().filter(|(topic, _)| names.contains(topic.name.as_str()));
@@ -266,13 +284,18 @@ impl Session {
         Ok(())
     }
 
-    /// The brokers cannot move a group back while it has members.
+    /// A member may have read records beyond its group's offsets, and would continue after them.
     fn check_idle_groups(&mut self, topics: &BTreeSet<&str>) -> Result<(), CliError> {
         for group in self.cluster.list()? {
-            if group.kind != "share"
-                && !["Empty", "Dead"].contains(&group.state.as_str())
-                && self.cluster.offsets(&group.id)?.keys().any(|it| topics.contains(it.0.as_str()))
-            {
+            if ["Empty", "Dead"].contains(&group.state.as_str()) {
+                continue;
+            }
+            let members = self.cluster.describe(&group.id)?.into_iter().flat_map(|it| it.members);
+            let mut places = Vec::from_iter(members.flat_map(|it| it.partitions));
+            if group.kind != "share" {
+                places.extend(self.cluster.offsets(&group.id)?.into_keys());
+            }
+            if places.iter().any(|(topic, _)| topics.contains(topic.as_str())) {
                 return Err(CliError::Failed(format!(
                     "group {} still consumes these topics here: stop its members first",
                     group.id

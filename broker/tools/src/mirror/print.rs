@@ -147,7 +147,7 @@ pub(super) fn loss(mirror: &MirrorStatus, unset: &[&str]) {
         let open = (it.last_stable < it.high_watermark).then(|| format!("from {}", it.last_stable));
         vec![
             format!("{}-{}", topic.name, it.partition),
-            number(is_known.then_some(it.high_watermark)),
+            number(is_known.then(|| it.cut.unwrap_or(it.high_watermark))),
             number(it.source_end),
             number(it.lag),
             seconds(it.lag_ms),
@@ -160,13 +160,22 @@ pub(super) fn loss(mirror: &MirrorStatus, unset: &[&str]) {
     );
     let known = mirror.lag().max(mirror.lag_at_outage.unwrap_or(0));
     say!(
-        "Every record from the cut on is lost: {} known, and all that the source has accepted since the time under BEHIND.",
+        "Every record from the cut on is lost: {} known, and all that the source has accepted within the time under BEHIND.",
         counted(known, "record")
     );
     if copied().any(|(_, it)| it.last_stable < it.high_watermark) {
         say!(
             "Transactions that are open at a cut are aborted there, even if another partition has their commit."
         );
+    }
+    if copied().any(|(_, it)| it.state == "resyncing") {
+        say!(
+            "A resync is unfinished: the records that it has not set aside yet stay, and the source lacks them."
+        );
+    }
+    let moved = mirror.groups_at("here");
+    if !moved.is_empty() {
+        say!("These groups have moved here, and keep their own offsets: {}", some_of(&moved));
     }
     if !unset.is_empty() {
         say!(

@@ -62,7 +62,15 @@ impl Editor<'_, '_> {
         let epoch = self.raise(id);
         let cut = Some((epoch, self.now_ms));
         self.set_topic(id, &MirroredTopic { phase, epoch, cut, ..topic });
-        self.records.extend(note_removals(self.context.image, id));
+        for (index, note) in mirror::notes(self.context.image, id) {
+            // The next resync must also remove what an unfinished one has left.
+            let PartitionNote { cut_epoch, needs_new_copy, .. } = note;
+            let kept = PartitionNote { cut_epoch, needs_new_copy, ..PartitionNote::default() };
+            match kept == PartitionNote::default() {
+                true => self.remove(&note_key(id, index)),
+                false => self.set(&note_key(id, index), &kept),
+            }
+        }
     }
 
     fn check_resumed(&self) -> Decided {
@@ -203,11 +211,8 @@ impl Editor<'_, '_> {
             is_recreated |= cause == Some(StopCause::Recreated);
             let needs_new_copy = note.needs_new_copy
                 || matches!(cause, Some(StopCause::Recreated | StopCause::Stale));
-            let cut_epoch = before
-                .as_ref()
-                .filter(|it| it.link == self.name)
-                .and_then(|it| Some(it.cut?.0))
-                .or(note.cut_epoch);
+            let cut = before.as_ref().filter(|it| it.link == self.name).and_then(|it| it.cut);
+            let cut_epoch = note.cut_epoch.or_else(|| cut.map(|(epoch, _)| epoch));
             let note = PartitionNote {
                 needs_resync: true,
                 needs_new_copy,
@@ -235,10 +240,10 @@ impl Editor<'_, '_> {
     pub(super) fn end_rewinds(&mut self, last_id: i64) {
         let image = self.context.image;
         for (id, _) in self.topics_in(Phase::is_copying) {
-            for (index, rewind) in mirror::rewinds(image, id) {
-                if rewind.pending_id.is_some_and(|it| it <= last_id) {
-                    let rewind = Some(Rewind { pending_id: None, ..rewind });
-                    let note = PartitionNote { rewind, ..mirror::note(image, id, index) };
+            for (index, mut note) in mirror::notes(image, id) {
+                let is_seen =
+                    |it: &mut Rewind| it.pending_id.take_if(|it| *it <= last_id).is_some();
+                if note.rewind.as_mut().is_some_and(is_seen) {
                     self.set(&note_key(id, index), &note);
                 }
             }
@@ -306,6 +311,7 @@ impl Editor<'_, '_> {
                 (None | Some(Here), Some(Leaving)) | (Some(Leaving), Some(Source)) => is_returning,
                 (None | Some(Source), Some(Here)) => !is_returning,
                 (Some(Source), None) => true,
+                (Some(Here), None) => !self.link.is_closed,
                 _ => false,
             };
             let key = format!("{}{group}", mirror::GROUP);

@@ -122,7 +122,7 @@ fn only_the_rewinds_that_the_coordinators_have_seen_end() {
         let note = json!({"topic": id.to_string(), "partition": 0, field: value,
             "leader_epoch": bed.partition("t", 0).leader_epoch.0});
         change(bed, json!({"op": "notes", "notes": [note]})).expect("noted");
-        mirror::rewinds(bed.image(), id).pop().map(|(_, it)| (it.offset, it.pending_id))
+        mirror::note(bed.image(), id, PartitionIndex(0)).rewind.map(|it| (it.offset, it.pending_id))
     };
     assert_eq!(note(&mut bed, "rewind_to", 9.into()), None);
     note(&mut bed, "needs_resync", true.into());
@@ -134,6 +134,19 @@ fn only_the_rewinds_that_the_coordinators_have_seen_end() {
         assert_eq!(note(&mut bed, "rewind_to", 7.into()), Some((5, pending)));
     }
     assert_eq!(note(&mut bed, "is_resynced", true.into()), None);
+}
+
+#[test]
+fn a_failover_during_a_resync_keeps_the_first_cut() {
+    let mut bed = mirroring();
+    let (id, mut cuts) = (bed.image().topics().by_name("t").expect("a topic").id(), Vec::new());
+    for _ in 0..2 {
+        change(&mut bed, json!({"op": "failover"})).expect("cut");
+        cuts.extend(topic(&bed).cut.map(|(epoch, _)| epoch));
+        change(&mut bed, json!({"op": "resync", "topics": ["t"]})).expect("started");
+    }
+    assert!(cuts[0] < cuts[1]);
+    assert_eq!(mirror::note(bed.image(), id, PartitionIndex(1)).cut_epoch, Some(cuts[0]));
 }
 
 #[test]
