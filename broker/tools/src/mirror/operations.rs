@@ -1,6 +1,6 @@
 //! The commands that start an operation on a mirror and follow it to its end.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use controller::mirror::Phase;
@@ -99,8 +99,23 @@ impl Session {
             let is_done =
                 is_current && has_topics && (is_stopped || is_since(status.offsets_age_ms));
             (!is_done).then(|| status.lag())
-        });
-        status.map(drop)
+        })?;
+        // Consumers get the last records only after the ISR has them.
+        let ends = status.partitions().filter(|(_, it)| it.state == "copying");
+        let ends = ends.map(|(topic, it)| ((topic.name.as_str(), it.partition), it.log_end));
+        let ends = BTreeMap::from_iter(ends);
+        let uncommitted = |status: &MirrorStatus| {
+            let left = status.partitions().filter_map(|(topic, it)| {
+                let end = ends.get(&(topic.name.as_str(), it.partition))?;
+                // An election may have truncated the log.
+                end.min(&it.log_end).checked_sub(it.high_watermark)
+            });
+            Some(left.sum()).filter(|left| *left > 0)
+        };
+        if uncommitted(&status).is_some() {
+            self.follow("Committing", uncommitted)?;
+        }
+        Ok(())
     }
 
     pub(super) fn verify(&mut self) -> Result<(), CliError> {

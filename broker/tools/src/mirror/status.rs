@@ -48,6 +48,7 @@ pub(super) struct TopicStatus {
 pub(super) struct PartitionStatus {
     pub(super) partition: i32,
     pub(super) state: String,
+    pub(super) log_end: u64,
     pub(super) high_watermark: u64,
     pub(super) last_stable: u64,
     pub(super) source_end: Option<u64>,
