@@ -81,7 +81,7 @@ pub(super) async fn visit_all(
             }
         };
         if rules.follower.is_none() {
-            if crate::mirror::is_resyncing(core, &partition) {
+            if core.mirrors.is_resyncing(core, &partition) {
                 results.push(failed(ErrorCode::NotLeaderOrFollower));
                 continue;
             }

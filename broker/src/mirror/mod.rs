@@ -83,6 +83,14 @@ impl Mirrors {
     fn link(&self, name: &str) -> Option<Rc<LocalLink>> {
         self.0.borrow().get(name).cloned()
     }
+
+    /// Whether consumers must wait, because a resync is about to replace records that they would read.
+    #[inline]
+    pub(crate) fn is_resyncing(&self, core: &Core, partition: &Partition) -> bool {
+        let Some(topic) = partition.topic.mirrored() else { return false };
+        let name = (partition.topic.name.clone(), partition.index.0);
+        self.link(&topic.link).is_some_and(|link| link.rewinds(core).0.contains_key(&name))
+    }
 }
 
 /// Starts, changes and ends links. Runs before the core places the partitions of the same image.
@@ -111,14 +119,6 @@ pub(crate) fn topics_changed(core: &Rc<Core>, changes: &MirrorChanges) {
     for topic in changes.topics.iter().filter_map(|id| core.partitions.topic_by_id(*id)) {
         topic.online().iter().for_each(|partition| assign_work(core, partition));
     }
-}
-
-/// Whether consumers must wait, because a resync is about to replace records that they would read.
-#[inline]
-pub(crate) fn is_resyncing(core: &Core, partition: &Partition) -> bool {
-    let Some(topic) = partition.topic.mirrored() else { return false };
-    let rewinds = core.mirrors.link(&topic.link).map(|link| link.rewinds(core));
-    rewinds.is_some_and(|it| it.0.contains_key(&(partition.topic.name.clone(), partition.index.0)))
 }
 
 pub(crate) fn became_leader(core: &Rc<Core>, partition: &Rc<Partition>) {

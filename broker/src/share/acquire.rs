@@ -71,7 +71,7 @@ impl Taken {
 fn place(core: &Core, topic: TopicId, index: PartitionIndex) -> Result<Rc<Partition>, ErrorCode> {
     let topic = core.partitions.topic_by_id(topic).ok_or(ErrorCode::UnknownTopicId)?;
     match topic.place(index) {
-        Place::Online(partition) if crate::mirror::is_resyncing(core, &partition) => {
+        Place::Online(partition) if core.mirrors.is_resyncing(core, &partition) => {
             Err(ErrorCode::NotLeaderOrFollower)
         }
         Place::Online(partition) => Ok(partition),

@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 use integration::harness::registry::Http;
-use integration::harness::{Broker, eventually, free_port_pair};
+use integration::harness::{Broker, eventually, free_port_pair, retry_write};
 use integration::wire::batch::Batch;
 use integration::wire::create_named;
 use serde_json::json;
@@ -52,14 +52,14 @@ fn schemas_keep_their_ids_and_can_be_registered_after_a_promotion() -> Result<()
         addresses.each_ref().map(|it| Site::start(&[("kelda.schema.registry.listener", it)]));
     let [mut theirs, mut ours] = addresses.each_ref().map(|it| Http::new(it));
     let (string, long) = (json!({"schema": "\"string\""}), json!({"schema": "\"long\""}));
-    let id = eventually(|| theirs.register("a-value", &string))?;
+    let id = retry_write(|| theirs.register("a-value", &string))?;
     mirror.point_at(&source.address(), "");
     mirror.run("mirror create old --schemas");
     mirror.await_copy();
     assert_eq!(eventually(|| ours.get(&format!("/schemas/ids/{id}")))?["schema"], string["schema"]);
     assert!(ours.register("b-value", &long).is_err());
     mirror.run("mirror promote old --quiet 0.1s");
-    assert!(eventually(|| ours.register("b-value", &long))? > id);
+    assert!(retry_write(|| ours.register("b-value", &long))? > id);
     Ok(())
 }
 
