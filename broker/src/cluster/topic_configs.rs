@@ -76,7 +76,10 @@ impl<'a> TopicConfigs<'a> {
             let log = &mut Rc::make_mut(&mut config).log;
             (log.retention_ms, log.retention_bytes) = (None, None);
         }
-        topic.set_mirrored(mirrored);
+        let notes = mirrored.iter().flat_map(|_| mirror::notes(self.image, topic.id));
+        let resyncing =
+            notes.filter(|(_, note)| note.needs_resync).map(|(index, _)| index).collect();
+        topic.set_mirrored(mirrored, resyncing);
         let before = topic.config();
         topic.set_config(Rc::clone(&config));
         // Replicas keep copies of only these configs.

@@ -81,7 +81,7 @@ pub(super) async fn visit_all(
             }
         };
         if rules.follower.is_none() {
-            if core.mirrors.is_resyncing(core, &partition) {
+            if partition.topic.is_resyncing(partition.index) {
                 results.push(failed(ErrorCode::NotLeaderOrFollower));
                 continue;
             }

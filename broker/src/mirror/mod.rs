@@ -83,14 +83,6 @@ impl Mirrors {
     fn link(&self, name: &str) -> Option<Rc<LocalLink>> {
         self.0.borrow().get(name).cloned()
     }
-
-    /// Whether consumers must wait, because a resync is about to replace records that they would read.
-    #[inline]
-    pub(crate) fn is_resyncing(&self, core: &Core, partition: &Partition) -> bool {
-        let Some(topic) = partition.topic.mirrored() else { return false };
-        let name = (partition.topic.name.clone(), partition.index.0);
-        self.link(&topic.link).is_some_and(|link| link.rewinds(core).0.contains_key(&name))
-    }
 }
 
 /// Starts, changes and ends links. Runs before the core places the partitions of the same image.

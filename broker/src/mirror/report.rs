@@ -114,7 +114,7 @@ fn of_partition(core: &Core, link: &LocalLink, partition: &Partition) -> Partiti
     let (log, topic) = (replica.log(), partition.topic.mirrored());
     // The records of an earlier cut stay if a failover has ended their resync.
     let is_noted = topic.as_ref().is_some_and(|it| it.phase == Phase::FailedOver)
-        || core.mirrors.is_resyncing(core, partition);
+        || partition.topic.is_resyncing(partition.index);
     let note = is_noted.then(|| mirror::note(&core.image(), partition.topic.id, partition.index));
     let cut_epoch = note.and_then(|it| it.cut_epoch).or_else(|| Some(topic?.cut?.0));
     let mut report = PartitionReport {

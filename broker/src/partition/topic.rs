@@ -1,7 +1,7 @@
 //! A topic, seen from one core: its settings, and where each partition is.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -66,6 +66,7 @@ pub struct Topic {
     pub(crate) tiered: Cell<TieredTopic>,
     pub(crate) schema_ids: SchemaIds,
     mirrored: RefCell<Option<Rc<MirroredTopic>>>,
+    resyncing: RefCell<BTreeSet<PartitionIndex>>,
     places: RefCell<Vec<Place>>,
     /// The partitions that were led here when their logs were closed.
     leaderships: RefCell<BTreeMap<PartitionIndex, Leadership>>,
@@ -84,6 +85,7 @@ impl Topic {
             tiered: Cell::default(),
             schema_ids: SchemaIds::default(),
             mirrored: RefCell::default(),
+            resyncing: RefCell::default(),
             places: RefCell::default(),
             leaderships: RefCell::default(),
         }
@@ -127,7 +129,18 @@ impl Topic {
         self.mirrored.borrow().clone()
     }
 
-    pub(crate) fn set_mirrored(&self, mirrored: Option<MirroredTopic>) {
+    /// Whether consumers must wait, because a mirror's resync may replace the partition's records.
+    #[inline]
+    pub(crate) fn is_resyncing(&self, index: PartitionIndex) -> bool {
+        self.resyncing.borrow().contains(&index)
+    }
+
+    pub(crate) fn set_mirrored(
+        &self,
+        mirrored: Option<MirroredTopic>,
+        resyncing: BTreeSet<PartitionIndex>,
+    ) {
+        self.resyncing.replace(resyncing);
         self.mirrored.replace(mirrored.map(Rc::new));
     }
 

@@ -71,9 +71,7 @@ impl Taken {
 fn place(core: &Core, topic: TopicId, index: PartitionIndex) -> Result<Rc<Partition>, ErrorCode> {
     let topic = core.partitions.topic_by_id(topic).ok_or(ErrorCode::UnknownTopicId)?;
     match topic.place(index) {
-        Place::Online(partition) if core.mirrors.is_resyncing(core, &partition) => {
-            Err(ErrorCode::NotLeaderOrFollower)
-        }
+        Place::Online(_) if topic.is_resyncing(index) => Err(ErrorCode::NotLeaderOrFollower),
         Place::Online(partition) => Ok(partition),
         place => Err(place_error(&place)),
     }
