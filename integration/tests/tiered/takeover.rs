@@ -17,6 +17,7 @@ use kafka_protocol::messages::incremental_alter_configs_request::{
 };
 use kafka_protocol::messages::{IncrementalAlterConfigsRequest, ListOffsetsRequest};
 use kafka_protocol::protocol::{Encodable, Request};
+use protocol_compat::ErrorCode;
 
 use super::tiers::{
     EARLIEST_PENDING_UPLOAD, LATEST_TIERED, MAX_TIMESTAMP, await_local_start, base, fill,
@@ -27,6 +28,8 @@ const TIMES: &str = "times";
 const TRANSACTIONS: &str = "transactions";
 /// A tiered topic without records, one without remote segments, and one that is not tiered.
 const OTHERS: [&str; 3] = ["empty", "young", "local"];
+
+const KAFKA_RETRIES: usize = 3;
 
 /// Kafka seeks the largest timestamp only in the local log.
 const DIFFERENT: (&str, i64) = (TIMES, MAX_TIMESTAMP);
@@ -91,7 +94,7 @@ fn await_tiered(broker: &Broker) -> Result<()> {
     OTHERS.iter().try_for_each(|it| eventually(|| client.try_offset(it, 0, 0)).map(drop))
 }
 
-fn list_offsets(client: &mut Client, responses: &mut Responses) -> Result<()> {
+fn list_offsets(client: &mut Client, kind: Kind, responses: &mut Responses) -> Result<()> {
     for topic in [TIMES, TRANSACTIONS].into_iter().chain(OTHERS) {
         let special = (7..=11).flat_map(|it| (EARLIEST_PENDING_UPLOAD..=0).map(move |at| (it, at)));
         let times = (995..2_100).step_by(15).chain([5_000, 5_001, 10_001, i64::MAX]);
@@ -101,9 +104,18 @@ fn list_offsets(client: &mut Client, responses: &mut Responses) -> Result<()> {
                 let (mut body, known) = (BytesMut::new(), version.min(10));
                 let request = list_offsets_request(topic, 0, time).with_isolation_level(isolation);
                 request.encode(&mut body, known)?;
-                let id = client.send_body(ListOffsetsRequest::KEY, version, 2, &body)?;
-                let response = client.receive::<ListOffsetsRequest>(known, id)?;
-                let it = &response.topics[0].partitions[0];
+                let mut send = || -> Result<_> {
+                    let id = client.send_body(ListOffsetsRequest::KEY, version, 2, &body)?;
+                    let mut response = client.receive::<ListOffsetsRequest>(known, id)?;
+                    Ok(response.topics.remove(0).partitions.remove(0))
+                };
+                let mut it = send()?;
+                // On a busy machine, Kafka sometimes lets a lookup in the remote log time out.
+                for _ in 0..KAFKA_RETRIES {
+                    if kind == Kind::Kafka && it.error_code == ErrorCode::RequestTimedOut.code() {
+                        it = send()?;
+                    }
+                }
                 // The epoch at the log end rises with each restart.
                 let is_end = time == -1 || topic == OTHERS[0];
                 let epoch = if is_end { it.leader_epoch.min(0) } else { it.leader_epoch };
@@ -163,7 +175,7 @@ fn validate_configs(client: &mut Client, responses: &mut Responses) {
 fn observe(broker: &Broker) -> Result<Responses> {
     let (mut client, mut responses) = (broker.connect(), Responses::new());
     fetch(&mut client, &mut responses)?;
-    list_offsets(&mut client, &mut responses)?;
+    list_offsets(&mut client, broker.kind(), &mut responses)?;
     validate_configs(&mut client, &mut responses);
     Ok(responses)
 }
