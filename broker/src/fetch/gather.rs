@@ -88,7 +88,8 @@ impl Visits {
     pub(super) fn is_enough(&self, min_bytes: u64) -> bool {
         let mut bytes = 0;
         for (read, state) in self.reads.iter().zip(&self.states) {
-            let has_failed = read.error != ErrorCode::None && *state != State::Denied;
+            let has_failed =
+                read.error != ErrorCode::None && !matches!(state, State::Denied | State::Held);
             let is_full = *state == State::Deferred;
             if has_failed || is_full || read.diverging_epoch.is_some() || read.has_commits {
                 return true;

@@ -35,6 +35,8 @@ pub(super) enum State {
     Loading,
     /// The client may not read the partition.
     Denied,
+    /// A resync is running. The error does not end the wait, or the client would retry without a pause.
+    Held,
 }
 
 /// One partition of a request.
@@ -82,7 +84,7 @@ pub(super) async fn visit_all(
         };
         if rules.follower.is_none() {
             if partition.topic.is_resyncing(partition.index) {
-                results.push(failed(ErrorCode::NotLeaderOrFollower));
+                results.push((Read::failed(ErrorCode::NotLeaderOrFollower), State::Held));
                 continue;
             }
             // A consumer takes the high watermark for the end. After a timeout it gets the old one.

@@ -77,6 +77,13 @@ fn place(core: &Core, topic: TopicId, index: PartitionIndex) -> Result<Rc<Partit
     }
 }
 
+/// Whether a resync is running. An error would make the client retry without a pause.
+fn is_held(core: &Core, key: &ShareKey) -> bool {
+    core.partitions.topic_by_id(key.topic).is_some_and(|topic| {
+        topic.is_resyncing(key.partition) && matches!(topic.place(key.partition), Place::Online(_))
+    })
+}
+
 /// Gives a consumer records that nobody has.
 pub async fn take(core: Rc<Core>, take: Take) -> Taken {
     try_take(&core, &take, None, (true, true)).await.map_or_else(Taken::nothing, |(taken, _)| taken)
@@ -117,6 +124,9 @@ pub(super) async fn try_take(
     (is_first, may_load): (bool, bool),
 ) -> Result<(Taken, bool), ErrorCode> {
     let nothing = Taken::nothing(ErrorCode::None);
+    if is_held(core, &take.key) {
+        return Ok((nothing, false));
+    }
     let waits_for_state = is_first && may_load;
     if !waits_for_state && core.shares.held.borrow().get(&take.key).is_none() {
         // A response that has records, or many partitions, does not wait for the share coordinator.

@@ -1,7 +1,9 @@
 //! What a resync leaves of a drill, and what the source does meanwhile.
 
+use std::time::Instant;
+
 use integration::harness::{retry_write, wait_for};
-use integration::wire::requests::text;
+use integration::wire::requests::{fetch_request, text};
 use integration::wire::router::Router;
 use integration::wire::transactions::{Generation, Transactional};
 use integration::wire::{await_leaders, create_named};
@@ -9,8 +11,10 @@ use kafka_protocol::messages::alter_share_group_offsets_request::{
     AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
 };
 use kafka_protocol::messages::describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestGroup;
+use kafka_protocol::messages::share_fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::{
-    AlterShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequest, GroupId, TopicName,
+    AlterShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequest, GroupId, MetadataRequest,
+    ShareFetchRequest, TopicName,
 };
 use protocol_compat::ErrorCode;
 use serde_json::{Value, json};
@@ -58,6 +62,34 @@ fn share_start(site: &Site) -> i64 {
     site.client().call(0, &request).groups[0].topics[0].partitions[0].start_offset
 }
 
+/// A response without delay would make a client retry in a tight loop.
+fn assert_consumers_wait(site: &Site) {
+    const WAIT_MS: u16 = 200;
+    let (mut client, start) = (site.client(), Instant::now());
+    let request = fetch_request("orders", 0, 0).with_max_wait_ms(WAIT_MS.into());
+    let code = client.call(12, &request).responses[0].partitions[0].error_code;
+    assert_eq!(code, ErrorCode::NotLeaderOrFollower.code());
+    assert!(start.elapsed().as_millis() >= WAIT_MS.into());
+
+    let topics = client.call(12, &MetadataRequest::default().with_topics(None)).topics;
+    let orders =
+        topics.iter().find(|it| it.name == Some(TopicName(text("orders")))).expect("a topic");
+    let topic = FetchTopic::default().with_topic_id(orders.topic_id);
+    let request = ShareFetchRequest::default()
+        .with_group_id(Some(GroupId(text("shared"))))
+        .with_member_id(Some(text("member")))
+        .with_max_wait_ms(WAIT_MS.into())
+        .with_min_bytes(1)
+        .with_max_bytes(1 << 20)
+        .with_max_records(10)
+        .with_topics(vec![topic.with_partitions(vec![FetchPartition::default()])]);
+    let (start, response) = (Instant::now(), client.call(1, &request));
+    let mut partitions = response.responses.iter().flat_map(|it| &it.partitions);
+    assert_eq!(response.error_code, 0);
+    assert!(partitions.all(|it| it.error_code == 0 && it.acquired_records.is_empty()));
+    assert!(start.elapsed().as_millis() >= WAIT_MS.into());
+}
+
 #[test]
 fn a_resync_without_its_source_holds_consumers_and_a_failover_keeps_its_cut() {
     let (mut source, mirror) = pair(&["orders"]);
@@ -70,8 +102,7 @@ fn a_resync_without_its_source_holds_consumers_and_a_failover_keeps_its_cut() {
     assert!(mirror.fail("mirror resync old --topics .* --apply", 1).contains("does not respond"));
     start(&mirror, &json!({"op": "resync", "topics": ["orders"]}));
     mirror.await_status("1 resyncing");
-    let code = mirror.client().fetch("orders", 0, 0).error_code;
-    assert_eq!(code, ErrorCode::NotLeaderOrFollower.code());
+    assert_consumers_wait(&mirror);
     assert!(mirror.run("mirror failover old --apply").contains("A resync is unfinished"));
     assert_eq!(mirror.client().read_committed("orders", 0).len(), 3);
 
