@@ -159,7 +159,7 @@ impl LocalLink {
             let (image, topics) = (core.image(), self.topics(core));
             let all = topics.iter().flat_map(|(name, (id, _))| {
                 let notes = mirror::notes(&image, *id).into_iter().filter(|it| it.1.needs_resync);
-                notes.map(|(index, note)| ((Arc::clone(name), index.0), note.rewind))
+                notes.filter_map(|(index, note)| Some(((Arc::clone(name), index.0), note.rewind?)))
             });
             Rc::new(Rewinds(all.collect()))
         };

@@ -18,7 +18,7 @@ use super::link::{LinkTopics, LocalLink, Work};
 use super::rules::cursor::Purpose;
 use super::rules::marks::{CopyState, Named, PartitionReport, Reports};
 use super::source::LinkHealth;
-use super::topics::first_missing;
+use super::topics::{self, first_missing};
 use crate::core::Core;
 use crate::net::nodes;
 use crate::partition::{Partition, mirrored};
@@ -274,6 +274,9 @@ async fn status_of(core: &Rc<Core>, link: &LocalLink) -> Value {
         .max()
         .or_else(|| definition.outage.map(|it| it.since_ms));
     let late = BTreeMap::from_iter(health().flat_map(|it| &it.late_records));
+    // A topic that cannot be created is among the problems instead.
+    let awaits_partitions = cluster.responses().any(|it| it.lacks_partitions)
+        && !health().any(|it| it.problems.contains_key(topics::TASK));
     let is_waiting = definition.promotion.is_some()
         || topics.values().any(|(_, it)| it.phase == Phase::Returning);
     let topics = partitions.into_iter().map(|(name, partitions)| {
@@ -290,7 +293,7 @@ async fn status_of(core: &Rc<Core>, link: &LocalLink) -> Value {
         "promotion_failure": definition.promotion_failure,
         "is_verifying": definition.verification.is_some(),
         "is_verification_cancelled": definition.is_verification_cancelled,
-        "lacks_partitions": cluster.responses().any(|it| it.lacks_partitions),
+        "awaits_partitions": awaits_partitions,
         "has_failed_over": definition.has_failed_over,
         "awaited": health().find_map(|it| it.awaited.as_ref()).filter(|_| is_waiting),
         "contact_age_ms": age(contact_ms),

@@ -27,6 +27,8 @@ const TOPICS_PER_REQUEST: usize = 200;
 const PARTITIONS_PER_REQUEST: usize = 10_000;
 const ACLS_MAX: usize = 10_000;
 
+pub(super) const TASK: &str = "topics";
+
 type Configs = BTreeMap<String, String>;
 
 /// The first of the link's topics in some phases that has more partitions at the source. With
@@ -99,9 +101,7 @@ pub(super) async fn run(core: Rc<Core>, link: Rc<LocalLink>) {
         if !is_manager(&core) || definition.has_failed_over {
             (follower, done) = (Follower::default(), None);
             lock(&link.source.health).conflicts.clear();
-            ["topics", "configs", "acls"]
-                .into_iter()
-                .for_each(|task| link.source.report(task, Ok(())));
+            [TASK, "configs", "acls"].into_iter().for_each(|task| link.source.report(task, Ok(())));
         } else if let Some(via) =
             view.brokers.values().nth(follower.turn % view.brokers.len().max(1))
             && (is_survey || !is_same(&done, &state))
@@ -111,7 +111,7 @@ pub(super) async fn run(core: Rc<Core>, link: Rc<LocalLink>) {
             // A failure is repeated with the next survey at the latest.
             let is_retried = outcome.is_err() && is_survey;
             done = state.filter(|_| !is_retried);
-            link.source.report("topics", outcome);
+            link.source.report(TASK, outcome);
             if is_survey {
                 link.source.report("acls", follower.follow_acls(&core, &link, via).await);
                 let count = u32::try_from(follower.sent.len()).unwrap_or(u32::MAX);

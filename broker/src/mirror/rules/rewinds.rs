@@ -6,18 +6,18 @@ use controller::mirror::Rewind;
 
 use super::marks::Named;
 
-/// The partitions of a link that are in a resync, with their rewinds once the leaders know them.
+/// The rewinds that the leaders of a link's partitions have noted for a resync.
 #[derive(Debug, Default)]
-pub(crate) struct Rewinds(pub(crate) BTreeMap<Named, Option<Rewind>>);
+pub(crate) struct Rewinds(pub(crate) BTreeMap<Named, Rewind>);
 
 impl Rewinds {
     /// The id of the newest rewind that some coordinator may not have applied yet.
     pub(crate) fn pending_id(&self) -> Option<i64> {
-        self.0.values().flatten().filter_map(|it| it.pending_id).max()
+        self.0.values().filter_map(|it| it.pending_id).max()
     }
 
     pub(crate) fn limit(&self, partition: &Named) -> Option<i64> {
-        Some((*self.0.get(partition)?)?.offset)
+        Some(self.0.get(partition)?.offset)
     }
 
     /// The offset that must replace a group's, if the resync replaces records below that.

@@ -92,10 +92,8 @@ impl Session {
                     it.state == "stopped" || it.state == "copying" && is_since(it.lag_ms)
                 });
             let is_stopped = status.partitions().any(|(_, it)| it.state == "stopped");
-            // A topic that cannot be created is among the problems.
             let has_topics = status.has_failed_over
-                || is_since(status.contact_age_ms)
-                    && (!status.lacks_partitions || status.has_problem_with("topic "));
+                || is_since(status.contact_age_ms) && !status.awaits_partitions;
             let is_done =
                 is_current && has_topics && (is_stopped || is_since(status.offsets_age_ms));
             (!is_done).then(|| status.lag())

@@ -18,7 +18,7 @@ pub(crate) struct MirrorStatus {
     pub(super) promotion_failure: Option<String>,
     pub(super) is_verifying: bool,
     pub(super) is_verification_cancelled: bool,
-    pub(super) lacks_partitions: bool,
+    pub(super) awaits_partitions: bool,
     pub(super) has_failed_over: bool,
     pub(super) awaited: Option<String>,
     pub(super) contact_age_ms: Option<u64>,
@@ -83,10 +83,6 @@ impl MirrorStatus {
 
     pub(super) fn groups_at(&self, home: &str) -> Vec<&str> {
         self.groups.iter().filter(|(_, it)| *it == home).map(|(id, _)| id.as_str()).collect()
-    }
-
-    pub(super) fn has_problem_with(&self, subject: &str) -> bool {
-        self.problems.iter().any(|it| it.text.starts_with(subject))
     }
 
     /// One line for each cause.
