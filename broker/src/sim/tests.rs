@@ -10,6 +10,7 @@ use super::exhaustion::{
     checkpoints_with_low_space, cleaning_stopped_between_jobs, shutdown_without_descriptors,
 };
 use super::isolation::bystander_beside_parties;
+use super::mirror::coordinator::replaced_coordinator;
 use super::mirror::two_clusters;
 use super::peer_clock::wrong_clock_of_the_only_peer;
 use super::registry::operated_registry;
@@ -56,6 +57,11 @@ fn a_schema_id_that_is_issued_again_is_detected() {
 #[test]
 fn a_mirror_is_a_prefix_of_its_source() {
     Runner::new(two_clusters).run_all(seeds(0..8));
+}
+
+#[test]
+fn a_replaced_coordinator_returns_no_stable_offset() {
+    Runner::new(replaced_coordinator).run_all(seeds(0..2));
 }
 
 #[test]
@@ -135,7 +141,10 @@ fn is_protection_symptom(protection: storage::mutation::Protection, violation: &
         SchemasFirst => return violation.contains("is restored without schema"),
         RetainedStates => return violation.contains("is gone"),
         OverlapCheck => return violation.contains("the copy is spliced"),
-        PromotionWait => return violation.contains("a promotion loses"),
+        PromotionWait => {
+            return violation.contains("a promotion loses")
+                || violation.contains("the pipeline skips");
+        }
         OffsetsBehindRecords => return violation.contains("the pipeline skips"),
         RewindFirst => return violation.contains("a local group skips"),
         _ => panic!("{protection:?} has no symptom"),

@@ -138,7 +138,11 @@ pub(super) async fn committed_offset(client: &mut Client, group: &str) -> Outcom
     offset_at(client, coordinator, group).await
 }
 
-async fn offset_at(client: &mut Client, coordinator: BrokerId, group: &str) -> Outcome<i64> {
+pub(super) async fn offset_at(
+    client: &mut Client,
+    coordinator: BrokerId,
+    group: &str,
+) -> Outcome<i64> {
     let request =
         m::OffsetFetchRequest::default().with_group_id(GroupId(text(group))).with_topics(None);
     let response = client.call(coordinator, 7, &request.with_require_stable(true)).await?;

@@ -3,6 +3,7 @@
 //! side, or a source that deletes records before they are copied.
 
 mod clients;
+pub(super) mod coordinator;
 mod reader;
 mod site;
 
@@ -324,8 +325,8 @@ impl Run {
             let mut is_explained = has_returned;
             for (topic, it) in partitions_in(&status).filter(|(_, it)| it["state"] == "stopped") {
                 let place = (OUTPUT, it["partition"].as_i64().ok_or("no index")?.try_into()?);
-                let cut = it["cut"].as_i64().ok_or("no cut")?;
-                is_explained = topic == OUTPUT && self.source.has_double_marker(place, cut).await?;
+                is_explained =
+                    topic == OUTPUT && self.source.has_double_marker(&self.mirror, place).await?;
                 ensure!(is_explained, "{status}");
             }
             ensure!(is_explained, "{status}");

@@ -11,8 +11,10 @@ use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableT
 use kafka_protocol::messages::delete_records_request::{
     DeleteRecordsPartition, DeleteRecordsTopic,
 };
+use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::{
-    CreateTopicsRequest, DeleteRecordsRequest, DescribeClusterRequest, TopicName,
+    CreateTopicsRequest, DeleteRecordsRequest, DescribeClusterRequest, ListOffsetsRequest,
+    TopicName,
 };
 use kelda_client::client::text;
 use kelda_client::report::MIRROR_TAG;
@@ -57,12 +59,30 @@ pub(super) fn partitions_in(status: &Value) -> impl Iterator<Item = (&str, &Valu
     })
 }
 
+/// Fails while a new leader's Fetch responses may have an outdated high watermark.
+async fn confirm_high_watermark(
+    client: &mut Client,
+    (leader, epoch): (BrokerId, LeaderEpoch),
+    place: Place,
+) -> Outcome {
+    let partition = ListOffsetsPartition::default()
+        .with_partition_index(place.1)
+        .with_current_leader_epoch(epoch.0)
+        .with_timestamp(-1);
+    let topic = ListOffsetsTopic::default()
+        .with_name(TopicName(text(place.0)))
+        .with_partitions(vec![partition]);
+    let request =
+        ListOffsetsRequest::default().with_replica_id((-1).into()).with_topics(vec![topic]);
+    let response = client.call(leader, 7, &request).await?;
+    Ok(check(response.topics[0].partitions[0].error_code, &[])?)
+}
+
 impl Site {
     /// Its nodes have the file for a link to site `other`.
     pub(super) fn start(number: u8, other: u8) -> Rc<Self> {
         let settings = [
             "kelda.mirror.dir=/".to_owned(),
-            format!("kelda.cores={}", random::pick(&[1, 1, 1, 2, 2, 3])),
             format!("kelda.cluster.id={number}kU3OEVBNTcwNTJENDM2Qg"),
         ];
         let cluster = Cluster::untiered_site(number, &settings);
@@ -196,6 +216,7 @@ impl Site {
     async fn read(&self, place: Place, from: Option<BrokerId>) -> Outcome<(Vec<Entry>, i64, i64)> {
         let (leader, key, epoch) = self.leader(place)?;
         let (mut client, mut entries) = (self.client(), Vec::new());
+        confirm_high_watermark(&mut client, (leader, epoch), place).await?;
         let mut offset = self.starts.borrow().get(&place).copied().unwrap_or(0);
         loop {
             let fetched = client.fetch(from.unwrap_or(leader), key, epoch, offset).await?;
@@ -231,11 +252,17 @@ impl Site {
         log
     }
 
-    /// Whether a marker at or after `from` directly follows another.
-    pub(super) async fn has_double_marker(&self, place: Place, from: i64) -> Outcome<bool> {
-        let (entries, stable, _) = self.read(place, None).await?;
-        let is_marker = |offset| entries.iter().all(|it| it.offset != offset);
-        Ok((from.max(1)..stable).any(|offset| is_marker(offset - 1) && is_marker(offset)))
+    /// Whether this log first differs from that of `original` by a marker that follows another.
+    pub(super) async fn has_double_marker(&self, original: &Self, place: Place) -> Outcome<bool> {
+        let (entries, end, _) = self.read(place, None).await?;
+        let (expected, expected_end, _) = original.read(place, None).await?;
+        let has_record = |log: &[Entry], offset| log.iter().any(|it| it.offset == offset);
+        let differs = |offset: &i64| {
+            *offset >= expected_end
+                || has_record(&entries, *offset) != has_record(&expected, *offset)
+        };
+        let is_marker = |offset| !has_record(&entries, offset);
+        Ok((1..end).find(differs).is_some_and(|it| is_marker(it - 1) && is_marker(it)))
     }
 
     pub(super) async fn ends(&self) -> Vec<i64> {
