@@ -25,7 +25,7 @@ build: ## Build the optimised target/release/kelda
 build-optimized: ## Build target/optimized/kelda, which rebuilds quickly, for tuning
 	$(CARGO) build --profile optimized $(PACKAGES) --bin kelda
 
-dist: $(if $(KELDA_BIN),,build) ## Build the tarball and the .deb in target/dist [KELDA_BIN]
+dist: $(if $(KELDA_BIN),,build) ## Build the tarball, the .deb, the wheel and the npm package in target/dist [KELDA_BIN]
 	broker/dist/build.sh "$(RELEASE_BIN)" "$(BUILD_DIR)/dist"
 
 help: ## List the targets
@@ -75,9 +75,11 @@ compat-docs: ## Run the stock clients against both brokers, and regenerate docs/
 	UPDATE_GOLDEN=1 integration/test.sh --workspace --test live -- clients::compat:: --skip the_page
 	UPDATE_GOLDEN=1 integration/test.sh --workspace --test live -- clients::compat::the_page
 
-dist-test: dist setup-packages ## Install and run both packages outside the checkout; needs root
+dist-test: dist setup-packages ## Install and run the packages outside the checkout; needs root
 	integration/packages/install.sh tarball "$(BUILD_DIR)/dist"
 	integration/packages/install.sh deb "$(BUILD_DIR)/dist"
+	integration/setup.sh stock
+	integration/packages/manual.sh test-broker "$(BUILD_DIR)/dist"
 
 install-test: setup-packages ## Install and run the last commit with `cargo install --git`
 	CARGO=$(CARGO) integration/packages/install.sh git "file://$(CURDIR)"

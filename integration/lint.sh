@@ -13,6 +13,11 @@ if [ ! -x "$ruff/bin/ruff" ]; then
 fi
 "$ruff/bin/ruff" check --quiet --no-cache compat/python/{registry_sequences,security,serializers}.py packages/*.py
 
+"$ruff/bin/ruff" check --quiet --no-cache ../broker/dist/testing
+"$(packages/python-tools.sh)/bin/mypy" --strict --cache-dir "$work/mypy" ../broker/dist/testing/{python,wheel.py}
+
+(cd ../broker/dist/testing/node && npx --yes oxlint@1.0.0 --deny-warnings index.js index.d.ts)
+npx --yes --package typescript@5.9.3 tsc --noEmit --strict --lib es2022 ../broker/dist/testing/node/index.d.ts
 npx --yes oxlint@1.0.0 --deny-warnings oidc/server.js compat/node/serializers.js
 (cd ../broker/console && npx --yes oxlint@1.0.0 --deny-warnings assets/console.js)
 

@@ -123,6 +123,7 @@ download_clients() {
       compat/compat.sh --installed "$folder" || status=1
     done
   fi
+  if wants stock downloads; then packages/python-tools.sh || status=1; fi
   if wants oidc downloads; then oidc/oidc.sh || status=1; fi
   wait "$jars"
   return "$status"

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Packages a kelda binary as a tarball and a .deb, with checksums: build.sh BINARY DIRECTORY
+# Packages a kelda binary as a tarball, a .deb, a wheel and an npm package, with checksums:
+# build.sh BINARY DIRECTORY
 # File times are those of the last commit, or SOURCE_DATE_EPOCH.
 set -euo pipefail
 umask 022
@@ -53,17 +54,41 @@ stage() {
   for file in README.md docs/*.md docs/ops/*; do stage_document "$file"; done
 }
 
+# build_tarball DIRECTORY FILE, for a directory in $work
 build_tarball() {
   tar -C "$work" --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" \
-    -c "$name" | gzip -n > "$output/$name.tar.gz"
-  files+=("$name.tar.gz")
+    -c "$1" | gzip -n > "$output/$2"
+  files+=("$2")
+}
+
+# Stages what both packages of the test broker have: stage_test_broker DIRECTORY FILE...
+stage_test_broker() {
+  install -Dm644 -t "$1" LICENSE broker/dist/testing/supervise.sh "${@:2}"
+  ln "$prefix/bin/kelda" "$1"
+}
+
+build_npm() {
+  local cpu
+  cpu=$(uname -m | sed 's/x86_64/x64/; s/aarch64/arm64/')
+  stage_test_broker "$work/package" broker/dist/testing/node/{index.js,index.d.ts,package.json}
+  sed -i -e "s/@VERSION@/$version/" -e "s/@CPU@/$cpu/" "$work/package/package.json"
+  build_tarball package "kelda-testing-$version.tgz"
+}
+
+build_wheel() {
+  local platform wheel
+  platform=manylinux_${glibc/./_}_$(uname -m)
+  [ -n "$glibc" ] || platform=linux_$(uname -m)
+  stage_test_broker "$work/wheel" broker/dist/testing/python/*.py
+  touch "$work/wheel/py.typed"
+  wheel=$(python3 broker/dist/testing/wheel.py "$work/wheel" "${version/-/}" "$platform" "$output")
+  files+=("$wheel")
 }
 
 # Moves the staged files.
 build_deb() {
-  local root=$work/deb architecture glibc deb
+  local root=$work/deb architecture deb
   architecture=$(dpkg --print-architecture)
-  glibc=$(readelf --version-info "$prefix/bin/kelda" | sed -n 's/.* GLIBC_\([0-9.]*\) .*/\1/p' | sort -V | tail -n 1)
   deb=kelda_${version}_$architecture.deb
 
   install -Dm644 -t "$root/etc/kelda" docs/ops/server.properties
@@ -86,7 +111,14 @@ build_deb() {
 
 files=()
 stage
-build_tarball
+glibc=$(readelf --version-info "$prefix/bin/kelda" | sed -n 's/.* GLIBC_\([0-9.]*\) .*/\1/p' | sort -V | tail -n 1)
+build_tarball "$name" "$name.tar.gz"
+build_npm
+if command -v python3 > /dev/null; then
+  build_wheel
+else
+  echo "build.sh: python3 is not installed, so there is no wheel" >&2
+fi
 if command -v dpkg-deb > /dev/null; then
   build_deb
 else

@@ -1,0 +1,42 @@
+"""Follows a page of the manual in the current directory, as a reader would: manual.py PAGE...
+
+The `sh` blocks of the pages run in order in one shell. A block in another language that begins with
+its file name is saved. The lines of a `text` block must be in the output of the `sh` block before it.
+"""
+
+import re
+import shlex
+import subprocess
+import sys
+from collections import Counter
+from pathlib import Path
+
+BLOCK = re.compile(r"(?ms)^(<!-- The tests install[^\n]*\n)?```(\w+)\n(.*?)^```$")
+FILE_NAME = re.compile(r"(?:#|//) ([\w.]+\.\w+)\n")
+
+
+def follow(text: str) -> list[str]:
+    """Returns the expected lines that are missing. Raises an error if a command fails."""
+    script, expected = ["set -eo pipefail"], {}
+    for is_skipped, language, body in BLOCK.findall(text):
+        if language == "sh" and not is_skipped:
+            script.append(f"{{\n{body}}} > output-{len(script)}")
+            output = Path(f"output-{len(script) - 1}")
+        elif language == "text":
+            expected[output] = Counter(body.splitlines())
+        elif name := FILE_NAME.match(body):
+            script.append(f"printf %s {shlex.quote(body)} > {name[1]}")
+    if len(script) == 1:
+        return ["a shell block"]
+    try:
+        subprocess.run(["bash", "-xc", "\n".join(script)], stdin=subprocess.DEVNULL, check=True)
+    finally:
+        for path in sorted(Path().glob("output-*"), key=lambda it: (len(it.name), it.name)):
+            print(path.read_text(), end="")
+    found = {path: Counter(path.read_text().splitlines()) for path in expected}
+    return [line for path, lines in expected.items() for line in lines - found[path]]
+
+
+if __name__ == "__main__":
+    missing = follow("".join(Path(name).read_text(encoding="utf-8") for name in sys.argv[1:]))
+    sys.exit(f"missing: {missing}" if missing else 0)
