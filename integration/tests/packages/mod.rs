@@ -1,4 +1,4 @@
-//! The tarball, the `.deb` and the Helm chart. The checks are in `integration/packages`.
+//! The packages, the Helm chart and the examples of the manual. The checks are in `integration/packages`.
 
 use std::process::Command;
 use std::time::Duration;
@@ -7,6 +7,7 @@ use anyhow::Result;
 use integration::harness::{build_kelda, repository, run};
 
 const LIMIT: Duration = Duration::from_secs(600);
+const MANUAL: &str = "integration/packages/manual.sh";
 const NO_NAMESPACES: &str = "needs root or user namespaces";
 
 fn script(path: &str) -> Command {
@@ -29,7 +30,7 @@ mod archives {
 
     /// One test, because packaging takes most of the time.
     #[test]
-    fn the_tarball_and_the_deb_each_run_a_broker_for_kcat() -> Result<()> {
+    fn each_package_runs_a_broker_for_a_stock_client() -> Result<()> {
         if !can_isolate() {
             skip(NO_NAMESPACES);
             return Ok(());
@@ -41,6 +42,7 @@ mod archives {
         let install =
             |kind| run(script("integration/packages/install.sh").arg(kind).arg(dist.path()), LIMIT);
         install("tarball")?;
+        run(script(MANUAL).arg("test-broker").arg(dist.path()), LIMIT)?;
         let has_deb = fs::read_to_string(dist.path().join("SHA256SUMS"))?.contains(".deb");
         if has_deb && rustix::process::geteuid().is_root() {
             install("deb")?;
@@ -62,6 +64,31 @@ mod archives {
         let links = fs::read_to_string(repository().join("broker/dist/kafka-tools.txt"))?;
         assert_eq!(links.lines().collect::<BTreeSet<_>>(), built_in);
         Ok(())
+    }
+}
+
+mod manual {
+    use integration::harness::skip;
+
+    use super::*;
+
+    fn follow(pages: &str) -> Result<()> {
+        if can_isolate() {
+            run(script(MANUAL).arg(pages), LIMIT)?;
+        } else {
+            skip(NO_NAMESPACES);
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn the_tutorial_runs_as_written() -> Result<()> {
+        follow("tutorial")
+    }
+
+    #[test]
+    fn the_guides_run_as_written() -> Result<()> {
+        follow("guides")
     }
 }
 
