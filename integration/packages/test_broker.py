@@ -104,7 +104,7 @@ def test_fifty_brokers_run_at_once(start, tmp_path):
     assert all(is_refused(server) for server, _ in brokers)
 
 
-@pytest.mark.parametrize("end", ["exit", "kill", "kill the group", "interrupt the group"])
+@pytest.mark.parametrize("end", ["exit", "kill", "kill the group", "terminate the group"])
 def test_nothing_outlives_the_test_process(start, tmp_path, end):
     process = start()
     [[server, _]] = json.loads(process.stdout.readline())
@@ -115,7 +115,7 @@ def test_nothing_outlives_the_test_process(start, tmp_path, end):
     elif end == "kill":
         process.kill()
     else:
-        os.killpg(process.pid, signal.SIGKILL if end == "kill the group" else signal.SIGINT)
+        os.killpg(process.pid, signal.SIGKILL if end == "kill the group" else signal.SIGTERM)
     assert select.select([supervisor], [], [], LIMIT_S)[0]
     assert list(tmp_path.iterdir()) == [] and is_refused(server)
 
