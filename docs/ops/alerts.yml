@@ -138,6 +138,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has completed no backup for 15 minutes"
           description: "A restore from the bucket would get old metadata and group offsets. The broker's log names the cause."
+      - alert: KeldaSchemaRegistryNotCurrent
+        expr: kelda_schema_registry_current == 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The schema registry of {{ $labels.instance }} cannot read _schemas"
+          description: "Check that _schemas has a leader. The broker's log names the cause."
       - alert: KeldaMemoryShareExhausted
         expr: kelda_memory_waiting > 0
         for: 5m

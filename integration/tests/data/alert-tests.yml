@@ -433,6 +433,24 @@ tests:
       - {series: 'kelda_backup_age_seconds{instance="a"}', values: 60x25}
     alert_rule_test: [{alertname: KeldaBackupStale, eval_time: 25m, exp_alerts: []}]
 
+  - name: KeldaSchemaRegistryNotCurrent fires
+    interval: 1m
+    input_series:
+      - {series: 'kelda_schema_registry_current{instance="a"}', values: 0x6}
+    alert_rule_test:
+      - alertname: KeldaSchemaRegistryNotCurrent
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {instance: a, severity: critical}
+            exp_annotations:
+              summary: "The schema registry of a cannot read _schemas"
+              description: "Check that _schemas has a leader. The broker's log names the cause."
+  - name: KeldaSchemaRegistryNotCurrent is quiet
+    interval: 1m
+    input_series:
+      - {series: 'kelda_schema_registry_current{instance="a"}', values: 0 0 1x4}
+    alert_rule_test: [{alertname: KeldaSchemaRegistryNotCurrent, eval_time: 6m, exp_alerts: []}]
+
   - name: KeldaMemoryShareExhausted fires
     interval: 1m
     input_series:

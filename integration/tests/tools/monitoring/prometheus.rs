@@ -13,6 +13,20 @@ use tempfile::TempDir;
 
 use super::workload::{ODD_GROUP, TOPIC, TOTAL_LAG};
 
+/// The metrics of features that this cluster does not use. The tests of each feature check them.
+const DISABLED: [&str; 6] = [
+    "kafka_server_brokertopicmetrics_remote",
+    "kelda_backup_",
+    "kelda_mirror_",
+    "kelda_remote_",
+    "kelda_schema_registry_",
+    "kelda_tls_",
+];
+
+fn is_disabled(query: &str) -> bool {
+    DISABLED.iter().any(|prefix| query.contains(prefix))
+}
+
 /// A process in a temporary directory. Killed when dropped.
 pub(crate) struct Server(Child, TempDir);
 
@@ -123,11 +137,12 @@ impl Prometheus {
         ensure!(targets.len() > 30, "{targets:?}");
         for target in targets {
             let query = target["expr"].as_str().context("no query")?;
-            // This cluster has no mirror. `mirror/life.rs` checks those metrics.
-            if !query.contains("kelda_mirror_") {
-                self.await_series(
-                    &query.replace("$instance", ".*").replace("$__rate_interval", "1m"),
-                )?;
+            let query = query.replace("$instance", ".*").replace("$__rate_interval", "1m");
+            if is_disabled(&query) {
+                // Prometheus must still accept the query.
+                self.await_series(&format!("absent({query})"))?;
+            } else {
+                self.await_series(&query)?;
             }
         }
         for rule in self.get("rules")?["groups"][0]["rules"].as_array().context("no rules")? {
@@ -136,12 +151,7 @@ impl Prometheus {
             query
                 .split(|char: char| !char.is_alphanumeric() && char != '_')
                 .filter(|word| word.starts_with("kafka_") || word.starts_with("kelda_"))
-                // This cluster has no certificates. `security/listeners/tls.rs` checks their metric.
-                .filter(|word| !word.starts_with("kelda_tls_"))
-                // Nor has it tiered storage. The tests in `tiered/` check those metrics.
-                .filter(|word| !word.starts_with("kafka_server_brokertopicmetrics_remote"))
-                .filter(|it| !it.starts_with("kelda_remote_") && !it.starts_with("kelda_backup_"))
-                .filter(|word| !word.starts_with("kelda_mirror_"))
+                .filter(|word| !is_disabled(word))
                 .try_for_each(|metric| self.await_series(metric))?;
         }
         Ok(())
