@@ -203,15 +203,11 @@ impl Encoder<'_> {
             (Kind::Null, _, Json::Null) => {}
             (Kind::Boolean, _, Json::Bool(flag)) => self.output.push(u8::from(*flag)),
             (Kind::Int, _, Json::Number(number)) => {
-                self.long(
-                    number
-                        .as_i64()
-                        .filter(|&number| i32::try_from(number).is_ok())
-                        .ok_or_else(invalid)?,
-                );
+                let number = self.integer(number).filter(|it| i32::try_from(*it).is_ok());
+                self.long(number.ok_or_else(invalid)?);
             }
             (Kind::Long, _, Json::Number(number)) => {
-                self.long(number.as_i64().ok_or_else(invalid)?)
+                self.long(self.integer(number).ok_or_else(invalid)?)
             }
             (Kind::Float, _, Json::Number(number)) => {
                 // Through text, because a cast from the double would round twice.
@@ -242,6 +238,12 @@ impl Encoder<'_> {
         Ok(())
     }
 
+    /// Data frames and spreadsheets write 1 as `1.0`. Beyond 15 digits, a double may be rounded.
+    fn integer(&self, number: &serde_json::Number) -> Option<i64> {
+        let is_whole = |it: &f64| !self.in_default && it.fract() == 0.0 && it.abs() < 1e15;
+        number.as_i64().or_else(|| number.as_f64().filter(is_whole).map(|it| it as i64))
+    }
+
     fn fixed(&mut self, size: usize, bytes: &[u8]) -> Result<(), Fault> {
         if bytes.len() != size {
             return Err(format!("expected {size} bytes, found {}", bytes.len()).into());
@@ -269,6 +271,7 @@ fn rank(branch: &Node, value: &Json) -> Option<u8> {
         (_, Shape::Number) if branch.logical.is_some() => Some(3),
         _ if branch.shape() != shape => None,
         (Kind::Float, _) => Some(2),
+        (Kind::Int | Kind::Long, _) if value.as_number().is_some_and(|it| it.is_f64()) => Some(3),
         (Kind::Double | Kind::Bytes | Kind::Map(_), _) if branch.logical.is_none() => Some(1),
         _ => Some(0),
     }

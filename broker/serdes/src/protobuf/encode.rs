@@ -25,6 +25,17 @@ pub(super) fn from_json(
     Ok(reader.message(message.full_name(), message, &json, DEPTH_MAX)?.encode_to_vec())
 }
 
+/// RFC 3339 for a time with a space before its hour, or with an offset such as `+0100`.
+fn standard_timestamp(text: &str) -> Option<Json> {
+    let (date, time) = text.split_at_checked(10)?;
+    let time = time.strip_prefix([' ', 'T'])?;
+    let colon = time.rfind(['+', '-']).filter(|sign| time.len() - sign == 5).map(|sign| sign + 3);
+    Some(Json::String(match colon.and_then(|at| time.split_at_checked(at)) {
+        Some((hours, minutes)) => format!("{date}T{hours}:{minutes}"),
+        None => format!("{date}T{time}"),
+    }))
+}
+
 struct Reader<'a> {
     types: &'a Types,
     budget: Budget,
@@ -49,7 +60,9 @@ impl Reader<'_> {
             {
                 self.budget.spend(MESSAGE_COST + text.matches(',').count())?;
                 descend(descriptor, levels)?;
-                DynamicMessage::deserialize(descriptor.clone(), json)
+                let standard =
+                    standard_timestamp(text).filter(|_| descriptor.name() == "Timestamp");
+                DynamicMessage::deserialize(descriptor.clone(), standard.as_ref().unwrap_or(json))
                     .map_err(|error| error_at(place, error))
             }
             (JsonForm::Any, Json::Object(object)) if !object.is_empty() => {
