@@ -19,7 +19,8 @@ done
 directory=$(mktemp -d -t kelda-test.XXXXXX 2>&1) || { echo "$directory"; exit 1; }
 broker=''
 remove() {
-  [ -z "$broker" ] || kill -KILL "$broker" 2> /dev/null
+  # The id of a process that has ended may belong to another one by now.
+  [ -z "$broker" ] || [ -e "$directory/ended" ] || kill -KILL "$broker" 2> /dev/null
   wait 2> /dev/null
   rm -rf "$directory"
 }
@@ -42,14 +43,16 @@ follow() {
       *' INFO web console url='*) console=${line##*url=} ;;
       *' INFO Kelda started '*)
         printf '%s\n' ready "$server" "$registry" "$console" "$log"
-        exec cat >> "$log" 2> /dev/null
+        exec >> "$log" 2> /dev/null
+        cat && : > "$directory/ended"
+        return
         ;;
     esac
   done
   cat "$log"
 }
 
-# The data never outlives the process, so nothing waits for the disk.
+# The data never outlives the process, so records need not wait for the disk.
 "$kelda" serve \
   --override listeners=PLAINTEXT://127.0.0.1:0 \
   --override kelda.admin.listener=127.0.0.1:0 \
