@@ -1,8 +1,9 @@
 //! Where a command finds its brokers, and who leads what there.
 
 use std::fmt;
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind, IsTerminal};
 use std::path::PathBuf;
+use std::sync::Once;
 use std::time::{Duration, Instant};
 
 use clap::Args;
@@ -27,7 +28,8 @@ const SILENCE: Duration = Duration::from_secs(1);
 /// The options that select client properties.
 #[derive(Clone, Default, Args)]
 pub struct PropertyArgs {
-    /// A connection profile; see `kelda profile`. Default: $KELDA_CLIENT_PROFILE.
+    /// A connection profile; see `kelda profile`. Default: $KELDA_CLIENT_PROFILE, or else the
+    /// one of `kelda profile use`.
     #[arg(long, value_name = "NAME", global = true, help_heading = "Connection")]
     profile: Option<String>,
     /// A file of Kafka client properties, for TLS and SASL. Default: $KELDA_CLIENT_CONFIG.
@@ -48,11 +50,31 @@ pub struct PropertyArgs {
 impl PropertyArgs {
     /// Reads the properties: see [`properties::load`].
     pub fn load(&self) -> Result<Properties, CliError> {
+        self.load_over(self.profile.as_deref())
+    }
+
+    /// As [`PropertyArgs::load`], with the default profile unless `servers`, an option or a
+    /// variable selects a cluster or a login.
+    pub fn load_for(&self, servers: Option<&str>) -> Result<Properties, CliError> {
+        static TOLD: Once = Once::new();
+        let is_selected = servers.is_some()
+            || self.profile.is_some()
+            || self.command_config.is_some()
+            || self.command_property.iter().any(|it| it.starts_with("bootstrap."))
+            || properties::has_variables();
+        let default = if is_selected { None } else { profiles::default()? };
+        let Some(name) = default else { return self.load() };
+        if io::stderr().is_terminal() {
+            TOLD.call_once(|| eprintln!("kelda: using the default profile {name}"));
+        }
+        self.load_over(Some(&name))
+    }
+
+    fn load_over(&self, profile: Option<&str>) -> Result<Properties, CliError> {
         if self.command_property.iter().any(|item| !item.contains('=')) {
             return Err(CliError::Usage("--command-property: expected NAME=VALUE".to_owned()));
         }
-        let (profile, file) = (self.profile.as_deref(), self.command_config.as_deref());
-        properties::load_over(profile, file, &self.command_property)
+        properties::load_over(profile, self.command_config.as_deref(), &self.command_property)
     }
 }
 
@@ -102,9 +124,14 @@ impl ConnectArgs {
         self.bootstrap_server.is_some() || properties.contains_key("bootstrap.servers")
     }
 
+    /// Reads the client properties: see [`PropertyArgs::load_for`].
+    pub fn load_properties(&self) -> Result<Properties, CliError> {
+        self.properties.load_for(self.bootstrap_server.as_deref())
+    }
+
     /// Reads the client properties, and the key stores that they name.
     pub fn load(&self) -> Result<Connect, CliError> {
-        let connect = Connect::new(self.bootstrap_server.as_deref(), &self.properties.load()?)?;
+        let connect = Connect::new(self.bootstrap_server.as_deref(), &self.load_properties()?)?;
         Ok(Connect { timeout: self.timeout, ..connect })
     }
 }

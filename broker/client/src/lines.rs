@@ -1,9 +1,13 @@
 //! Reads text line by line, however an editor or a shell saved it.
 
+use std::fs::File;
 use std::io::{self, BufRead, BufReader, Cursor, Read};
+use std::path::Path;
 
 /// Lines end with CR if this many bytes, or the whole input, have a CR but no LF.
 const LOOKAHEAD_BYTES: u64 = 1 << 20;
+/// The limit of one line. Brokers accept requests of 100 MiB by default, and an export is larger.
+const LINE_BYTES_MAX: u64 = 256 << 20;
 /// The encoding of text without a byte order mark is inferred from at most this many bytes.
 const SAMPLE_BYTES: usize = 4096;
 
@@ -95,12 +99,21 @@ impl<R: Read> Lines<R> {
         }
         self.number += 1;
         let mut line = Vec::new();
-        let mut input = self.head.by_ref().chain(&mut self.input);
+        let mut input = self.head.by_ref().chain(&mut self.input).take(LINE_BYTES_MAX);
         if input.read_until(self.ending, &mut line)? == 0 {
             return Ok(None);
         }
         if let Encoding::Utf16 { big_endian } = self.encoding {
             finish_utf16(&mut input, &mut line, big_endian, self.ending)?;
+        }
+        if input.limit() == 0 {
+            return Err(invalid(format!(
+                "line {} exceeds {} MiB",
+                self.number,
+                LINE_BYTES_MAX >> 20
+            )));
+        }
+        if let Encoding::Utf16 { big_endian } = self.encoding {
             let text: Result<String, _> = char::decode_utf16(units(&line, big_endian)).collect();
             let text = text.ok().filter(|_| line.len().is_multiple_of(2));
             let error = || invalid(format!("line {} is not valid UTF-16", self.number));
@@ -157,6 +170,20 @@ fn utf16_score(sample: &[u8], big_endian: bool) -> Option<usize> {
     (controls == 0 && (is_mostly_ascii || (is_aligned && all >= 4))).then_some(ascii)
 }
 
+/// Reads a whole file, which may be a pipe or a device.
+///
+/// # Errors
+/// The file cannot be read, or has more than `mebibytes_max`.
+pub fn read_file(path: &Path, mebibytes_max: u32) -> io::Result<Vec<u8>> {
+    let mut input = File::open(path)?.take((u64::from(mebibytes_max) << 20) + 1);
+    let mut bytes = Vec::new();
+    input.read_to_end(&mut bytes)?;
+    match input.limit() {
+        0 => Err(invalid(format!("the file exceeds {mebibytes_max} MiB"))),
+        _ => Ok(bytes),
+    }
+}
+
 fn invalid(message: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, message)
 }
@@ -199,6 +226,14 @@ mod tests {
     fn utf16_without_ascii_letters_is_recognised_by_its_line_feeds() {
         let input: Vec<_> = "привет\n你好\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
         assert_eq!(lines(&input), ["привет".as_bytes(), "你好".as_bytes()]);
+    }
+
+    #[test]
+    fn endless_input_is_an_error() {
+        let error = Lines::raw(io::repeat(b'x')).next().unwrap().unwrap_err();
+        assert_eq!(error.to_string(), "line 1 exceeds 256 MiB");
+        let error = read_file(Path::new("/dev/zero"), 1).unwrap_err();
+        assert_eq!(error.to_string(), "the file exceeds 1 MiB");
     }
 
     #[test]

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::Once;
 
@@ -20,6 +20,8 @@ pub const VARIABLE: &str = "KELDA_CLIENT_PROFILE";
 /// In loaded properties, the name of the profile that they come from.
 pub(crate) const SELECTED: &str = "kelda.profile";
 const SUFFIX: &str = ".properties";
+/// A symbolic link to the default profile.
+const DEFAULT_LINK: &str = "default";
 
 /// The profile that loaded properties come from.
 pub fn selected(properties: &Properties) -> Option<&str> {
@@ -118,7 +120,45 @@ fn escaped(text: &str, reserved: &[u8]) -> String {
 /// Deletes a profile.
 pub fn delete(name: &str) -> Result<(), CliError> {
     let path = path(name)?;
-    fs::remove_file(&path).map_err(|error| inaccessible(name, &path, &error))
+    fs::remove_file(&path).map_err(|error| inaccessible(name, &path, &error))?;
+    if default()?.as_deref() == Some(name) { set_default(None) } else { Ok(()) }
+}
+
+/// The profile for commands that select no cluster.
+pub fn default() -> Result<Option<String>, CliError> {
+    let Ok(link) = directory().map(|it| it.join(DEFAULT_LINK)) else { return Ok(None) };
+    let target = match fs::read_link(&link) {
+        // A service's account may have a home directory that it cannot enter.
+        Err(error)
+            if matches!(
+                error.kind(),
+                ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::PermissionDenied
+            ) =>
+        {
+            return Ok(None);
+        }
+        target => target.map_err(|error| failed(&link, &error))?,
+    };
+    let name = target.to_str().and_then(|it| it.strip_suffix(SUFFIX)).filter(|it| is_name(it));
+    let invalid = || failed(&link, &io::Error::other("not a link to a profile"));
+    Ok(Some(name.ok_or_else(invalid)?.to_owned()))
+}
+
+/// Chooses the default profile, or none.
+pub fn set_default(name: Option<&str>) -> Result<(), CliError> {
+    let directory = directory()?;
+    let link = directory.join(DEFAULT_LINK);
+    let result = match name {
+        Some(name) => {
+            check_complete(name, &read(name)?)?;
+            let temporary = directory.join(format!(".{DEFAULT_LINK}.{}", std::process::id()));
+            symlink(format!("{name}{SUFFIX}"), &temporary)
+                .and_then(|()| fs::rename(&temporary, &link))
+        }
+        None => fs::remove_file(&link)
+            .or_else(|it| (it.kind() == ErrorKind::NotFound).then_some(()).ok_or(it)),
+    };
+    result.map_err(|error| failed(&link, &error))
 }
 
 /// Without brokers of its own, a profile would lead to `localhost`.

@@ -9,11 +9,12 @@ use kelda_config::properties::parse;
 use kelda_config::{SecurityProtocol, definition};
 
 use crate::error::CliError;
-use crate::{escape, profiles};
+use crate::{escape, lines, profiles};
 
 /// Names and values. Some values are secrets.
 pub type Properties = BTreeMap<String, String>;
 
+const FILE_MEBIBYTES_MAX: u32 = 16;
 /// Names the file to read when a command is given none.
 const FILE_VARIABLE: &str = "KELDA_CLIENT_CONFIG";
 /// `KELDA_CLIENT_SECURITY_PROTOCOL` sets `security.protocol`.
@@ -65,7 +66,8 @@ const KEYS: [&str; 4] =
 /// The file cannot be read or parsed.
 pub fn read(path: &Path) -> Result<Properties, CliError> {
     let failed = |why: String| CliError::Failed(format!("{}: {why}", path.display()));
-    let bytes = std::fs::read(path).map_err(|error| failed(error.to_string()))?;
+    let bytes =
+        lines::read_file(path, FILE_MEBIBYTES_MAX).map_err(|error| failed(error.to_string()))?;
     let properties = parse(&bytes)
         .map_err(|bad| failed(format!("line {} has a malformed \\u escape", bad.line)))?;
     Ok(properties.into_iter().map(|property| (property.name, property.value)).collect())
@@ -88,6 +90,12 @@ pub fn of_arguments(given: &[String]) -> Properties {
 /// give a login that the other properties would ignore.
 pub fn load(file: Option<&Path>, given: &[String]) -> Result<Properties, CliError> {
     load_over(None, file, given)
+}
+
+/// Whether a variable selects a profile or sets client properties.
+pub(crate) fn has_variables() -> bool {
+    std::env::vars_os()
+        .any(|(name, value)| name.to_string_lossy().starts_with(PREFIX) && !value.is_empty())
 }
 
 /// As [`load`], with a profile that takes precedence over `KELDA_CLIENT_PROFILE`.

@@ -30,6 +30,10 @@ enum Command {
     Tool(Tool),
     /// List, show, register, check and delete the schemas of any schema registry.
     Schema(kelda_tools::Schemas),
+    /// List, set and unset the configs of topics, brokers, the cluster and groups.
+    Config(kelda_tools::Configs),
+    /// List, set and unset the quotas of users, client ids and IP addresses.
+    Quota(kelda_tools::Quotas),
     /// Save the connection settings of clusters under names, for --profile.
     Profile(kelda_tools::Profiles),
     /// Restore a node of a lost cluster, or one topic, from the backup in the object store.
@@ -63,6 +67,8 @@ pub fn main() -> ExitCode {
         Command::Serve(serve) => serve.run(),
         Command::Tool(tool) => tool.run_with(crate::server::preflight::run),
         Command::Schema(schemas) => schemas.run(),
+        Command::Config(configs) => configs.run(),
+        Command::Quota(quotas) => quotas.run(),
         Command::Profile(profiles) => profiles.run(),
         Command::Restore(restore) => restore.run(),
         Command::Mirror(mirror) => mirror.run(),

@@ -1,12 +1,18 @@
-//! Guards the deletion of the topics in which brokers keep their own state.
+//! Recognises the topics in which brokers keep their own state, and guards their deletion.
 
 use std::io::{IsTerminal, stdin};
 
+use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
 use kelda_client::client::Client;
 use kelda_client::connect::{name, topics};
 use kelda_client::error::CliError;
 use kelda_client::escape;
 use protocol_compat::system_topics;
+
+/// Metadata does not mark every system topic as internal.
+pub(crate) fn is_internal(topic: &MetadataResponseTopic) -> bool {
+    topic.is_internal || system_topics::rules(name(topic)).owner.is_some()
+}
 
 fn content(topic: &str) -> &'static str {
     let rules = system_topics::rules(topic);
@@ -27,8 +33,7 @@ pub(crate) fn confirm_deletion(
         return Ok(());
     }
     let mut internal = topics(client, &reserved)?;
-    // Metadata does not mark every system topic as internal.
-    internal.retain(|topic| (topic.is_internal || has_row(name(topic))) && topic.error_code == 0);
+    internal.retain(|topic| is_internal(topic) && topic.error_code == 0);
     for topic in internal.iter().map(name) {
         let (topic, content) = (escape::line(topic), content(topic));
         eprintln!("warning: {topic} is an internal topic: deleting it loses {content}");

@@ -8,6 +8,7 @@ mod balance;
 pub mod bench;
 mod bucket;
 mod cluster;
+mod config;
 mod consume;
 mod diagnosis;
 mod doctor;
@@ -25,26 +26,29 @@ pub mod output;
 mod owner;
 mod produce;
 mod profile;
+mod progress;
+mod quota;
 mod releases;
 mod restore;
 mod schema;
 mod scram;
 mod security;
 pub mod stock;
-mod time;
 mod topic;
 mod txn;
 mod user;
 
 use clap::Subcommand;
-use kelda_client::{CliError, refusal};
+use kelda_client::admin::topics::{create_topic, delete_topics};
+use kelda_client::{CliError, refusal, time};
 
+pub use self::config::Configs;
 pub use self::doctor::startup::{Preflight, Startup};
 pub use self::mirror::Mirror;
 pub use self::profile::Profiles;
+pub use self::quota::Quotas;
 pub use self::restore::Restore;
 pub use self::schema::Schemas;
-use self::topic::{create_topic, delete_topics};
 
 /// A command that does not run a broker.
 #[derive(Debug, Subcommand)]
@@ -52,11 +56,11 @@ use self::topic::{create_topic, delete_topics};
 pub enum Tool {
     /// Format the log directories of a cluster node.
     Format(new_node::Format),
-    /// Show the state of any Kafka cluster, rebalance it, and verify its bucket.
+    /// Show the state of any Kafka cluster, rebalance it, and change its controllers or features.
     Cluster(cluster::Command),
     /// Find common problems of this host, a node's settings or a cluster, and name their fixes.
     Doctor(doctor::Doctor),
-    /// Create, list, describe, alter and delete topics of any Kafka cluster.
+    /// Create, list, describe, alter, trim and delete topics of any Kafka cluster.
     Topic(topic::Topic),
     /// List, describe, reset and delete groups of any Kafka cluster, and show their lag.
     Group(group::Command),
@@ -80,7 +84,7 @@ pub enum Tool {
     Migrate(migrate::Migrate),
     /// Generate certificates and config files for a secure node or cluster.
     Security(security::Security),
-    /// Decommission brokers, or put one into maintenance mode.
+    /// Decommission brokers, put one into maintenance mode, or move a replica between its disks.
     Broker(balance::Broker),
 }
 

@@ -102,7 +102,8 @@ fn initial_controller(text: &str) -> Result<InitialController, String> {
         })
     };
     parsed().ok_or_else(|| {
-        "expected ID@HOST:PORT:DIRECTORY-ID; `kafka-storage random-uuid` generates a directory id".to_owned()
+        "expected ID@HOST:PORT:DIRECTORY-ID; `kelda cluster new-id` generates a directory id"
+            .to_owned()
     })
 }
 

@@ -21,7 +21,7 @@ pub fn print_line(line: &str) {
 
 /// Prints a line unchanged. A closed pipe, as after `| head`, ends the process successfully.
 pub(crate) fn print_raw(line: &[u8]) {
-    if stdout().write_all(&[line, b"\n"].concat()).is_err() {
+    if crate::progress::without_line(|| stdout().write_all(&[line, b"\n"].concat())).is_err() {
         std::process::exit(0);
     }
 }

@@ -43,6 +43,15 @@ enum Action {
         #[arg(long)]
         json: bool,
     },
+    /// Make a profile the default, for commands that select no cluster.
+    Use {
+        /// Profile name.
+        #[arg(required_unless_present = "none")]
+        name: Option<String>,
+        /// Use no profile by default.
+        #[arg(long, conflicts_with = "name")]
+        none: bool,
+    },
     /// Delete a profile.
     Delete {
         /// Profile name.
@@ -98,6 +107,13 @@ impl Profiles {
                     shown.for_each(|(name, value)| say!("{name}={}", value.unwrap_or("(hidden)")));
                 }
             }
+            Action::Use { name, .. } => {
+                profiles::set_default(name.as_deref())?;
+                match name {
+                    Some(name) => say!("profile {name} is the default"),
+                    None => say!("no profile is the default"),
+                }
+            }
             Action::Delete { name } => {
                 profiles::delete(&name)?;
                 say!("deleted profile {name}");
@@ -113,7 +129,8 @@ fn public<'a>(name: &str, value: &'a str) -> Option<&'a str> {
 }
 
 fn list(json: bool) -> Result<(), CliError> {
-    let selected = std::env::var(profiles::VARIABLE).unwrap_or_default();
+    let selected = std::env::var(profiles::VARIABLE).ok().filter(|it| !it.is_empty());
+    let selected = selected.or(profiles::default()?).unwrap_or_default();
     let (mut objects, mut rows) = (Vec::new(), Vec::new());
     for name in profiles::names()? {
         let servers = profiles::read(&name)?.remove("bootstrap.servers").unwrap_or_default();

@@ -32,6 +32,16 @@ pub(super) fn release_name(level: i16) -> Option<&'static str> {
     (LEVEL_MIN..).zip(RELEASES).find(|(known, _)| *known == level).map(|(_, name)| name)
 }
 
+/// A level as people know it.
+pub(super) fn level_name(feature: &str, level: i16) -> String {
+    match feature {
+        METADATA_VERSION => {
+            release_name(level).map_or_else(|| format!("UNKNOWN {level}"), str::to_owned)
+        }
+        _ => level.to_string(),
+    }
+}
+
 /// The highest level of a feature other than `metadata.version`.
 pub(super) fn newest_level(feature: &str) -> Option<i16> {
     FEATURES.iter().find(|(name, _)| *name == feature)?.1.last().map(|(level, _)| *level)

@@ -1,31 +1,28 @@
 //! `kelda topic`.
 
+mod elect;
+mod trim;
+pub(crate) mod usage;
+
 use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
 use indicatif::HumanBytes;
-use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
-use kafka_protocol::messages::create_topics_response::CreatableTopicResult;
-use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
-use kafka_protocol::messages::delete_topics_response::DeletableTopicResult;
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::describe_configs_response::DescribeConfigsResult;
-use kafka_protocol::messages::incremental_alter_configs_request::{
-    AlterConfigsResource, AlterableConfig,
-};
 use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
-use kafka_protocol::messages::{
-    BrokerId, CreatePartitionsRequest, CreateTopicsRequest, DeleteTopicsRequest,
-    DescribeConfigsRequest, IncrementalAlterConfigsRequest, TopicName,
-};
+use kafka_protocol::messages::{BrokerId, DescribeConfigsRequest, TopicName};
 use kafka_protocol::protocol::StrBytes;
-use kelda_client::admin::{Cluster, Place, Sizes, partitions_of};
+use kelda_client::admin::topics::{add_partitions, create_topic, delete_topics};
+use kelda_client::admin::{
+    Cluster, Partition, Place, Resource, Sizes, alter_configs_request, partitions_of,
+};
 use kelda_client::client::{Client, refusal, text};
 use kelda_client::connect::{Connect, ConnectArgs, empty, name, not_found, topics};
 use kelda_client::error::CliError;
 use kelda_client::escape;
-use kelda_client::refusal::check;
+use kelda_client::refusal::{Refusal, check};
 use kelda_config::nearest::nearest;
 use kelda_config::tiered::TOPIC_ENABLE;
 use kelda_config::valid::boolean;
@@ -33,13 +30,12 @@ use protocol_compat::ErrorCode;
 use protocol_compat::ids::to_base64;
 use serde_json::{Value, json};
 
+use self::usage::Usage;
 use crate::balance::ReplicationFactor;
-use crate::{counted, internal_topics, say};
+use crate::{config, counted, internal_topics, say};
 
 /// A topic's `resource_type` in requests about configs.
 const TOPIC: i8 = 2;
-/// `config_operation` that gives a config back to its default.
-const DELETE: i8 = 1;
 /// `source` of a topic's own config in DescribeConfigs answers.
 const SOURCE_TOPIC: i8 = 1;
 
@@ -63,7 +59,7 @@ enum Action {
         /// Replication factor. Default: the broker's default.replication.factor.
         #[arg(long, short)]
         replication_factor: Option<i16>,
-        /// A topic config, such as retention.ms=60000. Repeatable.
+        /// A topic config, such as retention.ms=7d or retention.bytes=10GiB. Repeatable.
         #[arg(long, short, value_name = "NAME=VALUE")]
         config: Vec<String>,
         /// Succeed if the topic already exists.
@@ -75,6 +71,9 @@ enum Action {
         /// Exclude internal topics.
         #[arg(long)]
         exclude_internal: bool,
+        /// Also show partitions, records, sizes and consumer groups.
+        #[arg(long, short)]
+        long: bool,
         /// Print a JSON array.
         #[arg(long)]
         json: bool,
@@ -83,6 +82,9 @@ enum Action {
     Describe {
         /// Topic names. Default: all topics.
         names: Vec<String>,
+        /// Also show the offsets and size of each partition, and the groups with their lag.
+        #[arg(long, short)]
+        long: bool,
         /// Print a JSON array.
         #[arg(long)]
         json: bool,
@@ -91,6 +93,10 @@ enum Action {
     Alter(Alter),
     /// Add or remove replicas of every partition of a topic. Leaders stay in place.
     ReplicationFactor(ReplicationFactor),
+    /// Delete the oldest records of a topic. A dry run unless --execute is given.
+    Trim(trim::Trim),
+    /// Elect the preferred leaders of a topic, or unclean leaders for its offline partitions.
+    ElectLeader(elect::ElectLeader),
     /// Delete topics.
     Delete {
         /// Topic names.
@@ -113,7 +119,7 @@ struct Alter {
     /// Increase the partition count to this number. This changes the mapping of keys to partitions.
     #[arg(long, short, group = "change")]
     partitions: Option<i32>,
-    /// A topic config, such as retention.ms=60000. Repeatable.
+    /// A topic config, such as retention.ms=7d or retention.bytes=10GiB. Repeatable.
     #[arg(long, short, group = "change", value_name = "NAME=VALUE")]
     config: Vec<String>,
     /// Restore the default of a config. Repeatable.
@@ -134,8 +140,14 @@ impl Topic {
                     .with_configs(configs(&config)?);
                 create(&mut client, topic, timeout_ms, if_not_exists)
             }
-            Action::List { exclude_internal, json } => list(&mut client, exclude_internal, json),
-            Action::Describe { names, json } => describe(&connect, &mut client, &names, json),
+            Action::List { exclude_internal, long, json } => {
+                list(&mut client, long.then_some(&connect), exclude_internal, json)
+            }
+            Action::Describe { names, long, json } => {
+                describe(&connect, &mut client, &names, long, json)
+            }
+            Action::Trim(trim) => trim.run(&mut Cluster::connect(&connect)?),
+            Action::ElectLeader(elect) => elect.run(&mut Cluster::connect(&connect)?),
             Action::Alter(alter) => alter.run(&mut client, timeout_ms),
             Action::ReplicationFactor(change) => change.run(&self.connect),
             Action::Delete { names, if_exists, yes } => {
@@ -146,25 +158,40 @@ impl Topic {
     }
 }
 
-/// Names and values of configs.
-fn pairs(given: &[String]) -> Result<Vec<(&str, &str)>, CliError> {
-    given
-        .iter()
-        .map(|item| {
-            item.split_once('=').ok_or_else(|| {
-                CliError::Usage(format!(
-                    "config {item}: expected NAME=VALUE, such as retention.ms=60000"
-                ))
-            })
-        })
-        .collect()
+fn config((name, value): (&str, &str)) -> CreatableTopicConfig {
+    CreatableTopicConfig::default().with_name(text(name)).with_value(Some(text(value)))
 }
 
+/// The configs of a new topic, whose values may have units.
 pub(super) fn configs(given: &[String]) -> Result<Vec<CreatableTopicConfig>, CliError> {
-    let config = |(name, value)| {
-        CreatableTopicConfig::default().with_name(text(name)).with_value(Some(text(value)))
-    };
-    Ok(pairs(given)?.into_iter().map(config).collect())
+    Ok(config::pairs(given)?.iter().map(|(name, value)| config((name, value))).collect())
+}
+
+/// As [`configs`], without units, which Kafka's tools leave to the broker to reject.
+pub(super) fn exact_configs(given: &[String]) -> Result<Vec<CreatableTopicConfig>, CliError> {
+    given.iter().map(|item| config::split(item).map(config).map_err(CliError::Usage)).collect()
+}
+
+/// The partitions of a topic with these indexes, or all of them for an empty list.
+fn selected(
+    cluster: &mut Cluster,
+    topic: &str,
+    indexes: &[i32],
+) -> Result<BTreeMap<Place, Partition>, CliError> {
+    let mut partitions = cluster.partitions(&[topic.to_owned()])?;
+    let count = partitions.len();
+    if count == 0 {
+        return Err(not_found(cluster.bootstrap()?, topic));
+    }
+    if let Some(index) =
+        indexes.iter().find(|it| !partitions.contains_key(&(topic.to_owned(), **it)))
+    {
+        return Err(CliError::NotFound(format!(
+            "topic {topic} has no partition {index}: it has {count}"
+        )));
+    }
+    partitions.retain(|(_, index), _| indexes.is_empty() || indexes.contains(index));
+    Ok(partitions)
 }
 
 fn is_denied(code: i16) -> bool {
@@ -206,59 +233,41 @@ impl Alter {
         })
     }
 
-    /// Configs first: they can be set back.
+    fn widen(
+        &self,
+        client: &mut Client,
+        timeout_ms: i32,
+        validate_only: bool,
+    ) -> Result<(), CliError> {
+        let Some(count) = self.partitions else { return Ok(()) };
+        match add_partitions(client, (&self.name, count), timeout_ms, validate_only) {
+            Err(Refusal::Broker(code, reason)) => {
+                done(client, &self.name, code, reason.as_deref().map(text).as_ref())
+            }
+            result => Ok(result?),
+        }
+    }
+
+    /// Sets the configs first, because that can be undone.
     fn run(self, client: &mut Client, timeout_ms: i32) -> Result<(), CliError> {
-        let name = &*self.name;
+        let (name, set) = (&*self.name, config::pairs(&self.config)?);
         self.check_deleted(client)?;
-        let set = pairs(&self.config)?.into_iter().map(|(config, value)| {
-            AlterableConfig::default().with_name(text(config)).with_value(Some(text(value)))
-        });
-        let deleted = self.delete_config.iter().map(|config| {
-            AlterableConfig::default()
-                .with_name(text(config))
-                .with_config_operation(DELETE)
-                .with_value(None)
-        });
-        let configs: Vec<_> = set.chain(deleted).collect();
-        if !configs.is_empty() {
-            let count = configs.len();
-            let resource = AlterConfigsResource::default()
-                .with_resource_type(TOPIC)
-                .with_resource_name(text(name))
-                .with_configs(configs);
-            let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
-            let answer = client.call(&request)?;
-            let result = answer.responses.first().ok_or_else(empty)?;
+        let set = set.iter().map(|(config, value)| (&**config, Some(&**value)));
+        let changes = Vec::from_iter(set.chain(self.delete_config.iter().map(|it| (&**it, None))));
+        if let count @ 1.. = changes.len() {
+            self.widen(client, timeout_ms, true)?;
+            let response =
+                client.call(&alter_configs_request([(Resource::Topic(name), changes)]))?;
+            let result = response.responses.first().ok_or_else(empty)?;
             done(client, name, result.error_code, result.error_message.as_ref())?;
             say!("altered {} of topic {name}", counted(count, "config"));
         }
+        self.widen(client, timeout_ms, false)?;
         if let Some(count) = self.partitions {
-            let topic = CreatePartitionsTopic::default()
-                .with_name(TopicName(text(name)))
-                .with_count(count)
-                .with_assignments(None);
-            let request = CreatePartitionsRequest::default()
-                .with_topics(vec![topic])
-                .with_timeout_ms(timeout_ms);
-            let answer = client.call(&request)?;
-            let result = answer.results.first().ok_or_else(empty)?;
-            done(client, name, result.error_code, result.error_message.as_ref())?;
             say!("topic {name} has {} now", counted(count, "partition"));
         }
         Ok(())
     }
-}
-
-/// Asks for a topic to be made; gives what the broker says of it.
-pub(crate) fn create_topic(
-    client: &mut Client,
-    topic: CreatableTopic,
-    timeout_ms: i32,
-) -> Result<CreatableTopicResult, CliError> {
-    let request =
-        CreateTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(timeout_ms);
-    let answer = client.call(&request)?;
-    answer.topics.into_iter().next().ok_or_else(empty)
 }
 
 fn create(
@@ -277,10 +286,18 @@ fn create(
     Ok(())
 }
 
-fn list(client: &mut Client, exclude_internal: bool, json: bool) -> Result<(), CliError> {
+/// With `long`, the command connects to all brokers.
+fn list(
+    client: &mut Client,
+    long: Option<&Connect>,
+    exclude_internal: bool,
+    json: bool,
+) -> Result<(), CliError> {
     let mut found = topics(client, &[])?;
-    found.retain(|topic| !(exclude_internal && topic.is_internal));
-    if json {
+    found.retain(|topic| !(exclude_internal && internal_topics::is_internal(topic)));
+    if let Some(connect) = long {
+        Usage::of(connect, &found)?.print_list(&found, json);
+    } else if json {
         say!("{}", found.iter().map(name).collect::<Value>());
     } else {
         found.iter().for_each(|topic| say!("{}", name(topic)));
@@ -292,6 +309,7 @@ fn describe(
     connect: &Connect,
     client: &mut Client,
     names: &[String],
+    long: bool,
     json: bool,
 ) -> Result<(), CliError> {
     let mut found = topics(client, names)?;
@@ -304,13 +322,19 @@ fn describe(
     let tiered =
         found.iter().filter(|it| of(it).get(TOPIC_ENABLE).and_then(|it| boolean(it)) == Some(true));
     let mut sizes = BTreeMap::new();
-    if let Err(error) = leader_sizes(connect, &Vec::from_iter(tiered.cloned()), &mut sizes) {
+    let usage = long.then(|| Usage::of(connect, &found)).transpose()?;
+    if !long && let Err(error) = leader_sizes(connect, &Vec::from_iter(tiered.cloned()), &mut sizes)
+    {
         eprintln!("kelda: some sizes are missing: {}", escape::line(&error.to_string()));
     }
+    let (usage, sizes) = (usage.as_ref(), usage.as_ref().map_or(&sizes, |it| &it.sizes));
     if json {
-        say!("{}", found.iter().map(|topic| object(topic, of(topic), &sizes)).collect::<Value>());
+        say!(
+            "{}",
+            found.iter().map(|topic| object(topic, of(topic), sizes, usage)).collect::<Value>()
+        );
     } else {
-        found.iter().for_each(|topic| print(topic, of(topic), &sizes));
+        found.iter().for_each(|topic| print(topic, of(topic), sizes, usage));
     }
     match failed {
         None => Ok(()),
@@ -349,6 +373,7 @@ fn print(
     topic: &MetadataResponseTopic,
     configs: &BTreeMap<String, String>,
     sizes: &BTreeMap<Place, Sizes>,
+    usage: Option<&Usage>,
 ) {
     let join = |list: Vec<String>| if list.is_empty() { "-".to_owned() } else { list.join(",") };
     let texts = |nodes: &[BrokerId]| join(ids(nodes).iter().map(ToString::to_string).collect());
@@ -361,26 +386,30 @@ fn print(
         join(configs.iter().map(|(name, value)| format!("{name}={value}")).collect()),
     );
     for partition in &topic.partitions {
-        let sizes = sizes.get(&(name(topic).to_owned(), partition.partition_index)).map(|it| {
+        let place = (name(topic).to_owned(), partition.partition_index);
+        let sizes = sizes.get(&place).map(|it| {
             let remote = it.remote.map_or_else(|| "-".to_owned(), |it| HumanBytes(it).to_string());
             format!("  local {}  remote {remote}", HumanBytes(it.local))
         });
         say!(
-            "  {}  leader {}  epoch {}  replicas {}  isr {}{}",
+            "  {}  leader {}  epoch {}  replicas {}  isr {}{}{}",
             partition.partition_index,
             partition.leader_id.0,
             partition.leader_epoch,
             texts(&partition.replica_nodes),
             texts(&partition.isr_nodes),
             sizes.unwrap_or_default(),
+            usage.map(|it| it.offsets_text(&place)).unwrap_or_default(),
         );
     }
+    usage.iter().for_each(|it| it.print_groups(name(topic)));
 }
 
 fn object(
     topic: &MetadataResponseTopic,
     configs: &BTreeMap<String, String>,
     sizes: &BTreeMap<Place, Sizes>,
+    usage: Option<&Usage>,
 ) -> Value {
     let partitions = topic.partitions.iter().map(|partition| {
         let mut object = json!({
@@ -390,19 +419,25 @@ fn object(
             "replicas": ids(&partition.replica_nodes),
             "isr": ids(&partition.isr_nodes),
         });
-        if let Some(sizes) = sizes.get(&(name(topic).to_owned(), partition.partition_index)) {
+        let place = (name(topic).to_owned(), partition.partition_index);
+        usage.iter().for_each(|it| it.add_offsets(&place, &mut object));
+        if let Some(sizes) = sizes.get(&place) {
             object["local_bytes"] = json!(sizes.local);
             object["remote_bytes"] = json!(sizes.remote);
         }
         object
     });
-    json!({
+    let mut object = json!({
         "name": name(topic),
         "id": to_base64(topic.topic_id),
         "is_internal": topic.is_internal,
         "configs": configs,
         "partitions": partitions.collect::<Value>(),
-    })
+    });
+    if let Some(usage) = usage {
+        object["groups"] = usage.groups_json(name(topic));
+    }
+    object
 }
 
 /// What DescribeConfigs says of topics.
@@ -441,27 +476,6 @@ fn overrides(
         eprintln!("kelda: the configs of topic {name} are hidden: no ACL allows DESCRIBE_CONFIGS");
     }
     Ok(results.iter().map(|result| (result.resource_name.to_string(), own(result))).collect())
-}
-
-/// Asks for topics to be deleted; gives what the broker says of each.
-pub(crate) fn delete_topics(
-    client: &mut Client,
-    names: &[String],
-    timeout_ms: i32,
-) -> Result<Vec<DeletableTopicResult>, CliError> {
-    let states = names
-        .iter()
-        .map(|name| DeleteTopicState::default().with_name(Some(TopicName(text(name)))))
-        .collect();
-    // Version 6 has one field where older ones have another.
-    let request = DeleteTopicsRequest::default().with_timeout_ms(timeout_ms).with_topics(states);
-    let answer = if client.version(20, 6, 6).is_ok() {
-        client.call(&request)?
-    } else {
-        let names = names.iter().map(|name| TopicName(text(name))).collect();
-        client.call(&request.with_topics(Vec::new()).with_topic_names(names))?
-    };
-    Ok(answer.responses)
 }
 
 fn delete(

@@ -235,3 +235,28 @@ fn a_formatted_broker_skips_a_bootstrap_server_of_another_cluster() {
     let lists_both = || broker.connect().metadata(12, &[], false).brokers.len() == 2;
     assert!(wait_for(Duration::from_secs(30), || lists_both().then_some(())).is_some());
 }
+
+#[test]
+fn kelda_cluster_removes_and_adds_a_controller_and_keeps_a_majority() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start_joining();
+    let voters = cluster.voters(|voters| voters.len() == 3);
+    let server = cluster.node(1).address();
+    let kelda =
+        |words: &str| crate::tools::input::run(&format!("kelda cluster {words} -b {server}"), b"");
+    let fails = |words: &str, reason: &str| {
+        let error = kelda(words).err().map(|it| it.to_string()).unwrap_or_default();
+        ensure!(error.contains(reason), "{words}: {error:?}");
+        Ok(())
+    };
+    fails("remove-controller 7 --execute", "not a voter")?;
+    cluster.node(2).kill();
+    let refuses = || fails("remove-controller 3", "no majority");
+    eventually(refuses)?;
+    kelda("remove-controller 2 --execute")?;
+    cluster.voters(|voters| voters.keys().eq(&[1, 3]));
+    cluster.node(2).set("controller.quorum.auto.join.enable", "false");
+    cluster.node(2).start_again();
+    kelda(&format!("add-controller {}", cluster.node(2).settings().display()))?;
+    cluster.voters(|now| *now == voters);
+    Ok(())
+}

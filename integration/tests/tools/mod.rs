@@ -2,10 +2,11 @@
 
 #[cfg(feature = "kafka")]
 mod cli;
+mod daily;
 mod escaping;
 mod guards;
 mod image;
-mod input;
+pub(crate) mod input;
 #[cfg(feature = "kafka")]
 mod kafka_tools;
 mod metrics;

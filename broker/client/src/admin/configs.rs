@@ -1,13 +1,19 @@
-//! The configs of topics and brokers.
+//! The configs of topics, brokers and groups.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
-use kafka_protocol::messages::describe_configs_response::DescribeConfigsResult;
+use kafka_protocol::messages::describe_configs_response::{
+    DescribeConfigsResourceResult, DescribeConfigsResult,
+};
 use kafka_protocol::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig,
 };
 use kafka_protocol::messages::{DescribeConfigsRequest, IncrementalAlterConfigsRequest};
+use kafka_protocol::protocol::Request;
+use kelda_config::definition;
+use kelda_config::nearest::nearest;
 use protocol_compat::ErrorCode;
 
 use super::{Broker, Cluster};
@@ -28,6 +34,38 @@ pub enum Resource<'a> {
     Broker(i32),
 }
 
+/// Any owner of configs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum ConfigOwner<'a> {
+    /// A topic, by name.
+    Topic(&'a str),
+    /// A broker, by id.
+    Broker(i32),
+    /// The defaults of all brokers.
+    Cluster,
+    /// A group, by id.
+    Group(&'a str),
+    /// A subscription to client metrics, by name.
+    ClientMetrics(&'a str),
+    /// The loggers of a broker.
+    Loggers(i32),
+}
+
+/// A config with its description.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct ConfigEntry {
+    /// The effective value.
+    pub config: Config,
+    /// Whether the value is set on the owner itself.
+    pub is_own: bool,
+    /// Whether a change needs a restart.
+    pub is_read_only: bool,
+    /// The broker's description, which may be empty.
+    pub help: String,
+}
+
 /// The effective value of a config.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Config {
@@ -42,19 +80,92 @@ pub struct Config {
 /// Configs by name.
 pub type Configs = BTreeMap<String, Config>;
 
-impl Resource<'_> {
-    fn kind(self) -> i8 {
-        match self {
-            Self::Topic(_) => 2,
-            Self::Broker(_) => 4,
+impl Config {
+    /// Where the value comes from, such as `topic` or `default`.
+    #[must_use]
+    pub fn source_name(&self) -> &'static str {
+        match self.source {
+            1 => "topic",
+            2 | 6 => "broker",
+            3 => "cluster",
+            4 => "file",
+            7 => "subscription",
+            8 => "group",
+            _ => "default",
         }
+    }
+}
+
+impl<'a> From<Resource<'a>> for ConfigOwner<'a> {
+    fn from(resource: Resource<'a>) -> Self {
+        match resource {
+            Resource::Topic(name) => Self::Topic(name),
+            Resource::Broker(id) => Self::Broker(id),
+        }
+    }
+}
+
+impl fmt::Display for ConfigOwner<'_> {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Topic(name) => write!(formatter, "topic {name}"),
+            Self::Broker(id) => write!(formatter, "broker {id}"),
+            Self::Cluster => write!(formatter, "all brokers"),
+            Self::Group(id) => write!(formatter, "group {id}"),
+            Self::ClientMetrics(name) => write!(formatter, "subscription {name}"),
+            Self::Loggers(id) => write!(formatter, "the loggers of broker {id}"),
+        }
+    }
+}
+
+impl ConfigOwner<'_> {
+    /// The resource type, and the source of a value that is set on the owner.
+    fn codes(self) -> (i8, i8) {
+        match self {
+            Self::Topic(_) => (2, 1),
+            Self::Broker(_) => (4, 2),
+            Self::Cluster => (4, 3),
+            Self::Loggers(_) => (8, 6),
+            Self::ClientMetrics(_) => (16, 7),
+            Self::Group(_) => (32, 8),
+        }
+    }
+
+    fn kind(self) -> i8 {
+        self.codes().0
     }
 
     fn name(self) -> String {
         match self {
-            Self::Topic(name) => name.to_owned(),
-            Self::Broker(id) => id.to_string(),
+            Self::Topic(name) | Self::Group(name) | Self::ClientMetrics(name) => name.to_owned(),
+            Self::Broker(id) | Self::Loggers(id) => id.to_string(),
+            Self::Cluster => String::new(),
         }
+    }
+
+    /// Checks a name against the `described` configs and those that Kelda knows. Brokers store an
+    /// unknown broker config, and accept the deletion of any name.
+    ///
+    /// # Errors
+    /// The name is unknown; the text has the nearest one.
+    pub fn check_name(
+        self,
+        name: &str,
+        described: &BTreeMap<String, ConfigEntry>,
+    ) -> Result<(), String> {
+        let is_broker = matches!(self, Self::Broker(_) | Self::Cluster);
+        let mut known = Vec::from_iter(described.keys().map(String::as_str));
+        match self {
+            Self::Topic(_) => known.extend(definition::topic().iter().map(|it| it.name)),
+            Self::Group(_) => known.extend(definition::group().iter().map(|it| it.name)),
+            _ if is_broker => known.extend(definition::all().map(|it| it.name)),
+            _ => {}
+        }
+        if known.contains(&name) || (is_broker && definition::find_prefixed(name).is_some()) {
+            return Ok(());
+        }
+        let near = nearest(name, known.into_iter()).map(|near| format!("; nearest: {near}"));
+        Err(format!("{name:.100} is not a config of {self}{}", near.unwrap_or_default()))
     }
 
     fn describe(self, keys: Option<&[&str]>) -> DescribeConfigsResource {
@@ -68,6 +179,12 @@ impl Resource<'_> {
 /// A request that sets dynamic configs, and deletes those whose value is `None`.
 pub fn alter_configs_request<'a, C: IntoIterator<Item = (&'a str, Option<&'a str>)>>(
     resources: impl IntoIterator<Item = (Resource<'a>, C)>,
+) -> IncrementalAlterConfigsRequest {
+    request_for(resources.into_iter().map(|(resource, changes)| (resource.into(), changes)))
+}
+
+fn request_for<'a, C: IntoIterator<Item = (&'a str, Option<&'a str>)>>(
+    resources: impl IntoIterator<Item = (ConfigOwner<'a>, C)>,
 ) -> IncrementalAlterConfigsRequest {
     let resources = resources.into_iter().map(|(resource, changes)| {
         let changes = changes.into_iter().map(|(name, value)| {
@@ -87,8 +204,33 @@ pub fn alter_configs_request<'a, C: IntoIterator<Item = (&'a str, Option<&'a str
 impl Cluster {
     /// All configs of a topic or broker.
     pub fn configs(&mut self, resource: Resource<'_>) -> Result<Configs, Refusal> {
-        let address = self.owner(resource)?;
-        self.describe_configs(&address, resource.describe(None))
+        let address = self.owner(resource.into())?;
+        self.describe_configs(&address, ConfigOwner::from(resource).describe(None))
+    }
+
+    /// All configs of any owner, with their descriptions. [`ConfigOwner::Cluster`] has only those
+    /// that are set.
+    pub fn config_entries(
+        &mut self,
+        owner: ConfigOwner<'_>,
+    ) -> Result<BTreeMap<String, ConfigEntry>, Refusal> {
+        let address = self.owner(owner)?;
+        let has_help =
+            self.connection(&address)?.version(DescribeConfigsRequest::KEY, 3, 4).is_ok();
+        let request = DescribeConfigsRequest::default().with_resources(vec![owner.describe(None)]);
+        let response = self.call(&address, &request.with_include_documentation(has_help))?;
+        let Some(result) = response.results.first() else { return Ok(BTreeMap::new()) };
+        check(result.error_code, result.error_message.as_deref())?;
+        let entries = result.configs.iter().map(|it| {
+            let entry = ConfigEntry {
+                config: config_of(it),
+                is_own: it.config_source == owner.codes().1,
+                is_read_only: it.read_only,
+                help: it.documentation.as_deref().unwrap_or_default().to_owned(),
+            };
+            (it.name.to_string(), entry)
+        });
+        Ok(entries.collect())
     }
 
     /// Some configs of a broker whose address is known.
@@ -97,7 +239,7 @@ impl Cluster {
         broker: &Broker,
         keys: &[&str],
     ) -> Result<Configs, Refusal> {
-        self.describe_configs(&broker.address, Resource::Broker(broker.id).describe(Some(keys)))
+        self.describe_configs(&broker.address, ConfigOwner::Broker(broker.id).describe(Some(keys)))
     }
 
     fn describe_configs(
@@ -130,7 +272,7 @@ impl Cluster {
     ) -> Result<BTreeMap<String, Result<Configs, Refusal>>, ClientError> {
         let mut all = BTreeMap::new();
         for chunk in Vec::from_iter(topics).chunks(TOPICS_PER_REQUEST) {
-            let resources = chunk.iter().map(|name| Resource::Topic(name).describe(Some(keys)));
+            let resources = chunk.iter().map(|name| ConfigOwner::Topic(name).describe(Some(keys)));
             let request = DescribeConfigsRequest::default().with_resources(resources.collect());
             for result in self.call_any(&request)?.results {
                 let checked = check(result.error_code, result.error_message.as_deref());
@@ -146,16 +288,28 @@ impl Cluster {
         resource: Resource<'_>,
         changes: &[(&str, Option<&str>)],
     ) -> Result<(), Refusal> {
-        let address = self.owner(resource)?;
-        let request = alter_configs_request([(resource, changes.iter().copied())]);
-        let results = self.call(&address, &request)?.responses;
+        self.change_configs(resource.into(), changes, false)
+    }
+
+    /// As [`Cluster::alter_configs`], for any owner.
+    pub fn change_configs(
+        &mut self,
+        owner: ConfigOwner<'_>,
+        changes: &[(&str, Option<&str>)],
+        validate_only: bool,
+    ) -> Result<(), Refusal> {
+        let address = self.owner(owner)?;
+        let request = request_for([(owner, changes.iter().copied())]);
+        let results = self.call(&address, &request.with_validate_only(validate_only))?.responses;
         results.iter().try_for_each(|it| check(it.error_code, it.error_message.as_deref()))
     }
 
     /// The address for config requests. A broker rejects those for other brokers.
-    fn owner(&mut self, resource: Resource<'_>) -> Result<String, Refusal> {
+    fn owner(&mut self, resource: ConfigOwner<'_>) -> Result<String, Refusal> {
         match resource {
-            Resource::Broker(id) if !self.bootstrap()?.is_controller() => {
+            ConfigOwner::Broker(id) | ConfigOwner::Loggers(id)
+                if !self.bootstrap()?.is_controller() =>
+            {
                 let broker = self.brokers()?.into_iter().find(|it| it.id == id && !it.is_fenced);
                 broker.map(|broker| broker.address).ok_or_else(|| {
                     let message = format!("Broker {id} is fenced or not registered.");
@@ -167,11 +321,11 @@ impl Cluster {
     }
 }
 
+fn config_of(it: &DescribeConfigsResourceResult) -> Config {
+    let value = it.value.as_deref().map(str::to_owned);
+    Config { value, source: it.config_source, is_sensitive: it.is_sensitive }
+}
+
 fn configs_of(result: &DescribeConfigsResult) -> Configs {
-    let configs = result.configs.iter().map(|it| {
-        let value = it.value.as_deref().map(str::to_owned);
-        let config = Config { value, source: it.config_source, is_sensitive: it.is_sensitive };
-        (it.name.to_string(), config)
-    });
-    configs.collect()
+    result.configs.iter().map(|it| (it.name.to_string(), config_of(it))).collect()
 }

@@ -1,17 +1,24 @@
 //! An admin client for any Kafka cluster. The commands and the web console share it.
 
+pub mod acl_lint;
+pub mod acls;
 mod configs;
 mod groups;
 mod lag;
 mod moves;
 mod offsets;
+mod positions;
 mod problems;
+pub mod quotas;
 mod share;
 mod sizes;
 mod status;
 mod streams;
 mod symptoms;
+pub mod topics;
 mod topology;
+mod trim;
+pub mod users;
 
 use std::collections::BTreeMap;
 
@@ -19,15 +26,19 @@ use kafka_protocol::messages::{BrokerId, TopicName};
 use kafka_protocol::protocol::Request;
 use protocol_compat::ErrorCode;
 
-pub use self::configs::{Config, Configs, Resource, alter_configs_request};
+pub use self::configs::{
+    Config, ConfigEntry, ConfigOwner, Configs, Resource, alter_configs_request,
+};
 pub use self::groups::{Committed, Committer, Group, Listed, Member, assigned, failed, subscribed};
 pub use self::lag::Lag;
 pub use self::moves::{Outcomes, Reassignment, elect_request, reassign_request};
+pub use self::positions::{Move, Way};
 pub use self::problems::{Area, Problem, examples, low_space_mark};
 pub use self::share::SHARE;
 pub use self::sizes::Sizes;
 pub use self::status::{BrokerStatus, PROBE_TIMEOUT, QuorumState, Status};
 pub use self::topology::{Broker, LogDir, Partition, Quorum, QuorumMember, Replica, partitions_of};
+pub use self::trim::TrimResults;
 use crate::client::{Client, ClientError, name_of, text};
 use crate::connect::{Connect, Failure, retry};
 use crate::connections::Connections;

@@ -1,5 +1,7 @@
 //! The rules that turn a [`Status`] into problems, each with its fix.
 
+use protocol_compat::system_topics;
+
 use super::{
     BrokerStatus, LogDir, Place, Quorum, QuorumMember, QuorumState, Status, partition_name,
 };
@@ -12,7 +14,7 @@ pub(super) const START_VOTERS: &str = "start a majority of the controllers, and 
     reach each other's controller listeners; if a majority has lost its disks, follow \
     \"A majority of voters lost their metadata\" in docs/runbook.md";
 pub(super) const NO_LEADER: &str = "start the brokers that hold the replicas, with their disks; if \
-    those copies are gone for good, `kafka-leader-election --election-type unclean` elects a \
+    those copies are gone for good, `kelda topic elect-leader TOPIC --unclean` elects a \
     remaining replica and may lose records";
 pub(super) const OFFLINE_LOG_DIR: &str =
     "the broker's log names the I/O error; repair or replace the disk, and restart the broker";
@@ -109,7 +111,10 @@ impl Status {
         let mut add = |places: &[Place], is_outage, what: &str, fix: &str| {
             if !places.is_empty() {
                 let subject = if places.len() == 1 { "partition is" } else { "partitions are" };
-                let names = examples(places.iter().map(partition_name));
+                // Users know their own topics, and those sort after the system's.
+                let is_system = |place: &&Place| system_topics::rules(&place.0).owner.is_some();
+                let (system, own): (Vec<_>, Vec<_>) = places.iter().partition(is_system);
+                let names = examples(own.into_iter().chain(system).map(partition_name));
                 let text = format!("{} {subject} {what}: {names}", places.len());
                 problems.push(Problem { is_outage, ..Area::Partitions.degraded(text, fix) });
             }
@@ -183,7 +188,7 @@ fn quorum(state: &QuorumState) -> Option<Problem> {
         _ if has_new_disk => Some(Area::Quorum.degraded(
             text,
             "the controller runs as an observer, because its metadata directory is new; run \
-             `kafka-metadata-quorum remove-controller` and then `add-controller` for it",
+             `kelda cluster remove-controller` and then `add-controller` for it",
         )),
         _ => Some(Area::Quorum.degraded(
             text,

@@ -147,8 +147,8 @@ const SYMPTOMS: [Symptom; 24] = [
     degraded(
         Area::Disks,
         &["compaction are paused"],
-        "metadata was lost: check the topic configs, then run `kafka-configs --alter \
-         --entity-type brokers --entity-default --delete-config kelda.retention.paused`",
+        "metadata was lost: check the topic configs, then run `kelda config unset --cluster \
+         kelda.retention.paused`",
     ),
     degraded(
         Area::Brokers,

@@ -44,7 +44,7 @@ impl RegistryArgs {
 
     /// Opens the registry. A broker is contacted only if no URL is configured.
     pub fn open(&self, arguments: &ConnectArgs) -> Result<Registry<'static>, CliError> {
-        let (connect, properties) = (arguments.load()?, arguments.properties.load()?);
+        let (connect, properties) = (arguments.load()?, arguments.load_properties()?);
         profiles::check_url(&properties, "schema.registry.url", self.schema_registry.as_deref())?;
         let property = properties.get("schema.registry.url").filter(|it| !it.is_empty());
         if let Some(urls) = self.schema_registry.as_ref().or(property) {

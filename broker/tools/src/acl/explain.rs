@@ -19,7 +19,7 @@ use kelda_client::properties;
 use serde_json::{Value, json};
 
 use super::rules::Resource;
-use super::{Operations, Resources, applying, lint, object, principal, warn_of_names};
+use super::{Operations, Resources, applying, object, principal, warn_of_names};
 use crate::group::table;
 use crate::say;
 
@@ -179,7 +179,7 @@ impl Explain {
     ) -> Result<(), CliError> {
         let mut questions = Vec::new();
         let resources = self.resources.required(PatternType::Literal)?;
-        if let Some(reason) = resources.iter().find_map(lint::impossible) {
+        if let Some(reason) = resources.iter().find_map(|it| it.impossible()) {
             return Err(CliError::Usage(reason));
         }
         warn_of_names(&resources);

@@ -1,8 +1,6 @@
 //! `kelda acl`.
 
 mod explain;
-pub(crate) mod lint;
-pub(crate) mod requests;
 pub(crate) mod rules;
 
 use std::collections::BTreeSet;
@@ -13,6 +11,9 @@ use controller::acl::{
     AccessControlEntry, AclFilter, AclOperation, PatternType, Permission, ResourceType, WILDCARD,
     WILDCARD_PRINCIPAL, host_text,
 };
+use kelda_client::admin::acl_lint as lint;
+pub(crate) use kelda_client::admin::acls as requests;
+use kelda_client::admin::acls::parse_principal as principal;
 use kelda_client::client::Client;
 use kelda_client::connect::ConnectArgs;
 use kelda_client::error::CliError;
@@ -120,12 +121,10 @@ struct Rule {
     operations: Operations,
 }
 
-fn principal(text: &str) -> Result<String, String> {
-    match text.split_once(':') {
-        _ if text.is_empty() => Err("expected a user name".to_owned()),
-        // A distinguished name may contain a colon.
-        Some((kind, _)) if kind.chars().all(char::is_alphanumeric) => Ok(text.to_owned()),
-        _ => Ok(format!("User:{text}")),
+/// Prints each doubt about these ACLs once, to standard error.
+pub(crate) fn warn<'a>(acls: impl IntoIterator<Item = &'a AccessControlEntry>) {
+    for doubt in BTreeSet::from_iter(acls.into_iter().flat_map(lint::doubts)) {
+        eprintln!("kelda: {}", escape::line(&doubt));
     }
 }
 
@@ -223,7 +222,7 @@ impl Rule {
             if resource.name == WILDCARD && self.prefixed {
                 return Err(usage("'*' is not a wildcard with --prefixed"));
             }
-            if let Some(reason) = lint::impossible(&resource) {
+            if let Some(reason) = resource.impossible() {
                 return Err(usage(reason));
             }
             let operations = self.operations.on(&resource)?;
@@ -281,7 +280,7 @@ impl Acl {
         let client = || self.connect.load()?.client();
         let create = |acls: Vec<AccessControlEntry>| {
             requests::create(&mut client()?, &acls)?;
-            lint::warn(&acls);
+            warn(&acls);
             Ok::<_, CliError>(BTreeSet::from_iter(acls))
         };
         let (verb, acls) = match &self.action {
@@ -333,7 +332,7 @@ impl Acl {
 }
 
 fn warn_of_names(resources: &[Resource]) {
-    for doubt in resources.iter().filter_map(lint::doubtful) {
+    for doubt in resources.iter().filter_map(|it| lint::doubtful(it.kind, &it.name, it.pattern)) {
         eprintln!("kelda: {}", escape::line(&doubt));
     }
 }

@@ -27,6 +27,11 @@ impl Resource {
         }
     }
 
+    /// Why no resource can match this pattern, if none can.
+    pub(crate) fn impossible(&self) -> Option<String> {
+        kelda_client::admin::acl_lint::impossible(self.kind, &self.name, self.pattern)
+    }
+
     /// Whether an ACL for this operation can have an effect.
     pub(crate) fn supports(&self, operation: AclOperation) -> bool {
         operation == AclOperation::All || self.kind.operations().contains(&operation)

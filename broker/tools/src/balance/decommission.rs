@@ -42,7 +42,7 @@ pub(super) fn run(
     if proposal.snapshot.cluster.brokers.len() == ids.len() {
         return Err(CliError::Failed("cannot decommission: no broker would remain".to_owned()));
     }
-    let voters = voters::plan(mover.session, ids)?;
+    let voters = voters::plan(mover.session, ids, "decommission")?;
     report.plan(&proposal);
     voters.describe(report);
     if !mode.execute {
@@ -63,7 +63,7 @@ pub(super) fn run(
         session.persist(|admin| confirm_empty(admin, *id))?;
     }
     // Voters may have failed while the replicas moved.
-    let voters = voters::plan(session, ids)?;
+    let voters = voters::plan(session, ids, "decommission")?;
     voters.remove(session, report)?;
     ids.iter().try_for_each(|id| unregister(session, *id, voters.keeps(*id), report))
 }

@@ -3,7 +3,9 @@
 //!
 //! The commands keep no state of their own, so running one again resumes it.
 
+mod controllers;
 mod decommission;
+mod directory;
 mod maintenance;
 mod mover;
 mod print;
@@ -17,6 +19,7 @@ use clap::{Args, Subcommand, value_parser};
 use kelda_client::CliError;
 use kelda_client::connect::ConnectArgs;
 
+pub(crate) use self::controllers::{AddController, RemoveController};
 use self::mover::Mover;
 use self::print::Report;
 pub(crate) use self::replication::ReplicationFactor;
@@ -122,6 +125,8 @@ enum Action {
         #[arg(long)]
         force: bool,
     },
+    /// Move a replica to another log directory of its broker.
+    MoveReplica(directory::MoveReplica),
 }
 
 impl Broker {
@@ -133,6 +138,7 @@ impl Broker {
                 ids.dedup();
                 decommission::run(session, &ids, &mode, &limits, report)
             }),
+            Action::MoveReplica(command) => command.run(session),
             Action::Maintenance { id, mode, force } => {
                 Report::of(mode.json, |report| maintenance::run(session, id, &mode, force, report))
             }
@@ -146,16 +152,7 @@ pub(crate) fn parse_rate(text: &str) -> Result<u64, String> {
     if lower == "unlimited" {
         return Ok(u64::MAX);
     }
-    let unit = lower.trim_start_matches(|it: char| it.is_ascii_digit());
-    let factor = match unit.trim_end_matches("/s") {
-        "" | "b" => Some(1),
-        "k" | "kb" | "kib" => Some(1 << 10),
-        "m" | "mb" | "mib" => Some(1 << 20),
-        "g" | "gb" | "gib" => Some(1 << 30),
-        _ => None,
-    };
-    let number = lower.strip_suffix(unit).and_then(|digits| digits.parse::<u64>().ok());
-    let rate = number.zip(factor).and_then(|(number, factor)| number.checked_mul(factor));
+    let rate = kelda_client::units::parse_bytes(lower.trim_end_matches("/s"));
     rate.filter(|rate| *rate > 0).ok_or_else(|| {
         "expected bytes per second, such as 500K, 50M or 1G, or unlimited".to_owned()
     })
@@ -169,7 +166,7 @@ mod tests {
     fn rates_have_binary_units() {
         let rates = ["7", "2k", "50MiB/s", "1G", "unlimited"].map(|text| parse_rate(text).ok());
         assert_eq!(rates, [7, 2 << 10, 50 << 20, 1 << 30, u64::MAX].map(Some));
-        for invalid in ["", "0", "-1", "M", "1.5M", "1x", "ä", "99999999999999G"] {
+        for invalid in ["", "0", "-1", "M", "1.5", "1x", "ä", "99999999999999G"] {
             assert!(parse_rate(invalid).is_err(), "{invalid}");
         }
     }

@@ -63,9 +63,7 @@ impl ReplicationFactor {
         };
         let mut own = snapshot.cluster.partitions.iter().filter(|(place, _)| place.0 == topic);
         if own.any(|(place, it)| it.is_reassigning() && !snapshot.planned.contains(place)) {
-            return Err(refused(
-                "a reassignment is in progress; see `kafka-reassign-partitions --list`",
-            ));
+            return Err(refused("a reassignment is in progress; see `kelda cluster status`"));
         }
         let configs = session
             .persist(|admin| Ok(session::topic_configs(admin, [topic].into(), &[MIN_ISR])?))?;

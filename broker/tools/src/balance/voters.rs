@@ -25,7 +25,11 @@ pub(super) struct Voters {
 }
 
 /// Fails if the voters that remain could not elect a controller.
-pub(super) fn plan(session: &mut Session, leaving: &[i32]) -> Result<Voters, CliError> {
+pub(super) fn plan(
+    session: &mut Session,
+    leaving: &[i32],
+    action: &str,
+) -> Result<Voters, CliError> {
     let (quorum, response) = session.persist(|admin| {
         let (quorum, response) = (admin.quorum()?, admin.call_any(&membership::describe())?);
         let described = response.topics.into_iter().flat_map(|topic| topic.partitions).next();
@@ -51,7 +55,7 @@ pub(super) fn plan(session: &mut Session, leaving: &[i32]) -> Result<Voters, Cli
     let up = staying.iter().filter(|voter| is_up(voter)).count();
     if !voters.removed.is_empty() && up * 2 <= staying.len() {
         return Err(CliError::Failed(format!(
-            "cannot decommission: the metadata quorum would have no majority, with {up} of {} \
+            "cannot {action}: the metadata quorum would have no majority, with {up} of {} \
              remaining voters running; start or add a controller first",
             staying.len()
         )));
@@ -71,6 +75,10 @@ impl Voters {
                  process.roles=controller."
             ));
         }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.removed.is_empty() && self.kept.is_empty()
     }
 
     /// Whether a node stays a voter.

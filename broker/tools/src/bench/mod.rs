@@ -284,7 +284,10 @@ impl AcksArg {
 
 impl Common {
     fn endpoint(&self) -> Result<cluster::Endpoint, CliError> {
-        let connect = Connect::new(self.bootstrap.as_deref(), &self.properties.load()?)?;
+        let connect = Connect::new(
+            self.bootstrap.as_deref(),
+            &self.properties.load_for(self.bootstrap.as_deref())?,
+        )?;
         Ok(cluster::Endpoint { address: connect.bootstrap_server, security: connect.security })
     }
 

@@ -31,10 +31,9 @@ use tokio::runtime::{Builder, Runtime};
 
 use self::inventory::Inventory;
 use self::report::{Cause, Fault, Orphan, Problem, Report};
+use crate::topic::usage::EARLIEST_LOCAL;
 use crate::{counted, node_config};
 
-/// The ListOffsets timestamp for the local log start.
-const EARLIEST_LOCAL: i64 = -4;
 /// The segments that are checked at the same time.
 const CONCURRENT: usize = 16;
 

@@ -1,9 +1,12 @@
 //! `kelda cluster`: the state and the balance of any Kafka cluster.
 
+mod features;
 mod status;
 
 use clap::{Args, Subcommand};
+use controller::bootstrap::random_id;
 use kelda_client::error::CliError;
+use protocol_compat::ids::to_base64;
 
 pub(crate) use self::status::Probe;
 
@@ -22,6 +25,14 @@ enum Action {
     /// Compare the object store of tiered storage with the cluster's metadata, and find orphans.
     /// Exits with 6 if an object is missing or damaged.
     VerifyBucket(crate::bucket::Verify),
+    /// Show the feature levels, or raise them after an upgrade.
+    Features(features::Features),
+    /// Add the controller on this host to a dynamic quorum.
+    AddController(crate::balance::AddController),
+    /// Remove a voter from a dynamic quorum.
+    RemoveController(crate::balance::RemoveController),
+    /// Print a random id, for kelda.cluster.id or a log directory.
+    NewId,
 }
 
 impl Command {
@@ -30,6 +41,13 @@ impl Command {
             Action::Status(status) => status.run(),
             Action::Rebalance(rebalance) => rebalance.run(),
             Action::VerifyBucket(verify) => verify.run(),
+            Action::Features(features) => features.run(),
+            Action::AddController(add) => add.run(),
+            Action::RemoveController(remove) => remove.run(),
+            Action::NewId => {
+                crate::say!("{}", to_base64(random_id()));
+                Ok(())
+            }
         }
     }
 }

@@ -2,9 +2,11 @@
 
 mod decode;
 pub(crate) mod poll_loop;
+mod select;
 pub(crate) mod subscription;
 
 use std::collections::BTreeMap;
+use std::io;
 use std::time::Duration;
 
 use clap::Args;
@@ -13,12 +15,15 @@ use kelda_client::connect::{Connect, ConnectArgs};
 use kelda_client::consumer::{EARLIEST, LATEST, Position, Reader};
 use kelda_client::error::CliError;
 use kelda_client::transport::raise_file_limit;
+use rustix::fs::{FileType, fstat};
 
 use self::decode::DecodeArgs;
 use self::poll_loop::{Limits, PollLoop, write_failed};
+use self::select::Selector;
 use self::subscription::Subscription;
 use crate::format::{Format, has_binary};
 use crate::group::Membership;
+use crate::progress::Progress;
 use crate::stock::pattern::Pattern;
 use crate::{counted, time};
 
@@ -40,7 +45,7 @@ pub(super) struct Consume {
     /// (including transaction markers), or s@MS for a timestamp.
     #[arg(long, short, default_value = "beginning", allow_hyphen_values = true, value_parser = start)]
     offset: Start,
-    /// Exit after this many records.
+    /// Exit after printing this many records.
     #[arg(long, short)]
     count: Option<u64>,
     /// Exit at the current end of the partitions.
@@ -66,11 +71,18 @@ pub(super) struct Consume {
     group: Option<String>,
     /// Start at this time: 2026-12-17T06:00 (UTC unless it has an offset), an age such as 2h, or
     /// milliseconds since 1970.
-    #[arg(long, value_name = "TIME", conflicts_with = "offset", value_parser = instant)]
+    #[arg(long, value_name = "TIME", conflicts_with = "offset", value_parser = time::parse_instant)]
     since: Option<i64>,
     /// Stop each partition before its first record of this time or later. Implies --exit.
-    #[arg(long, value_name = "TIME", value_parser = instant)]
+    #[arg(long, value_name = "TIME", value_parser = time::parse_instant)]
     until: Option<i64>,
+    /// Print only records with this text in the key, the value or a header. Case-sensitive.
+    #[arg(long, value_name = "TEXT")]
+    grep: Option<String>,
+    /// Print only records whose fields match, such as 'value.customer.id = 42 and key != "eu"'.
+    /// Operators: = != < <= > >= contains. Data with a schema also needs --decode.
+    #[arg(long = "where", short = 'w', value_name = "CONDITIONS")]
+    conditions: Option<String>,
     #[command(flatten)]
     decoding: DecodeArgs,
 }
@@ -99,23 +111,6 @@ fn start(text: &str) -> Result<Start, String> {
     start.ok_or_else(|| "expected beginning, end, an offset, -N or s@MILLISECONDS".to_owned())
 }
 
-/// Parses a time or an age to milliseconds since the epoch.
-fn instant(text: &str) -> Result<i64, String> {
-    let before_now = || {
-        let age = i64::try_from(time::parse_duration(text).ok()?.as_millis()).ok()?;
-        Some(jiff::Timestamp::now().as_millisecond() - age)
-    };
-    match text.parse().ok().or_else(|| time::parse(text).ok()).or_else(before_now) {
-        Some(1_000_000_000..10_000_000_000) if text.parse::<i64>().is_ok() => {
-            Err(format!("this looks like seconds; in milliseconds it is {text}000"))
-        }
-        // ListOffsets gives negative timestamps other meanings.
-        Some(ms) => Ok(ms.max(0)),
-        None => Err("expected a time such as 2026-12-17T06:00, an age such as 2h, or milliseconds"
-            .to_owned()),
-    }
-}
-
 /// Where a group continues. After a restore, its offset may lie beyond the end of the log.
 fn resume(reader: &mut Reader, partition: i32, offset: i64) -> Result<Start, CliError> {
     let isolation = std::mem::replace(&mut reader.committed, false);
@@ -139,6 +134,9 @@ impl Consume {
         if matches!((self.offset, self.until), (Start::Time(since), Some(until)) if since > until) {
             return Err(CliError::Usage("--until is before the start time".to_owned()));
         }
+        let [text, conditions] =
+            [&self.grep, &self.conditions].map(|it| it.as_deref().unwrap_or_default());
+        let mut selector = Selector::new(text, conditions)?;
         let connect = self.connect.load()?;
         let mut reading = self.subscribe(&connect)?;
         let mut decoder = self.decoding.open(&self.connect, connect.patience())?;
@@ -151,6 +149,10 @@ impl Consume {
             .collect();
         let searches = !self.exit && (self.regex || member.is_some());
         let mut must_warn = self.json_lines;
+        // A pipe may lead to the same terminal.
+        let is_export =
+            fstat(io::stdout()).is_ok_and(|it| FileType::from_raw_mode(it.st_mode).is_file());
+        let progress = Progress::start_if(is_export, "Read", "records", None);
         let mut printing = PollLoop::new(
             Limits {
                 records: self.count,
@@ -168,6 +170,10 @@ impl Consume {
             },
             |out, topic, found| {
                 let shown = decoder.record(topic, found)?;
+                progress.advance();
+                if !selector.selects(found.record, &shown) {
+                    return Ok(false);
+                }
                 if must_warn && has_binary(found.record, &shown) {
                     must_warn = false;
                     eprintln!(
@@ -176,7 +182,7 @@ impl Consume {
                         found.record.offset, found.partition
                     );
                 }
-                format.write(out, topic, found, &shown).map_err(write_failed)
+                format.write(out, topic, found, &shown).map(|()| true).map_err(write_failed)
             },
         );
         if member.is_some() {
@@ -213,6 +219,7 @@ impl Consume {
             topic: Some(topic.clone()),
             include: include.map(Pattern),
             creates: false,
+            is_internal: crate::internal_topics::is_internal,
             partitions: self.partition.iter().copied().collect(),
             committed: !self.uncommitted,
             reset: (!self.exit && (self.regex || self.group.is_some())).then_some(EARLIEST),

@@ -43,7 +43,7 @@ impl Write for Stdout {
 
 type Output = BufWriter<Stdout>;
 type Seek<'a> = dyn FnMut(&mut Reader, i32, Option<i64>) -> Result<Position, CliError> + 'a;
-type Print<'a> = dyn FnMut(&mut Output, &str, &Found<'_>) -> Result<(), CliError> + 'a;
+type Print<'a> = dyn FnMut(&mut Output, &str, &Found<'_>) -> Result<bool, CliError> + 'a;
 
 pub(crate) struct Limits {
     /// The loop ends after this many records.
@@ -64,6 +64,8 @@ pub(crate) struct PollLoop<'a> {
     print: Box<Print<'a>>,
     out: Output,
     pub(crate) printed: u64,
+    /// The printed and the skipped records.
+    consumed: u64,
     /// Whether the coordinator rejected the latest commit.
     pub(crate) is_uncommitted: bool,
     /// Whether a heartbeat failed during a poll.
@@ -78,11 +80,11 @@ pub(crate) fn write_failed(error: io::Error) -> CliError {
 
 impl<'a> PollLoop<'a> {
     /// `seek` returns the first position in a partition, given the group's committed offset.
-    /// `print` writes a record of the named topic.
+    /// `print` writes a record of the named topic, or returns false to skip it.
     pub(crate) fn new(
         limits: Limits,
         seek: impl FnMut(&mut Reader, i32, Option<i64>) -> Result<Position, CliError> + 'a,
-        print: impl FnMut(&mut Output, &str, &Found<'_>) -> Result<(), CliError> + 'a,
+        print: impl FnMut(&mut Output, &str, &Found<'_>) -> Result<bool, CliError> + 'a,
     ) -> Self {
         let out = BufWriter::new(Stdout { lock: io::stdout().lock(), failure: None });
         let (seek, print) = (Box::new(seek), Box::new(print));
@@ -92,6 +94,7 @@ impl<'a> PollLoop<'a> {
             print,
             out,
             printed: 0,
+            consumed: 0,
             is_uncommitted: false,
             must_join: Arc::default(),
             signal: Arc::default(),
@@ -172,12 +175,12 @@ impl<'a> PollLoop<'a> {
             if left == Some(Duration::ZERO) || is_at_end {
                 break;
             }
-            let before = self.printed;
+            let before = self.consumed;
             let must_join = Arc::clone(&self.must_join);
             with_heartbeats(member.as_deref_mut(), &must_join, || {
                 self.poll(reading, left.unwrap_or(wait).min(wait))
             })?;
-            let is_busy = self.printed > before;
+            let is_busy = self.consumed > before;
             if is_busy {
                 heard = Instant::now();
             }
@@ -212,9 +215,10 @@ impl<'a> PollLoop<'a> {
         let (topic, before) = (reader.topic().to_owned(), reader.positions.clone());
         let mut unprinted = None;
         let polled = reader.poll(wait, &mut |found: &Found<'_>| {
-            (self.print)(&mut self.out, &topic, found)
+            let is_printed = (self.print)(&mut self.out, &topic, found)
                 .inspect_err(|_| unprinted = Some((found.partition, found.record.offset.0)))?;
-            self.printed += 1;
+            self.printed += u64::from(is_printed);
+            self.consumed += 1;
             Ok(if self.must_pause() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
         });
         let flushed = self.out.flush().map_err(write_failed);

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
 use kelda_client::connect::{Connect, name, retry, topics};
 use kelda_client::consumer::Reader;
 use kelda_client::error::CliError;
@@ -15,6 +16,8 @@ pub(crate) struct Subscription {
     pub(crate) include: Option<Pattern>,
     /// Whether the broker may create `topic`. Otherwise it must exist.
     pub(crate) creates: bool,
+    /// The topics that `include` skips.
+    pub(crate) is_internal: fn(&MetadataResponseTopic) -> bool,
     /// The partitions to read without a group; empty for all.
     pub(crate) partitions: BTreeSet<i32>,
     /// Leaves out records of transactions that have not ended or were aborted.
@@ -54,7 +57,7 @@ impl Subscription {
             let mut client = self.connect.client_of(&self.connect.bootstrap_server)?;
             Ok(topics(&mut client, &[])?)
         })?;
-        let own = found.iter().filter(|topic| !topic.is_internal).map(name);
+        let own = found.iter().filter(|topic| !(self.is_internal)(topic)).map(name);
         Ok(own.filter(|name| include.is_match(name)).map(str::to_owned).collect())
     }
 

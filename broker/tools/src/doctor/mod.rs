@@ -116,7 +116,7 @@ fn invalid(error: &ConfigError) -> Vec<Finding> {
 impl Doctor {
     pub(super) fn run(self, preflight: Preflight) -> Result<(), CliError> {
         let names_node = self.file.is_some() || !self.overrides.is_empty();
-        let names_cluster = self.connect.names_servers(&self.connect.properties.load()?);
+        let names_cluster = self.connect.names_servers(&self.connect.load_properties()?);
         let mut admin = self.probe.admin(&self.connect)?;
         let names_nothing = !names_node && !names_cluster && admin.is_none();
         let mut findings = Vec::new();

@@ -15,11 +15,12 @@ use kelda_client::error::CliError;
 use kelda_client::escape;
 use protocol_compat::ErrorCode;
 
+use crate::progress::Progress;
 use crate::{counted, say};
 
 pub(super) use member::Membership;
 pub(super) use print::table;
-pub(super) use reset::{Way, ago, moves};
+pub(super) use reset::ago;
 
 #[derive(Debug, Args)]
 pub(super) struct Command {
@@ -106,7 +107,8 @@ impl Command {
                 let all: BTreeMap<String, String> = all.collect();
                 let wanted = if groups.is_empty() { all.keys().cloned().collect() } else { groups };
                 let mut found = Vec::new();
-                for id in wanted {
+                let progress = Progress::start("Reading", "groups", wanted.len().try_into().ok());
+                for id in wanted.into_iter().inspect(|_| progress.advance()) {
                     let Some(kind) = all.get(&id) else { return Err(cluster.not_found(&id)) };
                     let mut lags = cluster.lags(&id, kind, &[])?;
                     if !no_seconds {
@@ -114,6 +116,7 @@ impl Command {
                     }
                     found.push((id, lags));
                 }
+                drop(progress);
                 print::lag(&found, json);
                 Ok(())
             }

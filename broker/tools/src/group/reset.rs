@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::Args;
-use kelda_client::admin::{Cluster, Committer, Place, SHARE};
-use kelda_client::consumer::{EARLIEST, LATEST};
+use kelda_client::admin::{Cluster, Move, Place, SHARE, Way};
 use kelda_client::error::CliError;
 use serde_json::{Value, json};
 
@@ -54,70 +53,10 @@ pub(super) struct Reset {
     json: bool,
 }
 
-/// Where offsets are moved to.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Way {
-    Earliest,
-    Latest,
-    /// Where the group stands.
-    Current,
-    Offset(i64),
-    ShiftBy(i64),
-    /// The first record of this time or later.
-    Time(i64),
-}
-
-/// Where a partition stands and will stand.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Move {
-    pub(crate) from: Option<i64>,
-    pub(crate) to: i64,
-    /// Whether the way leads there. Where it leads nowhere, it is the end of the log.
-    pub(crate) is_found: bool,
-}
-
 /// The milliseconds since 1970 of so long ago.
 pub(crate) fn ago(age: Duration) -> i64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     i64::try_from(now.saturating_sub(age).as_millis()).unwrap_or(i64::MAX)
-}
-
-/// Where a way leads a group that stands at `committed`, within what the logs have. Fails where one of these partitions cannot be asked.
-pub(crate) fn moves(
-    cluster: &mut Cluster,
-    places: &BTreeSet<Place>,
-    committed: &BTreeMap<Place, i64>,
-    way: Way,
-) -> Result<BTreeMap<Place, Move>, CliError> {
-    let mut leaders = cluster.leaders(&places.iter().map(|(topic, _)| topic.clone()).collect())?;
-    leaders.retain(|place, _| places.contains(place));
-    let starts = cluster.offsets_at(&leaders, EARLIEST)?;
-    let ends = cluster.offsets_at(&leaders, LATEST)?;
-    let times = match way {
-        Way::Time(time) => cluster.offsets_at(&leaders, time.max(0))?,
-        _ => BTreeMap::new(),
-    };
-    let mut moves = BTreeMap::new();
-    for place in places {
-        let (Some(&start), Some(&end)) = (starts.get(place), ends.get(place)) else {
-            let (topic, index) = place;
-            return Err(CliError::Failed(format!(
-                "{topic}-{index} does not exist or has no leader; no offsets were changed"
-            )));
-        };
-        let from = committed.get(place).copied();
-        let to = match way {
-            Way::Earliest => Some(start),
-            Way::Latest => Some(end),
-            Way::Current => from,
-            Way::Offset(offset) => Some(offset),
-            Way::ShiftBy(records) => from.map(|from| from.saturating_add(records)),
-            Way::Time(_) => times.get(place).copied(),
-        };
-        let step = Move { from, to: to.unwrap_or(end).clamp(start, end), is_found: to.is_some() };
-        moves.insert(place.clone(), step);
-    }
-    Ok(moves)
 }
 
 impl Reset {
@@ -125,7 +64,7 @@ impl Reset {
         // A group that is not there yet may be given its first offsets.
         let group = cluster.describe(&self.group)?;
         let is_share = group.as_ref().is_some_and(|group| group.kind == SHARE);
-        let committed = self.committed(cluster, is_share)?;
+        let committed = cluster.positions(&self.group, is_share)?;
         let needs_group = self.all_topics || (self.shift_by.is_some() && committed.is_empty());
         if group.is_none() && needs_group {
             return Err(cluster.not_found(&self.group));
@@ -134,7 +73,7 @@ impl Reset {
             return Err(is_live(&group, "resetting offsets"));
         }
         let places = self.scope(cluster, &committed)?;
-        let moves = moves(cluster, &places, &committed, self.way())?;
+        let moves = cluster.plan_moves(&places, &committed, self.way())?;
         let lost = moves.iter().find(|(_, step)| self.shift_by.is_some() && !step.is_found);
         if let Some(((topic, index), _)) = lost {
             return Err(CliError::Usage(format!(
@@ -147,11 +86,7 @@ impl Reset {
         }
         let offsets: BTreeMap<_, _> =
             moves.into_iter().map(|(place, step)| (place, step.to)).collect();
-        let refused = if is_share {
-            cluster.alter_share(&self.group, &offsets)?
-        } else {
-            cluster.commit(&self.group, &Committer::default(), &offsets)?
-        };
+        let refused = cluster.set_positions(&self.group, is_share, &offsets)?;
         if let Some(((topic, index), why)) = refused.first() {
             let now = described_group(cluster, &self.group)?;
             if now.is_live() {
@@ -163,19 +98,6 @@ impl Reset {
             say!("committed {} of group {}", counted(offsets.len(), "offset"), self.group);
         }
         Ok(())
-    }
-
-    /// Where the group stands.
-    fn committed(
-        &self,
-        cluster: &mut Cluster,
-        is_share: bool,
-    ) -> Result<BTreeMap<Place, i64>, CliError> {
-        if !is_share {
-            return cluster.offsets(&self.group);
-        }
-        let lags = cluster.share_lags(&self.group)?.into_iter();
-        Ok(lags.filter_map(|(place, lag)| Some((place, lag.committed?))).collect())
     }
 
     /// The partitions that are meant.

@@ -33,7 +33,8 @@ fn beside(brokers: &str) -> String {
 impl Timeline {
     /// The timeline as JSON.
     fn fetch(&self, args: &ConnectArgs) -> Result<String, CliError> {
-        let properties = args.properties.load()?;
+        let properties =
+            if self.admin.is_some() { args.properties.load()? } else { args.load_properties()? };
         if let Some(admin) = &self.admin {
             return self.fetch_from_admin(admin, properties);
         }

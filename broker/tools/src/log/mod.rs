@@ -18,6 +18,7 @@ use storage::log::{Inspection, OfflineDir};
 use uuid::Uuid;
 
 use self::dump::DumpOptions;
+use crate::progress::Progress;
 use crate::{counted, owner, say};
 
 const METADATA_DIR: &str = "__cluster_metadata-0";
@@ -148,7 +149,8 @@ impl Target {
     /// Visits every partition, also after an error. Returns for how many `visit` returned true.
     fn count(&self, visit: impl Fn(&Path) -> Result<bool, CliError>) -> Result<usize, CliError> {
         let (mut count, mut errors) = (0, Vec::new());
-        for dir in &self.partitions {
+        let progress = Progress::start("Reading", "logs", self.partitions.len().try_into().ok());
+        for dir in self.partitions.iter().inspect(|_| progress.advance()) {
             match visit(dir) {
                 Ok(is_counted) => count += usize::from(is_counted),
                 Err(error) => errors.push(error.to_string()),

@@ -2,21 +2,29 @@
 
 mod encode;
 mod export;
+mod input;
+mod replay;
 
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use kelda_client::admin::{Cluster, Resource};
+use kelda_client::admin::Cluster;
 use kelda_client::connect::{Connect, ConnectArgs};
 use kelda_client::error::CliError;
-use kelda_client::escape;
-use kelda_client::lines::Lines;
-use kelda_client::producer::{ALL, Header, Line, Options, Record, Sender};
+use kelda_client::lines::{Lines, read_file};
+use kelda_client::producer::{ALL, Header, Line, Options, Sender};
 use protocol_compat::compression::Codec;
+use serde::de::IgnoredAny;
 
 use self::encode::{EncodeArgs, Encoder};
+use self::input::Input;
+use self::replay::Replay;
 use crate::counted;
 use crate::encoding::{self, Encoding};
+use crate::progress::Progress;
+
+/// Brokers accept requests of 100 MiB by default.
+const FILE_MEBIBYTES_MAX: u32 = 256;
 
 #[derive(Debug, Args)]
 pub(super) struct Produce {
@@ -33,7 +41,10 @@ pub(super) struct Produce {
     /// Delimiter between key and value in a line. Accepts \t, \r, \n and \xNN, as kcat does.
     #[arg(long, short = 'K', value_name = "TEXT")]
     key_delimiter: Option<Delimiter>,
-    /// Split standard input at LF only, and keep CR, a byte order mark and UTF-16 unchanged.
+    /// Send one record for each line of the files.
+    #[arg(long, short, conflicts_with = "json_lines")]
+    lines: bool,
+    /// Split lines at LF only, and keep CR, a byte order mark and UTF-16 unchanged.
     #[arg(long)]
     raw: bool,
     /// Add a header to every record. Repeatable.
@@ -51,7 +62,7 @@ pub(super) struct Produce {
     /// Send empty values as null (tombstones).
     #[arg(long, short = 'Z')]
     null: bool,
-    /// Do not print the record count.
+    /// Print neither progress nor the record count.
     #[arg(long, short)]
     quiet: bool,
     /// Replay the output of `kelda consume --json`, with its keys, headers, timestamps and partitions.
@@ -116,32 +127,43 @@ impl Produce {
         };
         let connect = self.connect.load()?;
         let encoders = self.encoding.open(&self.connect, &self.topic)?;
-        let mut sender = Sender::open(&connect, &self.topic, options)?;
+        // The input is checked first, because opening the sender may create the topic.
+        let mut sender = None;
+        let is_unopened = std::cell::Cell::new(false);
+        let open =
+            || Sender::open(&connect, &self.topic, options).inspect_err(|_| is_unopened.set(true));
+        let has_lines = |path: &PathBuf| path.is_file() && has_several_values(path);
+        let is_json_lines = encoders[1].encoding.is_json() && self.files.iter().all(has_lines);
         let result = if self.json_lines {
-            self.replay(&connect, &mut sender, &headers, &encoders)
-        } else if self.files.is_empty() {
-            self.send_lines(&mut sender, &headers, &encoders)
+            self.replay(&connect, Replay::new(&self, &headers, &encoders), &mut sender, open)
+        } else if self.lines || self.files.is_empty() || is_json_lines {
+            self.send_lines(&headers, &encoders, &mut sender, open)
         } else {
-            self.send_files(&mut sender, &headers, &encoders)
+            self.send_files(&headers, &encoders, &mut sender, open)
         };
-        if !self.quiet {
-            eprintln!("produced {} to {}", counted(sender.sent, "record"), self.topic);
+        if !self.quiet && !is_unopened.get() {
+            let sent = sender.map_or(0, |it| it.sent);
+            eprintln!("produced {} to {}", counted(sent, "record"), self.topic);
         }
         result
     }
 
+    fn input(&self) -> Input<'_> {
+        Input { files: &self.files, is_raw: self.raw, shows_progress: !self.quiet }
+    }
+
     fn send_lines(
         &self,
-        sender: &mut Sender,
         headers: &[Header],
         encoders: &[Encoder; 2],
+        sender: &mut Option<Sender>,
+        open: impl FnOnce() -> Result<Sender, CliError>,
     ) -> Result<(), CliError> {
-        let lines = if self.raw { Lines::raw } else { Lines::text };
         let keeps_blank_lines = self.raw || self.key_delimiter.is_none();
         // Blank text is neither JSON nor a number, but with -Z it is a tombstone.
         let needs_text = encoders[1].encoding.is_json() && !self.null;
-        let (source, mut has_key) = ("standard input", false);
-        let parse = numbered(source, |line| {
+        let mut has_key = false;
+        let mut parse = |line: &[u8]| {
             if (line.is_empty() && !keeps_blank_lines)
                 || (needs_text && line.trim_ascii().is_empty())
             {
@@ -150,8 +172,10 @@ impl Produce {
             let record = encoded(self.line(line, headers), encoders)?;
             has_key |= record.key.is_some();
             Ok(Some(record.at(None, None)))
-        });
-        sender.send_records(source, lines(std::io::stdin().lock()), parse)?;
+        };
+        let total = self.input().check(&mut parse)?;
+        let sender = sender.insert(open()?);
+        self.input().send(sender, total, &mut parse)?;
         if self.key_delimiter.is_some() && sender.sent > 0 && !has_key {
             eprintln!("kelda: no line contains the -K delimiter, so every key is null");
         }
@@ -160,22 +184,37 @@ impl Produce {
 
     fn send_files(
         &self,
-        sender: &mut Sender,
         headers: &[Header],
         encoders: &[Encoder; 2],
+        sender: &mut Option<Sender>,
+        open: impl FnOnce() -> Result<Sender, CliError>,
     ) -> Result<(), CliError> {
-        if self.key_delimiter.is_some() {
-            eprintln!(
-                "kelda: -K is ignored because each file is one record; for lines, use < FILE"
-            );
-        }
-        for path in &self.files {
+        const ADVICE: &str = "for one record per line, pass --lines or use < FILE";
+        let read = |path: &PathBuf| {
             let failed = |reason: String| CliError::Failed(format!("{}: {reason}", path.display()));
             let value = match encoders[1].encoding {
-                Encoding::Text => std::fs::read(path).map_err(|error| failed(error.to_string()))?,
+                Encoding::Text => {
+                    read_file(path, FILE_MEBIBYTES_MAX).map_err(|it| failed(it.to_string()))?
+                }
                 _ => encoding::read_text(path)?.into_bytes(),
             };
-            sender.take(encoded(self.record(None, value, headers), encoders).map_err(failed)?)?;
+            encoded(self.record(None, value, headers), encoders).map_err(failed)
+        };
+        if self.key_delimiter.is_some() {
+            eprintln!("kelda: -K is ignored because each file is one record; {ADVICE}");
+        } else if self.files.iter().any(|it| is_named_for_lines(it)) {
+            eprintln!("kelda: each file is one record; {ADVICE}");
+        }
+        self.files
+            .iter()
+            .filter(|it| !input::is_pipe(it))
+            .try_for_each(|path| read(path).map(drop))?;
+        let sender = sender.insert(open()?);
+        let progress =
+            Progress::start_if(!self.quiet, "Producing", "files", self.files.len().try_into().ok());
+        for path in &self.files {
+            sender.take(read(path)?)?;
+            progress.advance();
         }
         sender.flush()
     }
@@ -183,47 +222,23 @@ impl Produce {
     fn replay(
         &self,
         connect: &Connect,
-        sender: &mut Sender,
-        headers: &[Header],
-        encoders: &[Encoder; 2],
+        mut replay: Replay<'_>,
+        sender: &mut Option<Sender>,
+        open: impl FnOnce() -> Result<Sender, CliError>,
     ) -> Result<(), CliError> {
-        let (count, mut oldest) = (sender.partition_count(), None);
-        let mut parse = |line: &[u8]| {
-            if line.trim_ascii().is_empty() {
-                return Ok(None);
-            }
-            let mut record = export::parse(line, encoders)?;
-            record.line.headers.extend_from_slice(headers);
-            let partition =
-                record.partition.filter(|_| !self.repartition && self.partition.is_none());
-            if let Some(partition) = partition.filter(|it| !(0..count).contains(it)) {
-                return Err(format!(
-                    "topic {} has no partition {partition}; add partitions, or pass --repartition",
-                    self.topic
-                ));
-            }
-            let timestamp = record.timestamp.filter(|_| !self.new_timestamps);
-            oldest = timestamp.filter(|it| *it >= 0).into_iter().chain(oldest).min();
-            Ok(Some(record.line.at(partition, timestamp)))
-        };
-        let stdin = Path::new("-");
-        // An invalid file must not leave half a copy. Only pipes cannot be read twice.
-        for path in self.files.iter().filter(|it| *it != stdin && (it.is_file() || !it.exists())) {
-            let (source, input) = encoding::open(path)?;
-            let mut check = numbered(&source, &mut parse);
-            for line in Lines::text(input) {
-                check(&line.map_err(|error| CliError::Failed(format!("{source}: {error}")))?)?;
-            }
+        let input = self.input();
+        let existing = Cluster::connect(connect)?.partitions(std::slice::from_ref(&self.topic));
+        if existing.is_ok_and(|it| it.is_empty()) {
+            input.check(&mut |line| replay.parse(line))?;
         }
-        for path in
-            self.files.iter().map(PathBuf::as_path).chain(self.files.is_empty().then_some(stdin))
-        {
-            let (source, input) = encoding::open(path)?;
-            sender.send_records(&source, Lines::text(input), numbered(&source, &mut parse))?;
+        let sender = sender.insert(open()?);
+        replay.partition_count = Some(sender.partition_count());
+        let total = input.check(&mut |line| replay.parse(line))?;
+        if total.is_some() {
+            replay.warn(connect);
         }
-        if let Some(warning) = oldest.and_then(|it| timestamp_warning(connect, &self.topic, it)) {
-            eprintln!("kelda: topic {} {warning}", self.topic);
-        }
+        input.send(sender, total, &mut |line| replay.parse(line))?;
+        replay.warn(connect);
         Ok(())
     }
 
@@ -262,35 +277,19 @@ fn encoded(line: Line, [key, value]: &[Encoder; 2]) -> Result<Line, String> {
     Ok(Line { key: key.encode(line.key)?, value: value.encode(line.value)?, ..line })
 }
 
-/// Adds the line number to the errors of a parser.
-fn numbered(
-    source: &str,
-    mut parse: impl FnMut(&[u8]) -> Result<Option<Record>, String>,
-) -> impl FnMut(&[u8]) -> Result<Option<Record>, CliError> {
-    let mut number = 0_u64;
-    move |line| {
-        number += 1;
-        parse(line).map_err(|reason| {
-            CliError::Failed(format!("{source}, line {number}: {}", escape::line(&reason)))
-        })
-    }
+/// Whether a file's name says that it has one record on each line.
+fn is_named_for_lines(path: &Path) -> bool {
+    let extension = path.extension().unwrap_or_default();
+    ["jsonl", "ndjson", "csv", "tsv"].iter().any(|it| extension.eq_ignore_ascii_case(it))
 }
 
-/// How the topic's configs, if the user may read them, defeat a replay with its timestamps.
-fn timestamp_warning(connect: &Connect, topic: &str, oldest: i64) -> Option<&'static str> {
-    let configs = Cluster::connect(connect).ok()?.configs(Resource::Topic(topic)).ok()?;
-    let get = |name| configs.get(name)?.value.as_deref();
-    if get("message.timestamp.type")? == "LogAppendTime" {
-        return Some(
-            "replaced the timestamps, because it has message.timestamp.type=LogAppendTime",
-        );
-    }
-    let age = jiff::Timestamp::now().as_millisecond() - oldest;
-    let has_expired = (0..age).contains(&get("retention.ms")?.parse().ok()?);
-    (has_expired && get("cleanup.policy")?.contains("delete")).then_some(
-        "may soon delete records that are older than its retention.ms; raise it, or replay with \
-         --new-timestamps",
-    )
+/// Whether a file starts with one JSON value that has more text after it.
+fn has_several_values(path: &Path) -> bool {
+    let Ok((_, input)) = encoding::open(path) else { return false };
+    let mut lines =
+        Lines::text(input).map_while(Result::ok).filter(|it| !it.trim_ascii().is_empty());
+    lines.next().is_some_and(|it| serde_json::from_slice::<IgnoredAny>(&it).is_ok())
+        && lines.next().is_some()
 }
 
 /// What stands before and behind the first `delimiter`; nothing where it is empty.

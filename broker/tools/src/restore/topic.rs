@@ -17,8 +17,8 @@ use kelda_client::refusal::check;
 use tokio::time::sleep;
 
 use super::block_on;
+use crate::create_topic;
 use crate::say;
-use crate::topic::create_topic;
 
 const CREATE_TIMEOUT_MS: i32 = 30_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);

@@ -9,7 +9,7 @@ use kelda_serdes::Format;
 use serde_json::Value;
 
 use super::find;
-use crate::encoding::read_text;
+use crate::encoding::read_text_with;
 
 #[derive(Debug, Args)]
 pub(super) struct Source {
@@ -32,7 +32,7 @@ fn format(name: &str) -> Result<Format, &'static str> {
 
 impl Source {
     pub(super) fn read(&self, registry: &Registry<'_>) -> Result<Definition, CliError> {
-        let text = read_text(&self.file)?;
+        let text = read_text_with(&self.file, with_latin1_comments)?;
         let failed = |reason| CliError::Failed(format!("{}: {reason}", self.file.display()));
         let extension = self.file.extension().unwrap_or_default().to_ascii_lowercase();
         let format = match (self.format, extension.to_str()) {
@@ -45,6 +45,32 @@ impl Source {
         let references = self.reference.iter().map(|given| reference(registry, given));
         Ok(Definition::new(format, text, references.collect::<Result<_, _>>()?))
     }
+}
+
+/// Converts a text whose only bytes beyond ASCII are in comments, where a wrong guess is harmless.
+fn with_latin1_comments(bytes: &[u8]) -> Option<String> {
+    let mut rest = bytes;
+    while let [first, others @ ..] = rest {
+        let after = |end: &[u8]| {
+            others.windows(end.len()).skip(1).position(|it| it == end).map(|at| at + 1 + end.len())
+        };
+        let length = match (first, others.first()) {
+            (b'/', Some(b'/')) => after(b"\n")?,
+            (b'/', Some(b'*')) => after(b"*/")?,
+            (b'"' | b'\'', _) => {
+                let mut is_escaped = false;
+                let is_end = |byte: &u8| {
+                    let is_end = byte == first && !is_escaped;
+                    is_escaped = *byte == b'\\' && !is_escaped;
+                    is_end
+                };
+                others.iter().position(is_end).filter(|end| others[..*end].is_ascii())? + 1
+            }
+            _ => first.is_ascii().then_some(0)?,
+        };
+        rest = &others[length..];
+    }
+    Some(bytes.iter().copied().map(char::from).collect())
 }
 
 /// The format of a text. `{"type":"string"}` is both Avro and JSON Schema, so it is an error.
@@ -82,4 +108,18 @@ fn reference(registry: &Registry<'_>, given: &str) -> Result<Reference, CliError
         Some((subject, version)) => Reference::new(name, subject, version),
         None => Reference::new(name, subject, find(registry, subject, None, false)?.version),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::with_latin1_comments;
+
+    #[test]
+    fn only_comments_may_have_another_encoding() {
+        let converted = with_latin1_comments(b"a = \"\\\"\"; // Gr\xf6\xdfe\n/* \xe9\n*/ b\n");
+        assert_eq!(converted.as_deref(), Some("a = \"\\\"\"; // Größe\n/* é\n*/ b\n"));
+        for text in [&b"a = \"http://\xe9\";\n"[..], b"/**/ \xe9\n", b"// a\n\xe9\n"] {
+            assert_eq!(with_latin1_comments(text), None);
+        }
+    }
 }

@@ -164,6 +164,24 @@ pub(super) fn next_steps(plan: &Plan, root: &Path) -> String {
     )
 }
 
+pub(super) fn steps_after_renewal(root: &Path) -> String {
+    format!(
+        "Copy each new keystore.pem in {} over the node's or client's old one, and each new \
+         client.properties too.\nRunning nodes load their new certificate by themselves: do not restart them.",
+        quote(root)
+    )
+}
+
+pub(super) fn steps_for_clients(root: &Path, names: &[String]) -> String {
+    let steps = |name: &String| {
+        format!(
+            "Give {name} the files in {}, and permissions such as:\n  kelda acl allow {name} --producer --topic TOPIC\n",
+            quote(&root.join("clients").join(name))
+        )
+    };
+    names.iter().map(steps).collect()
+}
+
 /// The steps that start the added brokers with these indexes.
 pub(super) fn steps_for_brokers(plan: &Plan, root: &Path, added: &[usize]) -> String {
     let steps = |index: &usize| {

@@ -77,7 +77,7 @@ impl Init {
     fn run(self) -> Result<(), CliError> {
         let root =
             std::path::absolute(&self.directory).map_err(|it| failed(&self.directory, &it))?;
-        let mut plan = self.plan(&root)?;
+        let (mut plan, is_new) = (self.plan(&root)?, !root.join(PLAN_FILE).exists());
         let known = plan.nodes.len();
         let added = self.brokers.iter().map(|node| plan.add_broker(node.clone()));
         let added = added.collect::<Result<Vec<_>, _>>().map_err(CliError::Usage)?;
@@ -136,10 +136,14 @@ impl Init {
             }
         }
         say!("");
-        let steps = if added.is_empty() {
+        let steps = if !added.is_empty() {
+            files::steps_for_brokers(&plan, &root, &added)
+        } else if self.renew {
+            files::steps_after_renewal(&root)
+        } else if is_new || self.clients.is_empty() {
             files::next_steps(&plan, &root)
         } else {
-            files::steps_for_brokers(&plan, &root, &added)
+            files::steps_for_clients(&root, &self.clients)
         };
         steps.lines().for_each(|line| say!("{line}"));
         Ok(())

@@ -163,7 +163,7 @@ impl Acls {
         }
         if self.add {
             // Kafka's tool adds such ACLs, so scripts must not fail.
-            crate::acl::lint::warn(selected.values().flatten());
+            crate::acl::warn(selected.values().flatten());
         }
         Ok(())
     }

@@ -139,7 +139,11 @@ impl ConsoleConsumer {
                 Ok(Position { next, ..Position::default() })
             },
             |out, _, found| {
-                formatter.iter().try_for_each(|it| it.write(out, found)).map_err(write_failed)
+                formatter
+                    .iter()
+                    .try_for_each(|it| it.write(out, found))
+                    .map(|()| true)
+                    .map_err(write_failed)
             },
         );
         // A topic that is not there may come, and a broker come back.
@@ -152,6 +156,7 @@ impl ConsoleConsumer {
                 topic: self.topic,
                 include,
                 creates: true,
+                is_internal: |topic| topic.is_internal,
                 partitions: self.partition.into_iter().collect(),
                 committed,
                 reset: Some(reset),

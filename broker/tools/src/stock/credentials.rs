@@ -7,7 +7,7 @@ use kelda_sasl::Mechanism;
 
 use super::{exception, failed};
 use crate::say;
-use crate::user::requests::{self, ITERATIONS_MIN, mechanism};
+use kelda_client::admin::users::{self as requests, ITERATIONS_MIN, mechanism};
 
 pub(super) fn is_scram(config: &str) -> bool {
     mechanism(config).is_some()
@@ -68,5 +68,5 @@ pub(super) fn alter_credentials(
     deleted: &[String],
 ) -> Result<(), CliError> {
     let deleted: Vec<_> = deleted.iter().filter_map(|name| mechanism(name)).collect();
-    requests::alter(client, user, set, &deleted).map(requests::warn).map_err(exception)
+    requests::alter(client, user, set, &deleted).map(crate::user::warn).map_err(exception)
 }

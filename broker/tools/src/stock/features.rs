@@ -13,7 +13,7 @@ use super::target::Target;
 use super::{exception, failed};
 use crate::refusal::check;
 use crate::releases::{
-    DEFAULT_RELEASE, METADATA_VERSION, dependency, levels, newest_level, release_name,
+    DEFAULT_RELEASE, METADATA_VERSION, dependency, level_name, levels, newest_level, release_name,
 };
 use crate::say;
 
@@ -248,15 +248,6 @@ fn name_and_level(item: &str) -> Result<(&str, i16), CliError> {
     let level = level.trim();
     let number = level.parse().map_err(|_| invalid(&format!("unable to parse {level} as a short")));
     Ok((name.trim(), number?))
-}
-
-fn level_name(feature: &str, level: i16) -> String {
-    match feature {
-        METADATA_VERSION => {
-            release_name(level).map_or_else(|| format!("UNKNOWN {level}"), str::to_owned)
-        }
-        _ => level.to_string(),
-    }
 }
 
 fn print_dependencies(item: &str) -> Result<(), CliError> {

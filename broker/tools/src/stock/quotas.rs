@@ -5,6 +5,7 @@ use kafka_protocol::messages::describe_client_quotas_request::ComponentData;
 use kafka_protocol::messages::describe_client_quotas_response::EntryData as Described;
 use kafka_protocol::messages::{AlterClientQuotasRequest, DescribeClientQuotasRequest};
 use kafka_protocol::protocol::StrBytes;
+use kelda_client::admin::quotas::{OF_ADDRESSES, OF_CLIENTS};
 use kelda_client::client::{Client, text};
 use kelda_client::error::CliError;
 
@@ -17,10 +18,6 @@ use crate::say;
 const EXACT: i8 = 0;
 const DEFAULT: i8 = 1;
 const ANY: i8 = 2;
-
-const OF_CLIENTS: [&str; 4] =
-    ["consumer_byte_rate", "controller_mutation_rate", "producer_byte_rate", "request_percentage"];
-const OF_ADDRESSES: [&str; 1] = ["connection_creation_rate"];
 
 /// As quotas call it.
 fn entity_type(kind: Kind) -> &'static str {
@@ -89,10 +86,10 @@ pub(super) fn check_names(
     added: &[(String, String)],
     deleted: &[String],
 ) -> Result<(), CliError> {
-    let (kind, what, quotas): (_, _, &[&str]) = match entities {
-        [(Kind::Ip, _)] => (Kind::Ip, "connection quota", &OF_ADDRESSES),
-        [(Kind::User, _)] => (Kind::User, "quota and SCRAM credential", &OF_CLIENTS),
-        _ => (Kind::Client, "quota", &OF_CLIENTS),
+    let (kind, what, quotas) = match entities {
+        [(Kind::Ip, _)] => (Kind::Ip, "connection quota", OF_ADDRESSES),
+        [(Kind::User, _)] => (Kind::User, "quota and SCRAM credential", OF_CLIENTS),
+        _ => (Kind::Client, "quota", OF_CLIENTS),
     };
     let added: Vec<_> = added.iter().map(|(name, _)| name.as_str()).collect();
     let deleted = deleted.iter().map(String::as_str).filter(|_| kind != Kind::Ip).collect();

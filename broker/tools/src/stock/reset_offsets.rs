@@ -11,9 +11,10 @@ use protocol_compat::hashing::java_string_hash;
 use super::columns::{Column, print};
 use super::consumer_groups::{Named, Refusal, consumers, message};
 use super::{HASH_MAP_CAPACITY, failed, in_hash_order, log, partition_hash};
-use crate::group::{Way, ago, moves};
+use crate::group::ago;
 use crate::output::{payload, print_raw};
 use crate::{say, time};
+use kelda_client::admin::Way;
 
 /// What Java throws at a partition that is not there.
 const UNKNOWN: &str = "org.apache.kafka.common.errors.UnknownTopicOrPartitionException";
@@ -161,7 +162,7 @@ impl Reset {
             none_missing(missing.map(|(place, _)| place))?;
             named.places.into_keys().collect()
         };
-        let moves = moves(cluster, &places, &committed, way)?;
+        let moves = cluster.plan_moves(&places, &committed, way)?;
         for ((topic, index), step) in &moves {
             match way {
                 Way::ShiftBy(_) if !step.is_found => {
@@ -225,7 +226,7 @@ impl Reset {
         let there = cluster.places(&offsets.keys().map(|(topic, _)| topic.clone()).collect())?;
         let places: BTreeSet<_> = offsets.keys().cloned().collect();
         none_missing(places.difference(&there))?;
-        let moves = moves(cluster, &places, &offsets, Way::Current)?;
+        let moves = cluster.plan_moves(&places, &offsets, Way::Current)?;
         Ok(moves.into_iter().map(|(place, step)| (place, step.to)).collect())
     }
 }

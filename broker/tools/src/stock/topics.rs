@@ -25,7 +25,8 @@ use protocol_compat::ids::{from_base64, to_base64};
 use super::properties::Properties;
 use super::{HASH_MAP_CAPACITY, KAFKA_VERSION, failed, in_hash_order, log, pattern};
 use crate::output::print_raw;
-use crate::topic::{configs, create_topic, delete_topics, describe_configs};
+use crate::topic::{describe_configs, exact_configs as configs};
+use crate::{create_topic, delete_topics};
 use crate::{internal_topics, say};
 
 /// Configs that are only defaults are not shown.

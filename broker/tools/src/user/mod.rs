@@ -1,7 +1,5 @@
 //! `kelda user`: SCRAM users. No option takes a password, so none appears in the process list.
 
-pub(crate) mod requests;
-
 use std::fs::File;
 use std::io::{self, IsTerminal, Read};
 use std::ops::RangeInclusive;
@@ -17,9 +15,11 @@ use kelda_client::lines::Lines;
 use kelda_sasl::Mechanism;
 use serde_json::{Value, json};
 
-use self::requests::{ITERATIONS_MAX, ITERATIONS_MIN, MECHANISMS, User, alter, describe};
 use crate::group::table;
 use crate::{acl, counted, say};
+use kelda_client::admin::users::{
+    self, ITERATIONS_MAX, ITERATIONS_MIN, MECHANISMS, User, alter, describe,
+};
 
 const ITERATIONS: RangeInclusive<i64> = ITERATIONS_MIN as i64..=ITERATIONS_MAX as i64;
 const PASSWORD_BYTES_MAX: u64 = 4096;
@@ -81,7 +81,7 @@ struct Credential {
 }
 
 fn mechanism(name: &str) -> Result<Mechanism, &'static str> {
-    requests::mechanism(&name.to_uppercase()).ok_or("expected SCRAM-SHA-256 or SCRAM-SHA-512")
+    users::mechanism(&name.to_uppercase()).ok_or("expected SCRAM-SHA-256 or SCRAM-SHA-512")
 }
 
 impl Users {
@@ -144,7 +144,7 @@ impl Credential {
             let credential = (mechanism, self.iterations.unwrap_or(iterations), password.as_str());
             warning = alter(client, &self.name, &[credential], &[])?;
         }
-        requests::warn(warning);
+        warn(warning);
         if self.generate {
             eprintln!("{done} {}", escape::line(&self.name));
             say!("{password}");
@@ -166,6 +166,13 @@ impl Credential {
             return Err(CliError::Usage(format!("{source}: the password is empty")));
         }
         Ok(password)
+    }
+}
+
+/// Prints a broker's warning about a changed credential to standard error.
+pub(crate) fn warn(warning: Option<String>) {
+    if let Some(warning) = warning {
+        eprintln!("kelda: {}", escape::line(&warning));
     }
 }
 

@@ -1,18 +1,15 @@
 //! Finds ACLs that brokers accept, but that do not match what their author probably meant.
 
-use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use controller::acl::{AccessControlEntry, PatternType, ResourceType, WILDCARD, host_text};
 use controller::decide::names;
 
-use super::rules::Resource;
-
 /// Why no resource can match the pattern, if none can.
-pub(super) fn impossible(resource: &Resource) -> Option<String> {
-    let Resource { kind, name, pattern } = resource;
-    let is_prefix = *pattern == PatternType::Prefixed;
-    if *kind != ResourceType::Topic || name == WILDCARD || (is_prefix && "..".starts_with(name)) {
+#[must_use]
+pub fn impossible(kind: ResourceType, name: &str, pattern: PatternType) -> Option<String> {
+    let is_prefix = pattern == PatternType::Prefixed;
+    if kind != ResourceType::Topic || name == WILDCARD || (is_prefix && "..".starts_with(name)) {
         return None;
     }
     let reason = names::validate(name).err().filter(|_| !is_subject(name, is_prefix))?;
@@ -30,9 +27,9 @@ fn is_subject(name: &str, is_prefix: bool) -> bool {
 }
 
 /// As [`impossible`], and also for a legal name that looks like a list.
-pub(super) fn doubtful(resource: &Resource) -> Option<String> {
-    let Resource { kind, name, .. } = resource;
-    impossible(resource).or_else(|| {
+#[must_use]
+pub fn doubtful(kind: ResourceType, name: &str, pattern: PatternType) -> Option<String> {
+    impossible(kind, name, pattern).or_else(|| {
         is_list(name)
             .then(|| format!("{name:?} is the name of one {kind}; repeat the option for each name"))
     })
@@ -68,12 +65,14 @@ fn doubtful_host(host: &str) -> Option<String> {
     }
 }
 
-/// Prints each doubt about these ACLs once, to standard error.
-pub(crate) fn warn<'a>(acls: impl IntoIterator<Item = &'a AccessControlEntry>) {
-    let doubts = acls.into_iter().flat_map(|acl| {
-        [doubtful(&Resource::of(acl)), doubtful_principal(&acl.principal), doubtful_host(&acl.host)]
-    });
-    for doubt in BTreeSet::from_iter(doubts.flatten()) {
-        eprintln!("kelda: {}", kelda_client::escape::line(&doubt));
-    }
+/// The doubts about the resource, the principal and the host of an ACL.
+#[must_use]
+pub fn doubts(acl: &AccessControlEntry) -> Vec<String> {
+    let (kind, pattern) =
+        (ResourceType::from_code(acl.resource_type), PatternType::from_code(acl.pattern_type));
+    let resource = doubtful(kind, &acl.resource_name, pattern);
+    [resource, doubtful_principal(&acl.principal), doubtful_host(&acl.host)]
+        .into_iter()
+        .flatten()
+        .collect()
 }

@@ -7,28 +7,32 @@ use kafka_protocol::messages::describe_user_scram_credentials_request::UserName;
 use kafka_protocol::messages::{
     AlterUserScramCredentialsRequest, DescribeUserScramCredentialsRequest,
 };
-use kelda_client::client::{Client, text};
-use kelda_client::escape;
 use kelda_sasl::{Mechanism, random_salt, salted_password};
 use protocol_compat::ErrorCode;
 
+use crate::client::{Client, text};
 use crate::refusal::{Refusal, check};
 
 /// The SCRAM mechanisms with their wire codes.
-pub(crate) const MECHANISMS: [(Mechanism, i8); 2] =
+pub const MECHANISMS: [(Mechanism, i8); 2] =
     [(Mechanism::ScramSha256, 1), (Mechanism::ScramSha512, 2)];
 /// The fewest iterations that brokers accept, and the default.
-pub(crate) const ITERATIONS_MIN: i32 = 4096;
-pub(crate) const ITERATIONS_MAX: i32 = 16384;
+pub const ITERATIONS_MIN: i32 = 4096;
+/// The most iterations that brokers accept.
+pub const ITERATIONS_MAX: i32 = 16384;
 
 /// A user, with the iterations of each mechanism that has a credential.
-pub(crate) struct User {
-    pub(crate) name: String,
-    pub(crate) credentials: Vec<(Mechanism, i32)>,
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct User {
+    /// The name, without `User:`.
+    pub name: String,
+    /// The mechanisms and their iterations.
+    pub credentials: Vec<(Mechanism, i32)>,
 }
 
 /// The SCRAM mechanism with this name.
-pub(crate) fn mechanism(name: &str) -> Option<Mechanism> {
+pub fn mechanism(name: &str) -> Option<Mechanism> {
     MECHANISMS.iter().map(|(mechanism, _)| *mechanism).find(|mechanism| mechanism.name() == name)
 }
 
@@ -37,7 +41,7 @@ fn code(mechanism: Mechanism) -> i8 {
 }
 
 /// The user with this name, if it exists, or all users by name.
-pub(crate) fn describe(client: &mut Client, name: Option<&str>) -> Result<Vec<User>, Refusal> {
+pub fn describe(client: &mut Client, name: Option<&str>) -> Result<Vec<User>, Refusal> {
     // An empty list means all users. Kafka sends no response when it denies a null list.
     let users = name.map(|name| UserName::default().with_name(text(name)));
     let users = Some(Vec::from_iter(users));
@@ -62,7 +66,7 @@ pub(crate) fn describe(client: &mut Client, name: Option<&str>) -> Result<Vec<Us
 
 /// Sets and deletes credentials. Brokers accept one change of a user in each request.
 /// Returns the broker's warning, if it sends one.
-pub(crate) fn alter(
+pub fn alter(
     client: &mut Client,
     name: &str,
     set: &[(Mechanism, i32, &str)],
@@ -92,11 +96,4 @@ pub(crate) fn alter(
     }
     let mut messages = results.iter().filter_map(|result| result.error_message.as_deref());
     Ok(messages.find(|message| message.contains("super.users")).map(str::to_owned))
-}
-
-/// Prints the warning of [`alter`] to standard error.
-pub(crate) fn warn(warning: Option<String>) {
-    if let Some(warning) = warning {
-        eprintln!("kelda: {}", escape::line(&warning));
-    }
 }

@@ -7,13 +7,13 @@ use jiff::tz::Offset;
 use jiff::{Span, SpanRelativeTo, Timestamp};
 
 /// Formats a timestamp as `2026-12-17 06:21:00.123`, or as a number beyond the year 9999.
-pub(super) fn format(ms: i64) -> String {
+pub fn format(ms: i64) -> String {
     Timestamp::from_millisecond(ms)
         .map_or_else(|_| ms.to_string(), |time| time.strftime("%F %T%.3f").to_string())
 }
 
 /// Parses a date with an optional time and UTC offset to milliseconds since the epoch.
-pub(super) fn parse(text: &str) -> Result<i64, String> {
+pub fn parse(text: &str) -> Result<i64, String> {
     let parse = |format: String| {
         let time = strtime::parse(format, text.replacen(' ', "T", 1)).ok()?;
         time.offset().unwrap_or(Offset::UTC).to_timestamp(time.to_datetime().ok()?).ok()
@@ -26,7 +26,7 @@ pub(super) fn parse(text: &str) -> Result<i64, String> {
 }
 
 /// Parses an ISO 8601 duration such as `P1DT2H`, or a short one such as `30m` or `1.5d`.
-pub(super) fn parse_duration(text: &str) -> Result<Duration, String> {
+pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let lower = text.to_ascii_lowercase();
     let span =
         lower.parse::<Span>().and_then(|it| it.to_duration(SpanRelativeTo::days_are_24_hours()));
@@ -40,6 +40,38 @@ pub(super) fn parse_duration(text: &str) -> Result<Duration, String> {
         .or_else(|| fraction('d', 86_400.0))
         .or_else(|| fraction('w', 604_800.0))
         .ok_or_else(|| format!("{text}: expected a duration such as PT30M, P1DT2H or 90s"))
+}
+
+/// Parses a time, an age such as `2h`, or milliseconds, to milliseconds since the epoch.
+pub fn parse_instant(text: &str) -> Result<i64, String> {
+    let before_now = || {
+        let age = i64::try_from(parse_duration(text).ok()?.as_millis()).ok()?;
+        Some(Timestamp::now().as_millisecond() - age)
+    };
+    match text.parse().ok().or_else(|| parse(text).ok()).or_else(before_now) {
+        Some(1_000_000_000..10_000_000_000) if text.parse::<i64>().is_ok() => {
+            Err(format!("this looks like seconds; in milliseconds it is {text}000"))
+        }
+        // ListOffsets gives negative timestamps other meanings.
+        Some(ms) => Ok(ms.max(0)),
+        None => Err("expected a time such as 2026-12-17T06:00, an age such as 2h, or milliseconds"
+            .to_owned()),
+    }
+}
+
+/// As [`parse_instant`], for a time before which records are deleted. Input that is probably a
+/// slip is refused.
+pub fn parse_cutoff(text: &str) -> Result<i64, String> {
+    let ms = parse_instant(text)?;
+    if text.ends_with(['m', 'M']) {
+        Err("write `min` for minutes, or days such as 90d for months".to_owned())
+    } else if text.parse::<i64>().is_ok() && ms < 10_000_000_000 {
+        Err("an age needs a unit, as in 7d".to_owned())
+    } else if ms > Timestamp::now().as_millisecond() {
+        Err(format!("{} UTC is in the future", format(ms)))
+    } else {
+        Ok(ms)
+    }
 }
 
 #[cfg(test)]

@@ -4,12 +4,25 @@ use controller::acl::{AccessControlEntry, AclFilter};
 use kafka_protocol::messages::create_acls_request::AclCreation;
 use kafka_protocol::messages::delete_acls_request::DeleteAclsFilter;
 use kafka_protocol::messages::{CreateAclsRequest, DeleteAclsRequest, DescribeAclsRequest};
-use kelda_client::client::{Client, text};
 
+use crate::client::{Client, text};
 use crate::refusal::{Refusal, check};
 
+/// Parses a user name, `TYPE:NAME` or `*` to the principal of an ACL.
+///
+/// # Errors
+/// The text is empty.
+pub fn parse_principal(text: &str) -> Result<String, String> {
+    match text.split_once(':') {
+        _ if text.is_empty() => Err("expected a user name".to_owned()),
+        // A distinguished name may contain a colon.
+        Some((kind, _)) if kind.chars().all(char::is_alphanumeric) => Ok(text.to_owned()),
+        _ => Ok(format!("User:{text}")),
+    }
+}
+
 /// The ACLs that match a filter.
-pub(crate) fn describe(
+pub fn describe(
     client: &mut Client,
     filter: &AclFilter<'_>,
 ) -> Result<Vec<AccessControlEntry>, Refusal> {
@@ -38,7 +51,7 @@ pub(crate) fn describe(
 }
 
 /// Creates ACLs. One that exists already is not an error.
-pub(crate) fn create(client: &mut Client, acls: &[AccessControlEntry]) -> Result<(), Refusal> {
+pub fn create(client: &mut Client, acls: &[AccessControlEntry]) -> Result<(), Refusal> {
     let creations = acls.iter().map(|acl| {
         AclCreation::default()
             .with_resource_type(acl.resource_type)
@@ -56,7 +69,7 @@ pub(crate) fn create(client: &mut Client, acls: &[AccessControlEntry]) -> Result
 }
 
 /// Deletes the ACLs that match any of the filters, and returns them.
-pub(crate) fn delete(
+pub fn delete(
     client: &mut Client,
     filters: &[AclFilter<'_>],
 ) -> Result<Vec<AccessControlEntry>, Refusal> {

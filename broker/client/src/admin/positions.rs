@@ -1,0 +1,108 @@
+//! Finds new positions in partitions, for the offsets of a group or for the start of a log.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{Cluster, Committer, Place};
+use crate::consumer::{EARLIEST, LATEST};
+use crate::error::CliError;
+
+/// The target of a move.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Way {
+    /// The log start offset.
+    Earliest,
+    /// The high watermark.
+    Latest,
+    /// The current position.
+    Current,
+    /// This offset.
+    Offset(i64),
+    /// The current position plus this number.
+    ShiftBy(i64),
+    /// The first record of this time or later.
+    Time(i64),
+}
+
+/// The current and the new position in one partition.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Move {
+    /// The current position, if there is one.
+    pub from: Option<i64>,
+    /// The new position, within the log.
+    pub to: i64,
+    /// False if the target does not exist. `to` is then the high watermark.
+    pub is_found: bool,
+    /// The log start offset.
+    pub start: i64,
+    /// The high watermark.
+    pub end: i64,
+}
+
+impl Cluster {
+    /// The new position in each partition. Fails if one of them has no leader.
+    pub fn plan_moves(
+        &mut self,
+        places: &BTreeSet<Place>,
+        current: &BTreeMap<Place, i64>,
+        way: Way,
+    ) -> Result<BTreeMap<Place, Move>, CliError> {
+        let mut leaders = self.leaders(&places.iter().map(|(topic, _)| topic.clone()).collect())?;
+        leaders.retain(|place, _| places.contains(place));
+        let starts = self.offsets_at(&leaders, EARLIEST)?;
+        // A record that arrives after the search by time must not be passed.
+        let ends = self.offsets_at(&leaders, LATEST)?;
+        let times = match way {
+            Way::Time(time) => self.offsets_at(&leaders, time.max(0))?,
+            _ => BTreeMap::new(),
+        };
+        let mut moves = BTreeMap::new();
+        for place in places {
+            let (Some(&start), Some(&end)) = (starts.get(place), ends.get(place)) else {
+                let (topic, index) = place;
+                return Err(CliError::Failed(format!(
+                    "{topic}-{index} does not exist or has no leader; no offsets were changed"
+                )));
+            };
+            let from = current.get(place).copied();
+            let target = match way {
+                Way::Earliest => Some(start),
+                Way::Latest => Some(end),
+                Way::Current => from,
+                Way::Offset(offset) => Some(offset),
+                Way::ShiftBy(records) => from.map(|from| from.saturating_add(records)),
+                Way::Time(_) => times.get(place).copied(),
+            };
+            let to = target.unwrap_or(end).min(end).max(start);
+            moves.insert(place.clone(), Move { from, to, is_found: target.is_some(), start, end });
+        }
+        Ok(moves)
+    }
+
+    /// The committed offsets of a group, or the start offsets of a share group.
+    pub fn positions(
+        &mut self,
+        id: &str,
+        is_share: bool,
+    ) -> Result<BTreeMap<Place, i64>, CliError> {
+        if !is_share {
+            return self.offsets(id);
+        }
+        let lags = self.share_lags(id)?.into_iter();
+        Ok(lags.filter_map(|(place, lag)| Some((place, lag.committed?))).collect())
+    }
+
+    /// Sets the positions of a group without members. Returns the rejected ones, with the reason.
+    pub fn set_positions(
+        &mut self,
+        id: &str,
+        is_share: bool,
+        offsets: &BTreeMap<Place, i64>,
+    ) -> Result<Vec<(Place, String)>, CliError> {
+        match is_share {
+            true => self.alter_share(id, offsets),
+            false => self.commit(id, &Committer::default(), offsets),
+        }
+    }
+}

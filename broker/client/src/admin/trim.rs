@@ -1,0 +1,131 @@
+//! Deletes the records of partitions before an offset.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kafka_protocol::messages::DeleteRecordsRequest;
+use kafka_protocol::messages::delete_records_request::{
+    DeleteRecordsPartition, DeleteRecordsTopic,
+};
+use protocol_compat::ErrorCode;
+
+use super::{Cluster, Move, Place, Way, by_topic, partition_name};
+use crate::client::name_of;
+use crate::connect::{Failure, name, topics};
+use crate::error::CliError;
+
+/// How long a leader waits for its followers to delete the records too.
+const REPLICATION_TIMEOUT_MS: i32 = 30_000;
+
+/// The new log start offset of each finished partition, or its error code.
+pub type TrimResults = BTreeMap<Place, Result<i64, i16>>;
+
+impl Cluster {
+    /// The new log start offsets. An offset beyond the end of a log is an error, because it was
+    /// probably meant for another partition.
+    pub fn plan_trim(
+        &mut self,
+        places: &BTreeSet<Place>,
+        way: Way,
+    ) -> Result<BTreeMap<Place, Move>, CliError> {
+        let moves = self.plan_moves(places, &BTreeMap::new(), way)?;
+        if let Way::Offset(offset) = way
+            && let Some((place, it)) = moves.iter().find(|(_, it)| offset > it.end)
+        {
+            let (name, end) = (partition_name(place), it.end);
+            let text = format!("{name} ends at offset {end}, before {offset}; nothing was deleted");
+            return Err(CliError::Usage(text));
+        }
+        Ok(moves)
+    }
+
+    /// Moves the log start offsets, and retries until the timeout. After a failure, `results` has
+    /// the partitions that have finished.
+    pub fn delete_records(
+        &mut self,
+        offsets: &BTreeMap<Place, i64>,
+        results: &mut TrimResults,
+    ) -> Result<(), CliError> {
+        self.persist(|cluster| delete(cluster, offsets, results))
+    }
+
+    /// As [`Cluster::delete_records`], and fails unless every partition succeeds.
+    pub fn trim(&mut self, offsets: &BTreeMap<Place, i64>) -> Result<(), CliError> {
+        let mut results = TrimResults::new();
+        let failure = self.delete_records(offsets, &mut results).err();
+        let rejected = results.iter().find_map(|(place, it)| Some((place, it.err()?)));
+        let reason = match (rejected, failure) {
+            (Some((place, code)), _) if code == ErrorCode::PolicyViolation.code() => format!(
+                "{}: POLICY_VIOLATION: the topic needs `delete` in its cleanup.policy, and must not \
+                 belong to a mirror",
+                partition_name(place)
+            ),
+            (Some((place, code)), _) => format!("{}: {}", partition_name(place), name_of(code)),
+            (None, Some(error)) => {
+                format!("{error}; the remaining partitions may still be trimmed")
+            }
+            (None, None) => return Ok(()),
+        };
+        let (done, all) = (results.values().flatten().count(), offsets.len());
+        Err(CliError::Failed(format!("{reason} ({done} of {all} partitions are trimmed)")))
+    }
+}
+
+/// Sends the partitions without a result to their leaders. Fails while one can be retried.
+fn delete(
+    cluster: &mut Cluster,
+    offsets: &BTreeMap<Place, i64>,
+    results: &mut TrimResults,
+) -> Result<(), Failure> {
+    let pending: Vec<_> =
+        offsets.iter().filter(|(place, _)| !results.contains_key(*place)).collect();
+    let names: BTreeSet<String> = pending.iter().map(|(place, _)| place.0.clone()).collect();
+    if names.is_empty() {
+        return Ok(());
+    }
+    let leaders = cluster.leaders(&names)?;
+    let found = topics(cluster.bootstrap()?, &Vec::from_iter(names))?;
+    let found: BTreeMap<_, _> = found.iter().map(|topic| (name(topic), topic)).collect();
+    let mut by_leader: BTreeMap<&str, Vec<_>> = BTreeMap::new();
+    for (place, offset) in pending {
+        if let Some(leader) = leaders.get(place) {
+            let partition = DeleteRecordsPartition::default().with_partition_index(place.1);
+            by_leader.entry(leader).or_default().push((place, partition.with_offset(*offset)));
+        } else if let Some(topic) = found.get(&*place.0) {
+            if topic.error_code != 0 && !is_transient(topic.error_code) {
+                results.insert(place.clone(), Err(topic.error_code));
+            } else if topic.error_code == 0
+                && topic.partitions.iter().all(|it| it.partition_index != place.1)
+            {
+                results.insert(place.clone(), Err(ErrorCode::UnknownTopicOrPartition.code()));
+            }
+        }
+    }
+    let mut failure = Failure::Passing("the partition has no leader".to_owned());
+    // The broker must respond before the socket times out.
+    let timeout_ms = REPLICATION_TIMEOUT_MS.min(cluster.connect.timeout_ms() / 5 * 4);
+    for (leader, partitions) in by_leader {
+        let topics = by_topic(partitions)
+            .map(|(name, all)| DeleteRecordsTopic::default().with_name(name).with_partitions(all));
+        let request = DeleteRecordsRequest::default()
+            .with_timeout_ms(timeout_ms)
+            .with_topics(topics.collect());
+        let response = cluster.call(leader, &request).map_err(|error| failure = error.into());
+        for topic in response.iter().flat_map(|response| &response.topics) {
+            for it in &topic.partitions {
+                let place = (topic.name.to_string(), it.partition_index);
+                match it.error_code {
+                    0 => _ = results.insert(place, Ok(it.low_watermark)),
+                    code if is_transient(code) => failure = Failure::Passing(name_of(code)),
+                    code => _ = results.insert(place, Err(code)),
+                }
+            }
+        }
+    }
+    if offsets.keys().all(|place| results.contains_key(place)) { Ok(()) } else { Err(failure) }
+}
+
+/// Kafka's tool also retries an unknown partition, for a minute.
+fn is_transient(code: i16) -> bool {
+    ErrorCode::from_code(code)
+        .is_some_and(|code| code.is_retriable() && code != ErrorCode::UnknownTopicOrPartition)
+}

@@ -1,0 +1,103 @@
+//! `kelda produce --json`: what becomes of each exported record, and what may surprise the user.
+
+use kelda_client::admin::{Cluster, Resource};
+use kelda_client::connect::Connect;
+use kelda_client::producer::{Header, Record};
+use protocol_compat::hashing::partition_for_key;
+
+use super::encode::Encoder;
+use super::{Produce, export};
+
+pub(super) struct Replay<'a> {
+    options: &'a Produce,
+    headers: &'a [Header],
+    encoders: &'a [Encoder; 2],
+    /// `None` while the topic does not exist.
+    pub(super) partition_count: Option<i32>,
+    oldest_ms: Option<i64>,
+    /// The highest partition that a record keeps.
+    last_partition: i32,
+    /// Whether a record keeps another partition than the one that its key selects.
+    has_misplaced_key: bool,
+    has_warned: bool,
+}
+
+impl<'a> Replay<'a> {
+    pub(super) fn new(
+        options: &'a Produce,
+        headers: &'a [Header],
+        encoders: &'a [Encoder; 2],
+    ) -> Self {
+        Self {
+            options,
+            headers,
+            encoders,
+            partition_count: None,
+            oldest_ms: None,
+            last_partition: 0,
+            has_misplaced_key: false,
+            has_warned: false,
+        }
+    }
+
+    pub(super) fn parse(&mut self, line: &[u8]) -> Result<Option<Record>, String> {
+        if line.trim_ascii().is_empty() {
+            return Ok(None);
+        }
+        let (options, mut record) = (self.options, export::parse(line, self.encoders)?);
+        record.line.headers.extend_from_slice(self.headers);
+        let partition =
+            record.partition.filter(|_| !options.repartition && options.partition.is_none());
+        if let Some((partition, count)) = partition.zip(self.partition_count) {
+            if !(0..count).contains(&partition) {
+                return Err(format!(
+                    "topic {} has no partition {partition}; add partitions, or pass --repartition",
+                    options.topic
+                ));
+            }
+            let by_key = record.line.key.as_deref().and_then(|key| partition_for_key(key, count));
+            self.has_misplaced_key |= by_key.is_some_and(|it| it != partition);
+            self.last_partition = self.last_partition.max(partition);
+        }
+        let timestamp = record.timestamp.filter(|_| !options.new_timestamps);
+        self.oldest_ms = timestamp.filter(|it| *it >= 0).into_iter().chain(self.oldest_ms).min();
+        Ok(Some(record.line.at(partition, timestamp)))
+    }
+
+    /// Prints the warnings about the records that were parsed so far, once.
+    pub(super) fn warn(&mut self, connect: &Connect) {
+        if std::mem::replace(&mut self.has_warned, true) {
+            return;
+        }
+        let (topic, used) = (&self.options.topic, self.last_partition + 1);
+        // With the same count, a misplaced key only shows that its producer hashes in another way.
+        if let Some(count) = self.partition_count.filter(|it| self.has_misplaced_key && *it > used)
+        {
+            eprintln!(
+                "kelda: topic {topic} has {count} partitions, but the records keep their places in \
+                 {used}. Producers will send their keys to other partitions, which breaks their order \
+                 and compaction; --repartition places them by key"
+            );
+        }
+        if let Some(warning) = self.oldest_ms.and_then(|it| timestamp_warning(connect, topic, it)) {
+            eprintln!("kelda: topic {topic} {warning}");
+        }
+    }
+}
+
+/// How the topic's configs, if the user may read them, defeat a replay with its timestamps.
+fn timestamp_warning(connect: &Connect, topic: &str, oldest: i64) -> Option<&'static str> {
+    let configs = Cluster::connect(connect).ok()?.configs(Resource::Topic(topic)).ok()?;
+    let get = |name| configs.get(name)?.value.as_deref();
+    if get("message.timestamp.type")? == "LogAppendTime" {
+        return Some(
+            "replaces the timestamps, because it has message.timestamp.type=LogAppendTime",
+        );
+    }
+    let age = jiff::Timestamp::now().as_millisecond() - oldest;
+    let has_expired = (0..age).contains(&get("retention.ms")?.parse().ok()?);
+    (has_expired && get("cleanup.policy")?.contains("delete")).then_some(
+        "may soon delete records that are older than its retention.ms; raise it, or replay with \
+         --new-timestamps",
+    )
+}

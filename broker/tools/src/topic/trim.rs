@@ -1,0 +1,84 @@
+//! `kelda topic trim`: deletes the oldest records of a topic.
+
+use std::collections::BTreeMap;
+
+use clap::Args;
+use kelda_client::admin::{Cluster, Way};
+use kelda_client::{CliError, escape, time};
+use serde_json::{Value, json};
+
+use super::selected;
+use super::usage::readers;
+use crate::group::table;
+use crate::{counted, say};
+
+#[derive(Debug, Args)]
+#[command(group = clap::ArgGroup::new("way").required(true))]
+pub(super) struct Trim {
+    /// The topic.
+    name: String,
+    /// Trim only this partition. Repeatable.
+    #[arg(long, short, value_delimiter = ',')]
+    partition: Vec<i32>,
+    /// Delete the records before this offset.
+    #[arg(long, group = "way", value_name = "OFFSET", value_parser = clap::value_parser!(i64).range(0..))]
+    before_offset: Option<i64>,
+    /// Delete up to the first record of this time or later: 2026-12-17T06:00 (UTC unless it has an
+    /// offset), or an age such as 7d.
+    #[arg(long, group = "way", value_name = "TIME", value_parser = time::parse_cutoff)]
+    before: Option<i64>,
+    /// Delete all records.
+    #[arg(long, group = "way")]
+    all: bool,
+    /// Delete the records. Without this flag, the command only prints what it would delete.
+    #[arg(long)]
+    execute: bool,
+    /// Print a JSON object.
+    #[arg(long)]
+    json: bool,
+}
+
+impl Trim {
+    pub(super) fn run(self, cluster: &mut Cluster) -> Result<(), CliError> {
+        let places = selected(cluster, &self.name, &self.partition)?.into_keys().collect();
+        let way = self.before_offset.map(Way::Offset).or_else(|| self.before.map(Way::Time));
+        let moves = cluster.plan_trim(&places, way.unwrap_or(Way::Latest))?;
+        let moved = moves.iter().filter(|(_, it)| it.to > it.start);
+        let offsets: BTreeMap<_, _> = moved.map(|(place, it)| (place.clone(), it.to)).collect();
+        let deleted: i64 = moves.values().map(|it| it.to - it.start).sum();
+        if !self.json {
+            let rows = moves.iter().map(|((_, index), it)| {
+                let numbers = [i64::from(*index), it.start, it.to, it.end, it.to - it.start];
+                numbers.map(|it| it.to_string()).into()
+            });
+            table(&["PARTITION", "START", "NEW START", "END", "DELETED"], &Vec::from_iter(rows));
+        }
+        for (group, positions) in readers(cluster, |topic| topic == self.name) {
+            let unread = positions.iter().filter_map(|(place, at)| {
+                Some((offsets.get(place)? - moves.get(place)?.start.max(*at)).max(0))
+            });
+            if let count @ 1.. = unread.sum::<i64>() {
+                let (group, records) = (escape::line(&group), counted(count, "record"));
+                eprintln!("warning: group {group} has not consumed {records} of these");
+            }
+        }
+        if self.execute {
+            cluster.trim(&offsets)?;
+        }
+        if self.json {
+            let partitions = moves.iter().map(|((_, index), it)| {
+                json!({"partition": index, "start": it.start, "new_start": it.to, "end": it.end})
+            });
+            let partitions = partitions.collect::<Value>();
+            say!(
+                "{}",
+                json!({"topic": self.name, "executed": self.execute, "partitions": partitions})
+            );
+        } else if self.execute {
+            say!("deleted {} of topic {}", counted(deleted, "record"), self.name);
+        } else {
+            say!("dry run: add --execute to delete {}", counted(deleted, "record"));
+        }
+        Ok(())
+    }
+}

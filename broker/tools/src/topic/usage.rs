@@ -1,0 +1,173 @@
+//! The sizes, offsets and groups of topics, for `--long`. A part that fails is left out.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use indicatif::HumanBytes;
+use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
+use kelda_client::admin::{Cluster, Place, SHARE, Sizes, examples, partitions_of};
+use kelda_client::connect::{Connect, name};
+use kelda_client::consumer::{EARLIEST, LATEST};
+use kelda_client::{CliError, escape};
+use serde_json::{Value, json};
+
+use super::leader_sizes;
+use crate::group::table;
+use crate::progress::Progress;
+use crate::say;
+
+/// The timestamp in ListOffsets for the first offset on the broker's disk.
+pub(crate) const EARLIEST_LOCAL: i64 = -4;
+
+type Offsets = BTreeMap<Place, i64>;
+
+pub(super) struct Usage {
+    pub(super) sizes: BTreeMap<Place, Sizes>,
+    starts: Offsets,
+    /// Only of tiered partitions.
+    local_starts: Offsets,
+    ends: Offsets,
+    /// For each topic, its groups and their lag, unless an offset is unknown.
+    groups: BTreeMap<String, BTreeMap<String, Option<i64>>>,
+}
+
+fn or_warn<T: Default>(what: &str, result: Result<T, CliError>) -> T {
+    result.unwrap_or_else(|error| {
+        eprintln!("kelda: some {what} are missing: {}", escape::line(&error.to_string()));
+        T::default()
+    })
+}
+
+/// The positions of each group in the wanted topics. No API lists the groups of a topic.
+pub(super) fn readers(
+    cluster: &mut Cluster,
+    is_wanted: impl Fn(&str) -> bool,
+) -> BTreeMap<String, Offsets> {
+    let (groups, mut found, mut failure) =
+        (or_warn("groups", cluster.list()), BTreeMap::new(), Ok(()));
+    let progress = Progress::start("Reading", "groups", groups.len().try_into().ok());
+    for group in groups {
+        match cluster.positions(&group.id, group.kind == SHARE) {
+            Ok(mut positions) => {
+                positions.retain(|(topic, _), _| is_wanted(topic));
+                found.extend((!positions.is_empty()).then_some((group.id, positions)));
+            }
+            // The groups after it would each wait as long.
+            Err(error @ CliError::TimedOut(_)) => {
+                failure = Err(error);
+                break;
+            }
+            Err(error) => failure = Err(error),
+        }
+        progress.advance();
+    }
+    drop(progress);
+    or_warn("groups", failure);
+    found
+}
+
+fn or_dash(value: Option<impl ToString>) -> String {
+    value.map_or_else(|| "-".to_owned(), |it| it.to_string())
+}
+
+fn places(topic: &MetadataResponseTopic) -> impl Iterator<Item = Place> {
+    topic.partitions.iter().map(|it| (name(topic).to_owned(), it.partition_index))
+}
+
+impl Usage {
+    pub(super) fn of(
+        connect: &Connect,
+        topics: &[MetadataResponseTopic],
+    ) -> Result<Self, CliError> {
+        let (mut cluster, mut sizes) = (Cluster::connect(connect)?, BTreeMap::new());
+        or_warn("sizes", leader_sizes(connect, topics, &mut sizes));
+        let names: BTreeSet<_> = topics.iter().map(|it| name(it).to_owned()).collect();
+        let mut leaders = cluster.leaders(&names)?;
+        let [starts, ends] =
+            [EARLIEST, LATEST].map(|at| or_warn("offsets", cluster.offsets_at(&leaders, at)));
+        leaders.retain(|place, _| sizes.get(place).is_some_and(|it| it.remote.is_some()));
+        let local_starts = or_warn("offsets", cluster.offsets_at(&leaders, EARLIEST_LOCAL));
+        let (mut groups, known) = (BTreeMap::<_, BTreeMap<_, _>>::new(), partitions_of(topics));
+        for (group, positions) in readers(&mut cluster, |topic| names.contains(topic)) {
+            for (place, at) in positions.into_iter().filter(|(place, _)| known.contains_key(place))
+            {
+                let bounds = starts.get(&place).zip(ends.get(&place));
+                let lag = bounds.map(|(start, end)| (end - at.max(*start)).max(0));
+                let sum =
+                    groups.entry(place.0).or_default().entry(group.clone()).or_insert(Some(0_i64));
+                *sum = sum.zip(lag).map(|(sum, lag)| sum.saturating_add(lag));
+            }
+        }
+        Ok(Self { sizes, starts, local_starts, ends, groups })
+    }
+
+    /// The records, the local bytes and the remote bytes of a topic, if all partitions have them.
+    fn totals(&self, topic: &MetadataResponseTopic) -> (Option<i64>, Option<u64>, Option<u64>) {
+        (
+            places(topic).map(|at| Some(self.ends.get(&at)? - self.starts.get(&at)?)).sum(),
+            places(topic).map(|at| Some(self.sizes.get(&at)?.local)).sum(),
+            places(topic).map(|at| self.sizes.get(&at)?.remote).sum(),
+        )
+    }
+
+    fn groups_of(&self, topic: &str) -> impl Iterator<Item = (&String, &Option<i64>)> {
+        self.groups.get(topic).into_iter().flatten()
+    }
+
+    pub(super) fn groups_json(&self, topic: &str) -> Value {
+        self.groups_of(topic).map(|(group, lag)| json!({"group": group, "lag": lag})).collect()
+    }
+
+    pub(super) fn print_groups(&self, topic: &str) {
+        self.groups_of(topic)
+            .for_each(|(group, lag)| say!("  group {group}  lag {}", or_dash(*lag)));
+    }
+
+    /// The end of a partition's line in `describe`.
+    pub(super) fn offsets_text(&self, place: &Place) -> String {
+        let local = self.local_starts.get(place).map(|it| format!("  local start {it}"));
+        let (start, end) = (or_dash(self.starts.get(place)), or_dash(self.ends.get(place)));
+        format!("  start {start}{}  end {end}", local.unwrap_or_default())
+    }
+
+    pub(super) fn add_offsets(&self, place: &Place, object: &mut Value) {
+        object["start_offset"] = json!(self.starts.get(place));
+        object["local_start_offset"] = json!(self.local_starts.get(place));
+        object["end_offset"] = json!(self.ends.get(place));
+    }
+
+    /// Prints `topic list --long`.
+    pub(super) fn print_list(&self, topics: &[MetadataResponseTopic], json: bool) {
+        let (mut objects, mut rows) = (Vec::new(), Vec::new());
+        for topic in topics {
+            let (records, local, remote) = self.totals(topic);
+            let replicas = topic.partitions.iter().map(|it| it.replica_nodes.len()).min();
+            objects.push(json!({
+                "name": name(topic),
+                "partitions": topic.partitions.len(),
+                "replicas": replicas,
+                "records": records,
+                "local_bytes": local,
+                "remote_bytes": remote,
+                "groups": self.groups_json(name(topic)),
+            }));
+            let groups = examples(self.groups_of(name(topic)).map(|(group, _)| group.clone()));
+            rows.push(vec![
+                name(topic).to_owned(),
+                topic.partitions.len().to_string(),
+                or_dash(replicas),
+                or_dash(records),
+                or_dash(local.map(HumanBytes)),
+                or_dash(remote.map(HumanBytes)),
+                or_dash(Some(groups).filter(|it| !it.is_empty())),
+            ]);
+        }
+        if json {
+            say!("{}", Value::from(objects));
+        } else {
+            table(
+                &["TOPIC", "PARTITIONS", "REPLICAS", "RECORDS", "SIZE", "REMOTE", "GROUPS"],
+                &rows,
+            );
+        }
+    }
+}
