@@ -17,7 +17,7 @@ run: ## Build with less optimisation and start a broker [FILE]
 	$(CARGO) build --profile quick $(PACKAGES) --bin kelda
 	@mkdir -p "$(BUILD_DIR)/release"
 	@test -e "$(BUILD_DIR)/release/kelda" || ln -sf ../quick/kelda "$(BUILD_DIR)/release/kelda"
-	exec "$(BUILD_DIR)/quick/kelda" serve $(FILE)
+	exec $(if $(FILE),,env KELDA_CONSOLE_ACTIONS="$${KELDA_CONSOLE_ACTIONS:-loopback}") "$(BUILD_DIR)/quick/kelda" serve $(FILE)
 
 build: ## Build the optimised target/release/kelda
 	$(CARGO) build --release $(PACKAGES) --bin kelda

@@ -49,6 +49,7 @@ services:
       KELDA_SCHEMA_REGISTRY_LISTENER: 0.0.0.0:8081
       # The web console needs no login, so its port is published only on the host's loopback address.
       KELDA_CONSOLE_ACCESS: open
+      KELDA_CONSOLE_ACTIONS: "on"
     ports:
       - "9092:9092"
       - "127.0.0.1:8081:8081"
@@ -161,6 +162,7 @@ services:
       KAFKA_LOG_RETENTION_CHECK_INTERVAL_MS: 5000
       KELDA_SCHEMA_REGISTRY_LISTENER: 0.0.0.0:8081
       KELDA_CONSOLE_ACCESS: open
+      KELDA_CONSOLE_ACTIONS: "on"
     ports:
       - "9592:9592"
       - "127.0.0.1:8581:8081"
@@ -189,6 +191,7 @@ services:
       KELDA_CLUSTER_ID: c3RhbmRieS1jbHVzdGVyMQ
       KELDA_MIRROR_DIR: /tmp/mirrors
       KELDA_CONSOLE_ACCESS: open
+      KELDA_CONSOLE_ACTIONS: "on"
     ports:
       - "9692:9692"
       - "127.0.0.1:9604:9404"

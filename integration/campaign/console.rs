@@ -19,7 +19,7 @@ const RESPONSE_TIME_MAX: Duration = Duration::from_secs(1);
 const ROUNDS: usize = 5;
 /// Long enough for the broker to take samples for the plots.
 const IDLE: Duration = Duration::from_secs(12);
-const PAGES: [&str; 16] = [
+const PAGES: [&str; 21] = [
     "",
     "/brokers/2",
     "/topics",
@@ -36,6 +36,11 @@ const PAGES: [&str; 16] = [
     "/transactions",
     "/reassignments",
     "/acls",
+    "/users",
+    "/quotas",
+    "/topics/large/traffic",
+    "/groups?sort=lag",
+    "/topics/large/records?q=absent&skip=100",
 ];
 
 pub(crate) fn main() -> Result<()> {

@@ -1,29 +1,42 @@
 // @ts-check
 // Keeps a page current. The server renders and escapes everything, and pages work without this.
 //
-//   data-refresh   the element's content is replaced by that of a new response
-//   data-tail=URL  the element's list gets the new records of URL, whose response names the next URL
+//   data-refresh     the element's content is replaced by that of a new response
+//   data-tail=URL    the element's list gets the new records of URL, whose response names the next URL
+//   data-search=URL  the search continues at URL, until a page of records is found
+//   data-save=URL    the button saves the records of URL and of the pages after it
 "use strict";
 
 const REFRESH_MS = 5000;
 const TAIL_MS = 1000;
 const TAIL_RECORDS_MAX = 200;
+const SEARCH_RECORDS = 50;
+const SAVED_RECORDS_MAX = 10000;
+const SAVED_CHARACTERS_MAX = 64 << 20;
+
+/**
+ * @param {string} url
+ * @returns {Promise<Document>}
+ */
+async function load(url) {
+  const response = await fetch(url);
+  // The session has ended, or an ACL was revoked: the page says which.
+  if (response.status === 403) location.reload();
+  return new DOMParser().parseFromString(await response.text(), "text/html");
+}
 
 /**
  * @param {HTMLElement} live
  * @returns {Promise<void>}
  */
 async function update(live) {
-  const response = await fetch(live.dataset.tail ?? location.href);
-  // The session has ended, or an ACL was revoked: the page says which.
-  if (response.status === 403) return location.reload();
-  const page = new DOMParser().parseFromString(await response.text(), "text/html");
-  const next = page.getElementById(live.id);
-  if (!next) throw new Error(`status ${response.status}`);
+  const next = (await load(live.dataset.tail ?? location.href)).getElementById(live.id);
+  if (!next) throw new Error("the page has failed");
   if (live.dataset.tail === undefined) return live.replaceChildren(...next.childNodes);
   live.dataset.tail = next.dataset.tail;
   live.prepend(...next.children);
-  while (live.children.length > TAIL_RECORDS_MAX) live.lastElementChild?.remove();
+  // A record that the user has opened stays.
+  [...live.querySelectorAll(":scope > :not([open])")].slice(TAIL_RECORDS_MAX).forEach((row) => row.remove());
 }
 
 /**
@@ -41,5 +54,77 @@ async function keepCurrent(live) {
   }
 }
 
+/**
+ * Adds the results of the next page, and returns whether the search should go on.
+ * @param {HTMLElement} records
+ * @param {HTMLElement} more
+ * @returns {Promise<boolean>}
+ */
+async function searchOnce(records, more) {
+  const page = await load(more.dataset.search ?? "");
+  const [next, notices] = [page.getElementById(more.id), document.getElementById("notices")];
+  const known = new Set([...(notices?.children ?? [])].map((notice) => notice.textContent));
+  const added = [...page.querySelectorAll("#notices > *, .problem")];
+  notices?.append(...added.filter((notice) => !known.has(notice.textContent)));
+  if (!next) return false;
+  records.append(...(page.getElementById(records.id)?.children ?? []));
+  more.replaceChildren(...next.childNodes);
+  more.dataset.search = next.dataset.search ?? "";
+  more.querySelector("b")?.replaceChildren(String(records.children.length));
+  return more.dataset.search !== "" && records.children.length < SEARCH_RECORDS;
+}
+
+/**
+ * @param {HTMLElement} records
+ * @param {HTMLElement} more
+ * @param {HTMLElement} stop
+ * @returns {Promise<void>}
+ */
+async function search(records, more, stop) {
+  stop.hidden = false;
+  stop.addEventListener("click", () => (stop.hidden = true));
+  more.ariaBusy = "true";
+  while (!stop.hidden && (await searchOnce(records, more).catch(() => false)));
+  stop.hidden = true;
+  more.ariaBusy = "false";
+}
+
+/**
+ * @param {HTMLElement} button
+ * @returns {Promise<string>} what was saved
+ */
+async function save(button) {
+  /** @type {string[]} */
+  const lines = [];
+  let [url, size] = [button.dataset.save, 0];
+  while (url && button.ariaBusy === "true" && lines.length < SAVED_RECORDS_MAX && size < SAVED_CHARACTERS_MAX) {
+    const response = await fetch(url);
+    /** @type {{records: object[], next?: string, message?: string}} */
+    const page = await response.json();
+    if (!response.ok) throw new Error(page.message);
+    const added = page.records.map((record) => `${JSON.stringify(record)}\n`);
+    lines.push(...added);
+    size += added.reduce((sum, line) => sum + line.length, 0);
+    button.textContent = `Stop at ${lines.length} records`;
+    url = page.next;
+  }
+  const link = document.createElement("a");
+  link.href = URL.createObjectURL(new Blob(lines, { type: "application/jsonl" }));
+  link.download = button.dataset.name ?? "";
+  link.click();
+  return `Saved ${url ? "the first" : "all"} ${lines.length} records`;
+}
+
 const element = document.querySelector("[data-refresh], [data-tail]");
 if (element instanceof HTMLElement) keepCurrent(element);
+
+const [list, pager, stopper, saver] = ["records", "more", "stop", "save"].map((id) => document.getElementById(id));
+if (list && stopper && pager?.dataset.search) search(list, pager, stopper);
+saver?.removeAttribute("hidden");
+saver?.addEventListener("click", async () => {
+  const wasBusy = saver.ariaBusy === "true";
+  saver.ariaBusy = String(!wasBusy);
+  if (wasBusy) return;
+  saver.textContent = await save(saver).catch((error) => `Not saved: ${error.message}`);
+  saver.ariaBusy = "false";
+});

@@ -123,6 +123,12 @@ pub(crate) fn refusal(logins: Logins) -> Problem {
     Problem::new(StatusCode::FORBIDDEN, title, detail)
 }
 
+pub(crate) fn actions_off() -> Problem {
+    let detail = "This broker's console is read-only. `kelda.console.actions=loopback` enables \
+        changes for browsers on its own machine, and `on` for all of its users.";
+    Problem::new(StatusCode::FORBIDDEN, "Actions are off", detail)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

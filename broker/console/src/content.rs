@@ -3,6 +3,7 @@
 use std::fmt::Write;
 
 use kelda_client::escape;
+use kelda_client::filter::json_tokens as tokens;
 use maud::{Markup, html};
 use serde_json::{Value, json};
 
@@ -99,30 +100,6 @@ fn is_json(text: &str) -> bool {
     text.trim_start().starts_with(['{', '['])
         && tokens(text).nth(TOKENS_MAX).is_none()
         && serde_json::from_str::<Value>(text).is_ok()
-}
-
-/// Splits JSON into strings, punctuation and other literals.
-pub(crate) fn tokens(text: &str) -> impl Iterator<Item = &str> {
-    let mut rest = text;
-    std::iter::from_fn(move || {
-        rest = rest.trim_start();
-        let length = match rest.bytes().next()? {
-            b'{' | b'}' | b'[' | b']' | b',' | b':' => 1,
-            b'"' => {
-                let mut is_escaped = true;
-                let is_end = |byte: u8| {
-                    let is_end = byte == b'"' && !is_escaped;
-                    is_escaped = byte == b'\\' && !is_escaped;
-                    is_end
-                };
-                rest.bytes().position(is_end)? + 1
-            }
-            _ => rest.find([',', '}', ']', ' ', '\t', '\r', '\n']).unwrap_or(rest.len()),
-        };
-        let token;
-        (token, rest) = rest.split_at(length);
-        Some(token)
-    })
 }
 
 /// Changes only white space. Serializing the parsed value would sort keys and round numbers.

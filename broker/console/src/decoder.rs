@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use kelda_client::encoding::Encoding;
 use kelda_client::registry::Registry;
 pub(crate) use kelda_client::registry::Side;
-use kelda_serdes::{Format, SchemaId, split_id, split_prefix};
+use kelda_serdes::{SchemaId, split_id, split_prefix};
 
 use crate::registry::{self, Source, WAIT_MAX};
 
@@ -18,18 +19,23 @@ const SEARCH_TIME_MAX: Duration = Duration::from_millis(600);
 /// After this much loading and decoding, the remaining records of a page stay as they are.
 const PAGE_TIME_MAX: Duration = Duration::from_secs(4);
 
-/// Content with a schema id: its JSON, or the reason why it is not decoded.
+/// Content with a schema id or a chosen format: its text, or the reason why it is not decoded.
 #[derive(Clone, Debug)]
 pub(crate) struct Decoded<T> {
     /// `None` for a GUID that the registry has not resolved.
     pub(crate) id: Option<i32>,
-    pub(crate) json: Result<(Format, T), String>,
+    /// Whether the user has chosen a format that has no schema.
+    pub(crate) is_plain: bool,
+    /// The name of the format, and the text.
+    pub(crate) json: Result<(String, T), String>,
 }
 
 #[derive(Default)]
 pub(crate) struct Decoder {
     registry: Option<Registry<'static>>,
     subjects: [String; 2],
+    /// `None` decides by the data.
+    formats: [Option<Encoding>; 2],
     requested: BTreeSet<(Side, i32)>,
     misses: [usize; 2],
     /// The time spent on requesting and parsing schemas.
@@ -42,9 +48,18 @@ pub(crate) struct Decoder {
 }
 
 impl Decoder {
-    pub(crate) fn new(source: Option<&Source>, topic: &str) -> Self {
+    pub(crate) fn new(
+        source: Option<&Source>,
+        topic: &str,
+        formats: [Option<Encoding>; 2],
+    ) -> Self {
         let registry = source.map(|source| registry::open(source, WAIT_MAX));
-        Self { registry, subjects: Side::BOTH.map(|side| side.subject(topic)), ..Self::default() }
+        Self {
+            registry,
+            formats,
+            subjects: Side::BOTH.map(|side| side.subject(topic)),
+            ..Self::default()
+        }
     }
 
     /// Whether a search should end and leave the rest to the next page.
@@ -54,13 +69,23 @@ impl Decoder {
             || self.requested.len() >= SEARCH_SCHEMAS_MAX + self.misses.iter().sum::<usize>()
     }
 
-    /// `None` unless the data starts with a schema id. `has_header` says that a header had that id.
+    /// `None` if the data stays as it is. `joined` is the data behind the schema id of a header.
     pub(crate) fn decode(
         &mut self,
         side: Side,
         data: &[u8],
-        has_header: bool,
+        joined: Option<&[u8]>,
     ) -> Option<Decoded<String>> {
+        let format = self.formats[side as usize];
+        match format {
+            Some(Encoding::Text) => return None,
+            Some(Encoding::Schema) | None => {}
+            Some(plain) => {
+                let json = plain.print(data).map(|text| (plain.name(), text));
+                return Some(Decoded { id: None, is_plain: true, json });
+            }
+        }
+        let (data, has_header) = (joined.unwrap_or(data), joined.is_some());
         let (id, payload) = match has_header {
             true => split_id(data)?,
             // Ids start at 1. Small 64-bit integers look like id 0, and larger ones like any.
@@ -70,7 +95,7 @@ impl Decoder {
         };
         let (began, subject) = (Instant::now(), &self.subjects[side as usize]);
         let is_spent = self.failure.is_some() || self.loading >= PAGE_TIME_MAX;
-        let is_guessed = !has_header && side == Side::Key;
+        let is_guessed = !has_header && format.is_none() && side == Side::Key;
         let resolved = match (&mut self.registry, id) {
             (Some(registry), _) if !is_spent => {
                 let is_integer = is_guessed && registry.may_be_integer(data, subject);
@@ -89,7 +114,7 @@ impl Decoder {
         if let Err(reason) = &json {
             self.first_error.get_or_insert_with(|| reason.clone());
         }
-        Some(Decoded { id, json })
+        Some(Decoded { id, is_plain: false, json })
     }
 
     fn read(
@@ -97,7 +122,7 @@ impl Decoder {
         side: Side,
         (id, subject): (i32, &str),
         payload: &[u8],
-    ) -> Result<(Format, String), String> {
+    ) -> Result<(String, String), String> {
         let registry = self.registry.as_mut().ok_or("no schema registry is configured")?;
         let is_new = !self.requested.contains(&(side, id));
         let misses = &mut self.misses[side as usize];
@@ -129,6 +154,6 @@ impl Decoder {
         let json = schema.decode(payload);
         self.decoding += loaded.elapsed();
         let json = json.map_err(|error| format!("the data does not match the schema: {error}"))?;
-        Ok((schema.format(), json))
+        Ok((schema.format().name().to_owned(), json))
     }
 }

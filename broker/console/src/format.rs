@@ -25,22 +25,22 @@ fn rounded(value: f64) -> String {
     if decimals == 0 { text } else { text.trim_end_matches('0').trim_end_matches('.').to_owned() }
 }
 
-fn scaled(mut value: f64, units: [&str; 5]) -> String {
+fn scaled(mut value: f64, base: f64, units: [&str; 5]) -> String {
     let mut unit = 0;
-    while value >= 999.5 && unit + 1 < units.len() {
-        (value, unit) = (value / 1e3, unit + 1);
+    while value >= base - 0.5 && unit + 1 < units.len() {
+        (value, unit) = (value / base, unit + 1);
     }
     format!("{}{}", rounded(value), units[unit])
 }
 
 /// `12.3k`.
 pub(crate) fn short(value: f64) -> String {
-    scaled(value, ["", "k", "M", "G", "T"])
+    scaled(value, 1e3, ["", "k", "M", "G", "T"])
 }
 
-/// `12.3 MB`.
+/// `12.3 MiB`, in the units of the commands.
 pub(crate) fn bytes(value: f64) -> String {
-    scaled(value, [" B", " kB", " MB", " GB", " TB"])
+    scaled(value, 1024.0, [" B", " KiB", " MiB", " GiB", " TiB"])
 }
 
 /// As [`bytes`], for a size that may be unknown.
@@ -91,7 +91,10 @@ mod tests {
     #[test]
     fn values_are_rounded_and_have_units() {
         assert_eq!([count(0), count(1_234_567), count(-1)], ["0", "1,234,567", UNKNOWN]);
-        assert_eq!([0.0, 100.0, 999.9, 12_345.0].map(bytes), ["0 B", "100 B", "1 kB", "12.3 kB"]);
+        assert_eq!(
+            [0.0, 100.0, 1023.9, 12_345.0].map(bytes),
+            ["0 B", "100 B", "1 KiB", "12.1 KiB"]
+        );
         assert_eq!([0.25, 10.0, 90e3].map(millis), ["0.25 ms", "10 ms", "1.5 min"]);
         assert_eq!([time(1), time(-1)], ["1970-01-01 00:00:00.001", UNKNOWN]);
     }

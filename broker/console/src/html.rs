@@ -11,7 +11,7 @@ use crate::problem::Problem;
 use crate::query::{Query, link};
 
 pub(crate) const ROWS_PER_PAGE: usize = 50;
-const SECTIONS: [(&str, &str); 7] = [
+const SECTIONS: [(&str, &str); 9] = [
     ("/console", "Cluster"),
     ("/console/topics", "Topics"),
     ("/console/groups", "Groups"),
@@ -19,6 +19,8 @@ const SECTIONS: [(&str, &str); 7] = [
     ("/console/transactions", "Transactions"),
     ("/console/reassignments", "Reassignments"),
     ("/console/acls", "ACLs"),
+    ("/console/users", "Users"),
+    ("/console/quotas", "Quotas"),
 ];
 
 /// What the frame of a page shows.
@@ -28,11 +30,18 @@ pub(crate) struct Frame {
     pub(crate) path: String,
     pub(crate) user: Option<User>,
     pub(crate) has_login_form: bool,
+    /// Whether actions are on for this browser.
+    pub(crate) may_act: bool,
+    /// The result of the action that led here.
+    pub(crate) done: Option<&'static str>,
 }
 
 impl Frame {
     pub(crate) fn around(&self, title: &str, body: &Markup) -> Markup {
-        let section = SECTIONS.iter().rfind(|(path, _)| self.path.starts_with(path));
+        // `/console/actions/topic/create` belongs to `/console/topics`.
+        let own = self.path.replacen("/actions/", "/", 1);
+        let section =
+            SECTIONS.iter().rfind(|(path, _)| own.starts_with(path.trim_end_matches('s')));
         html! {
             (DOCTYPE)
             html lang="en" {
@@ -65,8 +74,15 @@ impl Frame {
                             }
                         }
                     }
-                    main { p.notice.warn id="stale" hidden { "Updates are failing. Retrying…" } (body) }
-                    footer { "Read-only · served by broker " (self.node_id) " · times are in UTC" }
+                    main {
+                        p.notice.warn id="stale" hidden { "Updates are failing. Retrying…" }
+                        @if let Some(done) = self.done { p.notice.good role="status" { (done) } }
+                        (body)
+                    }
+                    footer {
+                        "Served by broker " (self.node_id) " · times are in UTC"
+                        @if !self.may_act { " · read-only; " code { "kelda.console.actions" } " enables changes" }
+                    }
                 }
             }
         }
@@ -85,6 +101,11 @@ pub(crate) fn badge(tone: &str, text: &str) -> Markup {
 /// A figure with its name.
 pub(crate) fn stat(name: &str, value: &str, tone: &str) -> Markup {
     html! { div class={ "card stat " (tone) } { dt { (name) } dd { (escape::line(value)) } } }
+}
+
+/// As [`stat`], with a remark after the figure.
+pub(crate) fn stat_and(name: &str, value: &str, remark: &str) -> Markup {
+    html! { div.card.stat { dt { (name) } dd { (value) " " small.muted { (remark) } } } }
 }
 
 /// A text in which `backticks` mark commands.
@@ -142,8 +163,18 @@ pub(crate) fn checkbox(query: &Query, name: &str, label: &str) -> Markup {
 
 /// A menu of values and their labels.
 pub(crate) fn select(query: &Query, name: &str, options: &[(&str, &str)]) -> Markup {
+    labelled_select(query, name, Some(name), options)
+}
+
+/// As [`select`]. Without a `label`, the menu must be inside one.
+pub(crate) fn labelled_select(
+    query: &Query,
+    name: &str,
+    label: Option<&str>,
+    options: &[(&str, &str)],
+) -> Markup {
     html! {
-        select name=(name) aria-label=(name) {
+        select name=(name) aria-label=[label] {
             @for (value, label) in options {
                 option value=(value) selected[query.get(name) == *value] { (label) }
             }
@@ -213,7 +244,22 @@ pub(crate) fn schema_path(id: i32, subject: &str) -> String {
     link(&format!("/console/schemas/ids/{id}"), &[("subject", subject)])
 }
 
+/// The link to one record, with further parameters.
+pub(crate) fn record_path(
+    topic: &str,
+    (partition, offset): (i32, i64),
+    more: &[(&str, &str)],
+) -> String {
+    let (partition, offset) = (partition.to_string(), offset.to_string());
+    let alone = [("partition", &*partition), ("from", "offset"), ("at", &*offset), ("limit", "1")];
+    link(&topic_path(topic, "/records"), &[&alone, more].concat())
+}
+
 /// A group id can be any text, even `..`, so it is a parameter and not a part of the path.
+pub(crate) fn group_path(group: &str) -> String {
+    link("/console/groups/detail", &[("id", group)])
+}
+
 pub(crate) fn group_link(group: &str) -> Markup {
-    html! { a href=(link("/console/groups/detail", &[("id", group)])) { (escape::line(group)) } }
+    html! { a href=(group_path(group)) { (escape::line(group)) } }
 }

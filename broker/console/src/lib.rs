@@ -1,4 +1,4 @@
-//! The web console: read-only pages about the whole cluster, rendered on the server.
+//! The web console: pages about the whole cluster and actions on it, rendered on the server.
 //!
 //! ```text
 //! request > access.rs, sessions.rs > a thread > pages/ > Kafka's APIs, through the Backend
@@ -12,7 +12,7 @@ mod access;
 mod chart;
 mod content;
 mod decoder;
-mod fields;
+mod form;
 mod format;
 mod html;
 mod listing;
@@ -57,6 +57,12 @@ pub trait Backend: Send + Sync {
         _user: &str,
         _client: SocketAddr,
     ) -> Option<Arc<dyn Transport + Send + Sync>> {
+        None
+    }
+
+    /// A backend whose connections and registry also accept changes, or `None` if actions are off.
+    /// `is_local` tells whether the browser runs on this machine.
+    fn for_actions(&self, _is_local: bool) -> Option<Arc<dyn Backend>> {
         None
     }
 }

@@ -2,7 +2,9 @@
 
 use axum::http::StatusCode;
 use kelda_client::client::{name_of, refusal};
+use kelda_client::refusal::Refusal;
 use kelda_client::{CliError, ClientError, registry};
+use protocol_compat::ErrorCode;
 use protocol_compat::system_topics::SCHEMAS;
 
 /// How the names of authorization errors end.
@@ -55,13 +57,32 @@ impl From<CliError> for Problem {
     }
 }
 
+impl From<Refusal> for Problem {
+    fn from(error: Refusal) -> Self {
+        let code =
+            if let Refusal::Broker(code, _) = error { ErrorCode::from_code(code) } else { None };
+        let problem = Self::from(CliError::from(error));
+        match code {
+            Some(ErrorCode::UnknownTopicOrPartition) => Self::not_found(problem.detail),
+            Some(code) if !code.is_retriable() && problem.status != StatusCode::FORBIDDEN => {
+                Self::new(
+                    StatusCode::BAD_REQUEST,
+                    "The broker rejected the request",
+                    problem.detail,
+                )
+            }
+            _ => problem,
+        }
+    }
+}
+
 impl From<registry::Error> for Problem {
     fn from(error: registry::Error) -> Self {
         let detail = error.to_string();
         match error.status() {
             Some(403) => Self::new(StatusCode::FORBIDDEN, "Not allowed", detail),
             Some(404) if error.is_about_data() => Self::not_found(detail),
-            Some(400 | 414 | 422) => Self::invalid(detail),
+            Some(400 | 409 | 413 | 414 | 422) => Self::invalid(detail),
             _ => Self::new(
                 StatusCode::SERVICE_UNAVAILABLE,
                 "The schema registry is unavailable",

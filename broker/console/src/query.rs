@@ -2,6 +2,11 @@
 
 use form_urlencoded::Serializer;
 
+/// The parameter that names the action which led to a page.
+pub(crate) const DONE: &str = "done";
+/// Further parameters of a request are ignored.
+const PAIRS_MAX: usize = 1_000;
+
 #[derive(Clone, Debug)]
 pub(crate) struct Query {
     pub(crate) path: String,
@@ -11,13 +16,34 @@ pub(crate) struct Query {
 impl Query {
     /// `encoded` is a query string or the body of a form.
     pub(crate) fn new(path: &str, encoded: &[u8]) -> Self {
-        let pairs = form_urlencoded::parse(encoded).into_owned().collect();
+        let pairs = form_urlencoded::parse(encoded).into_owned().take(PAIRS_MAX).collect();
         Self { path: path.to_owned(), pairs }
     }
 
     /// A parameter's value, which is empty if the parameter is absent.
     pub(crate) fn get(&self, name: &str) -> &str {
         self.pairs.iter().find(|(key, _)| key == name).map_or("", |(_, value)| value)
+    }
+
+    pub(crate) fn has(&self, name: &str) -> bool {
+        self.pairs().any(|(key, _)| key == name)
+    }
+
+    pub(crate) fn pairs(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.pairs.iter().map(|(name, value)| (name.as_str(), value.as_str()))
+    }
+
+    /// A copy with only these parameters.
+    pub(crate) fn only(&self, names: &[&str]) -> Self {
+        let pairs = self.pairs.iter().filter(|(name, _)| names.contains(&name.as_str()));
+        Self { path: self.path.clone(), pairs: pairs.cloned().collect() }
+    }
+
+    /// A copy in which an absent parameter has this value.
+    pub(crate) fn or(&self, name: &str, value: &str) -> Self {
+        let mut copy = self.clone();
+        copy.pairs.push((name.to_owned(), value.to_owned()));
+        copy
     }
 
     /// Whether any of the texts contains the parameter `q`, ignoring ASCII case.
@@ -28,7 +54,7 @@ impl Query {
 
     /// A link to this page with other values of some parameters. An empty value removes one.
     pub(crate) fn with(&self, changes: &[(&str, &str)]) -> String {
-        let pairs = self.pairs.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+        let pairs = self.pairs().filter(|(name, _)| *name != DONE);
         let kept = pairs.filter(|(name, _)| changes.iter().all(|(changed, _)| changed != name));
         link(&self.path, &kept.chain(changes.iter().copied()).collect::<Vec<_>>())
     }

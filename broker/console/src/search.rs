@@ -8,11 +8,11 @@ use bytes::Bytes;
 use kafka_protocol::messages::fetch_response::PartitionData;
 use kelda_client::CliError;
 use kelda_client::consumer::{Found, Position, read_within};
+use kelda_client::filter::{Filter, Reading};
 use protocol_compat::batch::{BatchIter, Record};
 
 use crate::content::Content;
 use crate::decoder::{Decoded, Decoder, Side};
-use crate::fields::Condition;
 use crate::problem::Problem;
 
 /// A search ends after examining this much, or after [`TIME_MAX`]. The next page continues it.
@@ -22,8 +22,6 @@ const TIME_MAX: Duration = Duration::from_millis(600);
 const BATCH_BYTES_MAX: usize = 32 << 20;
 /// The content on one page. Each record gets an equal share.
 const PAGE_BYTES_MAX: usize = 1 << 20;
-/// A search finds text in a JSON string, and in JSON that such a string holds.
-const JSON_DEPTH_MAX: usize = 2;
 const HEADERS_MAX: usize = 32;
 /// A backward search reads windows of offsets, which grow by this factor.
 const WINDOW_GROWTH: i64 = 4;
@@ -62,9 +60,7 @@ pub(crate) struct Search<'a> {
     /// The offsets that are not searched yet, by partition.
     pub(crate) remaining: BTreeMap<i32, Range<i64>>,
     pub(crate) is_backward: bool,
-    /// Text that the key, the value or a header must contain.
-    pub(crate) filter: &'a str,
-    pub(crate) conditions: &'a [Condition],
+    pub(crate) filter: &'a Filter,
     pub(crate) decoder: Decoder,
     pub(crate) limit: usize,
     pub(crate) budget: Budget,
@@ -229,7 +225,7 @@ impl Search<'_> {
     }
 
     pub(crate) fn is_filtered(&self) -> bool {
-        !self.filter.is_empty() || !self.conditions.is_empty()
+        !self.filter.is_empty()
     }
 
     /// `joined` is the data behind the schema id of a header.
@@ -240,8 +236,7 @@ impl Search<'_> {
         joined: Option<Vec<u8>>,
     ) -> Option<Decoded<String>> {
         let before = self.decoder.loading;
-        let decoded =
-            self.decoder.decode(side, joined.as_deref().unwrap_or(data), joined.is_some())?;
+        let decoded = self.decoder.decode(side, data, joined.as_deref())?;
         // The decoder limits that time itself.
         self.budget.began += self.decoder.loading - before;
         if self.decoder.is_spent() {
@@ -251,35 +246,19 @@ impl Search<'_> {
     }
 
     fn matches(&mut self, record: &Record) -> bool {
-        let (filter, conditions) = (self.filter, self.conditions);
-        let contains = |part: &[u8]| {
-            let text = Some(String::from_utf8_lossy(part));
-            let readings = std::iter::successors(text, |text| unescape(text).map(Into::into));
-            readings.take(JSON_DEPTH_MAX + 1).any(|text| text.contains(filter))
-        };
-        let mut has_text = filter.is_empty() || parts(record).any(|part| contains(part));
-        for (side, data) in Side::BOTH.into_iter().zip([&record.key, &record.value]) {
-            let mut conditions = conditions.iter().filter(|it| it.side == side).peekable();
-            if has_text && conditions.peek().is_none() {
-                continue;
-            }
-            let joined = side.with_header_id(record);
-            let decoded =
-                data.as_ref().and_then(|data| self.decode(side, data, joined)).map(|it| it.json);
-            let content = match &decoded {
+        self.filter.matches(record, |side| {
+            let decoded = side
+                .of(record)
+                .and_then(|data| self.decode(side, data, side.with_header_id(record)));
+            match decoded.map(|it| it.json) {
                 Some(Ok((_, json))) => {
                     self.budget.examined += json.len();
-                    has_text = has_text || contains(json.as_bytes());
-                    Some(json.as_bytes())
+                    Reading::Text(json.into())
                 }
-                Some(Err(_)) if conditions.peek().is_some() => return false,
-                _ => data.as_deref(),
-            };
-            if !conditions.all(|it| it.holds(content)) {
-                return false;
+                Some(Err(_)) => Reading::Failed,
+                None => Reading::Raw,
             }
-        }
-        has_text
+        })
     }
 
     /// The most that a hit keeps of a key or a value.
@@ -293,9 +272,9 @@ impl Search<'_> {
         data: &[u8],
         joined: Option<Vec<u8>>,
     ) -> Option<Decoded<Content>> {
-        let Decoded { id, json } = self.decode(side, data, joined)?;
+        let Decoded { id, is_plain, json } = self.decode(side, data, joined)?;
         let json = json.map(|(format, it)| (format, Content::new(it.as_bytes(), self.share(side))));
-        Some(Decoded { id, json })
+        Some(Decoded { id, is_plain, json })
     }
 
     /// Most hits never reach the page, so only content that is about to be cut, or to lose its
@@ -342,43 +321,6 @@ fn parts(record: &Record) -> impl Iterator<Item = &Bytes> {
     record.key.iter().chain(&record.value).chain(headers)
 }
 
-/// The text with JSON's escape sequences decoded, if it has any and may be JSON. The text need not
-/// be valid JSON: a schema id may precede it.
-fn unescape(text: &str) -> Option<String> {
-    if !text.contains('\\') || !text.contains('"') {
-        return None;
-    }
-    let (mut decoded, mut rest) = (String::with_capacity(text.len()), text);
-    while let Some((plain, escaped)) = rest.split_once('\\') {
-        let (character, length) = escape_sequence(escaped).unwrap_or(('\\', 0));
-        decoded.push_str(plain);
-        decoded.push(character);
-        rest = &escaped[length..];
-    }
-    Some(decoded + rest)
-}
-
-/// The character and the length of the escape sequence that follows a backslash.
-fn escape_sequence(text: &str) -> Option<(char, usize)> {
-    let unit = |text: &str| u16::from_str_radix(text.get(..4)?, 16).ok();
-    let character = match text.chars().next()? {
-        'u' => {
-            let low = text.get(5..).and_then(|it| it.strip_prefix("\\u")).and_then(unit);
-            let units = std::iter::once(unit(&text[1..])?).chain(low);
-            let character = char::decode_utf16(units).next()?.ok()?;
-            return Some((character, character.len_utf16() * 6 - 1));
-        }
-        'b' => '\u{8}',
-        'f' => '\u{c}',
-        'n' => '\n',
-        'r' => '\r',
-        't' => '\t',
-        literal @ ('"' | '\\' | '/') => literal,
-        _ => return None,
-    };
-    Some((character, 1))
-}
-
 /// Drops the batches after the one that reaches `end`, so that they are not decompressed.
 fn until(records: Bytes, end: i64) -> Bytes {
     let mut length = 0;
@@ -420,10 +362,15 @@ mod tests {
         wanted.iter().map(read).collect()
     }
 
-    fn search(remaining: BTreeMap<i32, Range<i64>>, is_backward: bool, filter: &str) -> Search<'_> {
+    fn search(
+        remaining: BTreeMap<i32, Range<i64>>,
+        is_backward: bool,
+        text: &str,
+    ) -> Search<'static> {
         let (budget, errors) = (Budget::start(), Vec::new());
-        let (conditions, decoder) = (&[], Decoder::default());
-        Search { remaining, is_backward, filter, conditions, decoder, limit: 20, budget, errors }
+        let (filter, decoder) =
+            (Box::leak(Box::new(Filter::new(text, "").unwrap())), Decoder::default());
+        Search { remaining, is_backward, filter, decoder, limit: 20, budget, errors }
     }
 
     #[test]

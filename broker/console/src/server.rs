@@ -17,9 +17,9 @@ use tokio::sync::oneshot;
 
 use crate::access::{self, User};
 use crate::html::{self, Frame};
-use crate::pages::{self, View, Visit};
+use crate::pages::{self, Mode, View, Visit, actions};
 use crate::problem::Problem;
-use crate::query::Query;
+use crate::query::{DONE, Query};
 use crate::sessions::Sessions;
 use crate::threads::Threads;
 use crate::{Backend, Logins, Settings, Visitor, login};
@@ -31,6 +31,8 @@ const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Schemas are parsed and records are decoded recursively.
 const STACK_BYTES: usize = 8 << 20;
 const FORM_BYTES_MAX: usize = 16 << 10;
+/// Fits a record of the default maximum size, in which each byte is escaped.
+const ACTION_BYTES_MAX: usize = 4 << 20;
 
 const HEADERS: [(&str, &str); 6] = [
     (
@@ -80,7 +82,9 @@ async fn handle(State(console): State<Arc<Console>>, request: Request) -> Respon
         }
         None => {
             let (node_id, path) = (console.settings.node_id, path.to_owned());
-            let mut frame = Frame { node_id, path, user: None, has_login_form: false };
+            let done = actions::result_of(query_of(request.uri()).get(DONE));
+            let mut frame =
+                Frame { node_id, path, user: None, has_login_form: false, may_act: false, done };
             let is_json = wants_json(request.uri());
             console.respond(&mut frame, request).await.unwrap_or_else(|it| match is_json {
                 true => json_error(&it),
@@ -98,8 +102,12 @@ fn page(frame: &Frame, status: StatusCode, title: &str, body: &Markup) -> Respon
     (status, Html(frame.around(title, body).into_string())).into_response()
 }
 
+fn query_of(uri: &Uri) -> Query {
+    Query::new(uri.path(), uri.query().unwrap_or_default().as_bytes())
+}
+
 fn wants_json(uri: &Uri) -> bool {
-    Query::new("", uri.query().unwrap_or_default().as_bytes()).get("format") == "json"
+    query_of(uri).get("format") == "json"
 }
 
 fn json_error(problem: &Problem) -> Response {
@@ -151,7 +159,10 @@ impl Console {
         let token = login::token(self.settings.node_id, headers).unwrap_or_default();
         let is_https = visitor.is_tls
             || headers.get(header::ORIGIN).is_some_and(|it| it.as_bytes().starts_with(b"https:"));
-        let is_exposed = !is_https && !access::is_local(visitor, headers);
+        let is_local = access::is_local(visitor, headers);
+        let (is_exposed, actor) = (!is_https && !is_local, self.backend.for_actions(is_local));
+        frame.may_act = actor.is_some();
+        let is_action = uri.path().starts_with(actions::PREFIX);
         let redirect = |token: &str, to: &str| {
             let cookie = login::cookie(self.settings.node_id, token, is_https);
             ([(header::SET_COOKIE, cookie)], Redirect::to(to)).into_response()
@@ -183,40 +194,55 @@ impl Console {
             ("GET", "/console/login") if frame.has_login_form => {
                 return Ok(form(frame, StatusCode::OK, "", false));
             }
+            ("POST", _) if is_action => {}
             _ if matches!(*method, Method::GET | Method::HEAD) => {}
             _ => {
                 let status = StatusCode::METHOD_NOT_ALLOWED;
-                return Err(Problem::new(status, "Not supported", "The console is read-only."));
+                return Err(Problem::new(status, "Not supported", "This page can only be read."));
             }
         }
         let session = self.sessions().user(token, Instant::now()).map(str::to_owned);
         frame.user = session
             .map(User::Session)
             .or_else(|| access::user(&self.settings, logins, visitor, headers));
-        let query = Query::new(uri.path(), uri.query().unwrap_or_default().as_bytes());
-        match frame.user.clone() {
-            Some(user) => self.render(frame.clone(), user, visitor, query).await,
-            None if frame.has_login_form && wants_json(uri) => Err(Problem::new(
+        let query = query_of(uri);
+        match (frame.user.clone(), actor) {
+            (Some(_), None) if is_action => Err(access::actions_off()),
+            (Some(user), Some(actor)) if *method == Method::POST => {
+                let too_large = |_| Problem::invalid("The form is incomplete, or exceeds 4 MiB.");
+                let input = Query::new(
+                    uri.path(),
+                    &to_bytes(body, ACTION_BYTES_MAX).await.map_err(too_large)?,
+                );
+                self.render((actor, Mode::Act), frame.clone(), user, visitor, input).await
+            }
+            (Some(user), actor) => {
+                let mode = if actor.is_some() { Mode::OfferActions } else { Mode::Read };
+                self.render((Arc::clone(&self.backend), mode), frame.clone(), user, visitor, query)
+                    .await
+            }
+            (None, _) if frame.has_login_form && wants_json(uri) => Err(Problem::new(
                 StatusCode::FORBIDDEN,
                 "Not logged in",
                 "Log in at /console/login, and send the session cookie.",
             )),
-            None if frame.has_login_form => {
-                Ok(form(frame, StatusCode::FORBIDDEN, &query.with(&[]), false))
+            (None, _) if frame.has_login_form => {
+                let next = if *method == Method::POST { String::new() } else { query.with(&[]) };
+                Ok(form(frame, StatusCode::FORBIDDEN, &next, false))
             }
-            None => Err(access::refusal(logins)),
+            (None, _) => Err(access::refusal(logins)),
         }
     }
 
     async fn render(
         &self,
+        (backend, mode): (Arc<dyn Backend>, Mode),
         frame: Frame,
         user: User,
         visitor: &Visitor,
         query: Query,
     ) -> Result<Response, Problem> {
-        let (backend, address) = (Arc::clone(&self.backend), visitor.address);
-        let bootstrap = self.settings.bootstrap.clone();
+        let (bootstrap, address) = (self.settings.bootstrap.clone(), visitor.address);
         let owner = match user {
             User::Anonymous => address.ip().to_string(),
             _ => format!("User:{}", user.name()),
@@ -224,8 +250,14 @@ impl Console {
         let job = move || -> Result<Response, Problem> {
             let registry = backend.schema_registry(user.name(), address);
             let connect = move |broker: &str| backend.connect(user.name(), address, broker);
-            Ok(match pages::render(&mut Visit::new(bootstrap, registry, connect)?, &query)? {
-                View::Page { title, body } => page(&frame, StatusCode::OK, &title, &body),
+            let visit = &mut Visit::new(bootstrap, mode, registry, connect)?;
+            let view = match query.path.starts_with(actions::PREFIX) {
+                true => actions::render(visit, &query, mode == Mode::Act),
+                false => pages::render(visit, &query),
+            };
+            Ok(match view? {
+                View::Page { status, title, body } => page(&frame, status, &title, &body),
+                View::Redirect(to) => Redirect::to(&to).into_response(),
                 View::Json(text) => {
                     ([(header::CONTENT_TYPE, "application/json")], text).into_response()
                 }

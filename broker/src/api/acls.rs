@@ -1,6 +1,7 @@
 //! DescribeAcls (29), CreateAcls (30) and DeleteAcls (31), v0 to v3. KIP-140, KIP-290.
 
 use std::future::ready;
+use std::rc::Rc;
 
 use ::controller::decide::acls;
 use ::controller::{Asked, MetadataImage, NotController};
@@ -11,8 +12,8 @@ use kelda_config::BrokerConfig;
 
 use super::controller::{ControllerCall, Reply, Response, decide_as};
 use super::gate::Body;
-use super::route::BrokerCall;
 use crate::authorization::Rule;
+use crate::core::Core;
 use crate::kraft::active::{Forwarded, applied};
 use crate::net::CloseReason;
 
@@ -71,12 +72,12 @@ pub(super) async fn describe_on_controller(call: &ControllerCall<'_>, body: Body
 
 /// Forwards CreateAcls or DeleteAcls, and responds when this broker enforces the change.
 pub(super) async fn alter<Q: AclRequest + Forwarded>(
-    call: &BrokerCall<'_>,
+    core: &Rc<Core>,
     request: Q,
 ) -> Result<Q::Response, CloseReason> {
     request.check()?;
-    let response = call.core.shared.controller.ask(request).await;
-    applied(call.core).await;
+    let response = core.shared.controller.ask(request).await;
+    applied(core).await;
     Ok(response)
 }
 

@@ -45,6 +45,8 @@ pub(super) struct Handler {
     pub(super) controller: Option<OnController>,
     /// Set for the read-only APIs that the web console may call.
     pub(super) console: Option<OnConsole>,
+    /// Set for the APIs that only an action of the web console may call.
+    pub(super) action: Option<OnConsole>,
 }
 
 impl Handler {
@@ -56,16 +58,25 @@ impl Handler {
     const fn and_console(self, handler: OnConsole) -> Self {
         Self { console: Some(handler), ..self }
     }
+
+    const fn and_action(self, handler: OnConsole) -> Self {
+        Self { action: Some(handler), ..self }
+    }
 }
 
 /// A handler for an API that only controller listeners serve.
 const fn only(handler: OnController) -> Handler {
-    Handler { broker: None, controller: Some(handler), console: None }
+    Handler { broker: None, controller: Some(handler), console: None, action: None }
 }
 
 /// A broker handler that opens its [`Body`] and sends its response itself.
 const fn raw(handler: Async) -> Handler {
-    Handler { broker: Some(OnBroker::Async(handler)), controller: None, console: None }
+    Handler {
+        broker: Some(OnBroker::Async(handler)),
+        controller: None,
+        console: None,
+        action: None,
+    }
 }
 
 /// A function that maps the call and the authorized request to a response.
@@ -85,6 +96,11 @@ macro_rules! query {
     ($($handler:tt)*) => { on!($($handler)*).and_console(serve!($($handler)*)) };
 }
 
+/// A handler for broker listeners and the actions of the web console.
+macro_rules! change {
+    ($($handler:tt)*) => { on!($($handler)*).and_action(serve!($($handler)*)) };
+}
+
 pub(super) const fn handler(api: Api) -> Handler {
     match api {
         Api::Produce => Handler {
@@ -93,6 +109,7 @@ pub(super) const fn handler(api: Api) -> Handler {
             })),
             controller: None,
             console: None,
+            action: None,
         },
         Api::Fetch => raw(|c, body| match body.unscreened(c.spec) {
             Ok(body) if body.len() >= core_share::HUGE_REQUEST_BYTES => {
@@ -151,11 +168,15 @@ pub(super) const fn handler(api: Api) -> Handler {
             raw(|c, body| Box::pin(sasl::on_broker(c, body)))
                 .and(|c, body| Box::pin(async move { sasl::reject(c, body).map(Some) }))
         }
-        Api::CreateTopics => on!(|c, r| topics::create(c.core, &c.context(), c.limits, r).await)
-            .and(decide::<m::CreateTopicsRequest>),
-        Api::DeleteTopics => on!(|c, r| topics::delete(c.core, &c.context(), c.limits, r).await)
-            .and(decide::<m::DeleteTopicsRequest>),
-        Api::DeleteRecords => on!(|c, r| delete_records::handle(c.core, &c.context(), r).await),
+        Api::CreateTopics => {
+            change!(|c, r| topics::create(c.core, &c.context(), c.limits, r).await)
+                .and(decide::<m::CreateTopicsRequest>)
+        }
+        Api::DeleteTopics => {
+            change!(|c, r| topics::delete(c.core, &c.context(), c.limits, r).await)
+                .and(decide::<m::DeleteTopicsRequest>)
+        }
+        Api::DeleteRecords => change!(|c, r| delete_records::handle(c.core, &c.context(), r).await),
         Api::InitProducerId => on!(|c, r| init_producer_id::handle(c.core, c.version(), r).await),
         Api::OffsetForLeaderEpoch => on!(|c, r| offset_for_leader_epoch::handle(c.core, r).await),
         Api::AddPartitionsToTxn => on!(|c, r| add_to_txn::handle(c.core, c.version(), r).await),
@@ -167,9 +188,9 @@ pub(super) const fn handler(api: Api) -> Handler {
         }
         Api::DescribeAcls => query!(|c, r| acls::describe(c.core.config(), &c.core.image(), &r)?)
             .and(|c, body| Box::pin(acls::describe_on_controller(c, body))),
-        Api::CreateAcls => on!(|c, r| acls::alter::<m::CreateAclsRequest>(c, r).await?)
+        Api::CreateAcls => change!(|c, r| acls::alter::<m::CreateAclsRequest>(c.core, r).await?)
             .and(acls::alter_on_controller::<m::CreateAclsRequest>),
-        Api::DeleteAcls => on!(|c, r| acls::alter::<m::DeleteAclsRequest>(c, r).await?)
+        Api::DeleteAcls => change!(|c, r| acls::alter::<m::DeleteAclsRequest>(c.core, r).await?)
             .and(acls::alter_on_controller::<m::DeleteAclsRequest>),
         Api::DescribeConfigs => {
             query!(|c, r| configs::describe(c.core.config(), &c.core.image(), c.version(), &r))
@@ -180,7 +201,7 @@ pub(super) const fn handler(api: Api) -> Handler {
         Api::AlterReplicaLogDirs => on!(|c, r| alter_replica_log_dirs::handle(c.core, r).await),
         Api::DescribeLogDirs => on!(|c, r| describe_log_dirs::handle(c.core, r).await),
         Api::CreatePartitions => {
-            on!(|c, r| topics::create_partitions(c.core, &c.context(), c.limits, r).await)
+            change!(|c, r| topics::create_partitions(c.core, &c.context(), c.limits, r).await)
                 .and(decide::<m::CreatePartitionsRequest>)
         }
         Api::CreateDelegationToken => on!(|c, r| delegation_tokens::create(c, r).await)
@@ -195,11 +216,11 @@ pub(super) const fn handler(api: Api) -> Handler {
         Api::ElectLeaders => on!(|c, r| controlled::elect_leaders(c.core, r).await)
             .and(decide::<m::ElectLeadersRequest>),
         Api::IncrementalAlterConfigs => {
-            on!(|c, r| configs::incremental_alter(c.core, &c.context(), r).await)
+            change!(|c, r| configs::incremental_alter(c.core, &c.context(), r).await)
                 .and(decide::<m::IncrementalAlterConfigsRequest>)
         }
         Api::AlterPartitionReassignments => {
-            on!(|c, r| controlled::alter_partition_reassignments(c.core, r).await)
+            change!(|c, r| controlled::alter_partition_reassignments(c.core, r).await)
                 .and(decide::<m::AlterPartitionReassignmentsRequest>)
         }
         Api::ListPartitionReassignments => {
@@ -208,13 +229,13 @@ pub(super) const fn handler(api: Api) -> Handler {
         }
         Api::OffsetDelete => on!(|c, r| offset_delete::handle(c.core, &c.context(), r).await),
         Api::DescribeClientQuotas => {
-            on!(|c, r| quotas::describe(c.core.image().client_quotas(), &r))
+            query!(|c, r| quotas::describe(c.core.image().client_quotas(), &r))
         }
-        Api::AlterClientQuotas => on!(|c, r| client_quotas::alter(c.core, r).await)
+        Api::AlterClientQuotas => change!(|c, r| client_quotas::alter(c.core, r).await)
             .and(|c, body| Box::pin(controller::alter_client_quotas(c, body))),
-        Api::DescribeUserScramCredentials => on!(|c, r| scram_credentials::describe(c.core, &r))
+        Api::DescribeUserScramCredentials => query!(|c, r| scram_credentials::describe(c.core, &r))
             .and(|c, body| Box::pin(scram_credentials::describe_on_controller(c, body))),
-        Api::AlterUserScramCredentials => on!(|c, r| scram_credentials::alter(c.core, r).await)
+        Api::AlterUserScramCredentials => change!(|c, r| scram_credentials::alter(c.core, r).await)
             .and(decide::<m::AlterUserScramCredentialsRequest>),
         Api::DescribeQuorum => {
             query!(|c, r| controlled::describe_quorum(c.core, c.version(), r).await)
@@ -309,7 +330,7 @@ pub(super) const fn handler(api: Api) -> Handler {
             query!(|c, r| share_groups::describe_offsets(c.core, &c.context(), r).await)
         }
         Api::AlterShareGroupOffsets => {
-            on!(|c, r| share_groups::alter_offsets(c.core, &c.context(), r).await)
+            change!(|c, r| share_groups::alter_offsets(c.core, &c.context(), r).await)
         }
         Api::DeleteShareGroupOffsets => {
             on!(|c, r| share_groups::delete_offsets(c.core, &c.context(), r).await)

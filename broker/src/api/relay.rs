@@ -5,7 +5,10 @@
 //!                                                         > another broker, as this node
 //! ```
 //!
-//! Each request passes the same rule as on a listener. Only APIs that change nothing are served.
+//! Each request passes the same rule as on a listener. Only the connections of an action can change
+//! anything.
+
+mod actions;
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -32,6 +35,8 @@ use tokio::io::AsyncWriteExt;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
+pub(crate) use self::actions::Power;
+use self::actions::{DELETE_GROUPS_MAX, OFFSET_COMMIT_MAX, PRODUCE_MAX};
 use super::gate::{Body, Call};
 use super::handlers::handler;
 use super::route::{admit, origin, read_header};
@@ -61,6 +66,7 @@ pub(crate) const BOOTSTRAP: &str = "this-broker:0";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Ends a request that the console has stopped waiting for.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+const ACTION_TIMEOUT: Duration = Duration::from_secs(30);
 /// The last version that names topics, which the rule below needs.
 const FETCH_MAX: i16 = 12;
 /// The last version whose response can be decoded.
@@ -74,7 +80,7 @@ const NODE_DENIED: i16 = ErrorCode::ClusterAuthorizationFailed as i16;
 /// No registered broker has this address.
 pub(crate) fn connect(
     shared: &Shared,
-    principal: Principal,
+    (principal, power): (Principal, Power),
     client: SocketAddr,
     address: &str,
 ) -> io::Result<UnixStream> {
@@ -92,7 +98,8 @@ pub(crate) fn connect(
     let core = shared.placement.of_connection(client.port().into());
     shared.mailbox(core).answer(move |core| {
         let core = Rc::clone(core);
-        let relay = Relay { core, principal, sender, inside, remote, link: Mutex::new(None) };
+        let relay =
+            Relay { core, principal, power, sender, inside, remote, link: Mutex::new(None) };
         tokio::task::spawn_local(async move {
             let Err(reason) = relay.run(ours).await;
             let broker = relay.remote.as_ref().map(Destination::address);
@@ -132,6 +139,7 @@ fn resolve(shared: &Shared, local: SocketAddr, address: &str) -> io::Result<Opti
 struct Relay {
     core: Rc<Core>,
     principal: Principal,
+    power: Power,
     /// The browser on the admin listener, for ACLs and the audit log.
     sender: Peer,
     /// The browser on the inter-broker listener, whose addresses the responses must name.
@@ -150,7 +158,8 @@ impl Relay {
             let request = admit(listener, &self.sender, &self.principal, protocol, header)?;
             let header = frame.slice(..frame.len() - body.len());
             let call = RelayCall { core: &self.core, limits: None, relay: self, request, header };
-            let response = timeout(REQUEST_TIMEOUT, Box::pin(call.dispatch(body))).await;
+            let limit = if self.power == Power::Read { REQUEST_TIMEOUT } else { ACTION_TIMEOUT };
+            let response = timeout(limit, Box::pin(call.dispatch(body))).await;
             socket.write_all(&response.map_err(io::Error::from)??).await?;
         }
     }
@@ -224,8 +233,11 @@ impl RelayCall<'_> {
     }
 
     async fn run_handler(&self, body: Bytes) -> Result<Bytes, CloseReason> {
-        let handle = handler(self.request.spec.api).console.ok_or_else(|| self.not_allowed())?;
-        handle(self, Body::new(body)).await
+        match (handler(self.request.spec.api).console, self.relay.power) {
+            (Some(handle), _) => handle(self, Body::new(body)).await,
+            (None, Power::Change) => Box::pin(self.act(body)).await,
+            (None, Power::Read) => Err(self.not_allowed()),
+        }
     }
 
     fn not_allowed(&self) -> CloseReason {
@@ -243,6 +255,18 @@ impl RelayCall<'_> {
         Q: Decodable + Encodable + Rule<Response: Decodable + Encodable + Codes>,
         F: Future<Output = Result<Q::Response, CloseReason>>,
     {
+        self.request.encode(&self.response_to(body, handle).await?)
+    }
+
+    async fn response_to<Q, F>(
+        &self,
+        body: Body,
+        handle: impl FnOnce(Q) -> F,
+    ) -> Result<Q::Response, CloseReason>
+    where
+        Q: Decodable + Encodable + Rule<Response: Decodable + Codes>,
+        F: Future<Output = Result<Q::Response, CloseReason>>,
+    {
         let handle = |request: Q| async move {
             match self.relay.remote {
                 Some(_) => self.forward(&request).await,
@@ -250,7 +274,7 @@ impl RelayCall<'_> {
             }
         };
         let decode = |body| self.request.decode(body);
-        self.request.encode(&body.serve(self, decode, handle).await?)
+        body.serve(self, decode, handle).await
     }
 
     async fn forward<R: Decodable>(&self, request: &impl Encodable) -> Result<R, CloseReason> {
@@ -314,6 +338,9 @@ impl RelayCall<'_> {
                 return false;
             };
             api.max_version = api.max_version.min(match spec.api {
+                Api::Produce => PRODUCE_MAX,
+                Api::DeleteGroups => DELETE_GROUPS_MAX,
+                Api::OffsetCommit => OFFSET_COMMIT_MAX,
                 Api::Fetch => FETCH_MAX,
                 Api::DescribeLogDirs => DESCRIBE_LOG_DIRS_MAX,
                 _ => spec.wire.max,

@@ -3,6 +3,7 @@
 use std::rc::Rc;
 
 use kafka_protocol::messages::{DescribeClusterRequest, DescribeClusterResponse};
+use kelda_client::history::{COPIES_TAG, SERIES_TAG};
 use kelda_client::report::{ACTIVITY_TAG, HEALTH_TAG, MIRROR_TAG, TIMELINE_TAG};
 
 use super::describe_cluster;
@@ -21,6 +22,12 @@ pub(super) async fn describe(
     let (wanted, tags) = (&request.unknown_tagged_fields, &mut response.unknown_tagged_fields);
     if wanted.contains_key(&ACTIVITY_TAG) {
         tags.extend(core.shared.history.encode().map(|samples| (ACTIVITY_TAG, samples)));
+    }
+    if let Some(Ok(series)) = wanted.get(&SERIES_TAG).map(|it| serde_json::from_slice(it)) {
+        tags.extend(core.shared.history.points(&series, &core.image()).map(|it| (SERIES_TAG, it)));
+    }
+    if let Some(pull) = wanted.get(&COPIES_TAG) {
+        tags.extend(core.shared.history.copies(pull).map(|frames| (COPIES_TAG, frames)));
     }
     if wanted.contains_key(&HEALTH_TAG) {
         tags.insert(HEALTH_TAG, health::report::encode(&core.shared).into());

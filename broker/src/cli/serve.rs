@@ -79,7 +79,7 @@ fn run_server(config: BrokerConfig) -> Result<(), CliError> {
 fn address_hint(kind: io::ErrorKind) -> &'static str {
     match kind {
         io::ErrorKind::AddrInUse => {
-            ". Stop the process that uses this port, or choose another port with --override listeners=PLAINTEXT://:9093"
+            ". Stop the process that uses this port, or choose another port with --override listeners=PLAINTEXT://localhost:19092"
         }
         io::ErrorKind::AddrNotAvailable => {
             ". The address in listeners must be local; set the address for clients in advertised.listeners"

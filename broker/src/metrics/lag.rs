@@ -24,11 +24,12 @@ use tokio::time::{Instant, timeout_at};
 
 use super::exporter::{GroupLag, Lag, Lags};
 use super::group_lags::GroupLags;
-use super::view::{GROUP_ENTRIES, GroupSource, GroupView, Scrape, ask_cores, end_step};
+use super::view::{GROUP_ENTRIES, GroupSource, GroupView, Scrape, ask_cores, end_step, groups_of};
 use crate::coordination::host;
 use crate::core::Core;
 use crate::core::shared::Shared;
 use crate::fetch::remote_offsets::{self, POSITIONS_MAX, Position};
+use crate::partition::Place;
 use crate::share::state;
 
 /// Three steps stay below Prometheus' default scrape timeout of 10 seconds.
@@ -38,6 +39,11 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(2);
 const BATCH_OFFSETS: usize = 50_000;
 /// What a share group counts in a batch, because its partitions are not known in advance.
 const SHARE_GROUP_OFFSETS: usize = 100;
+
+/// The limits of one [`sample`]: the groups' entries that it lists, and the offsets that it reads.
+const SAMPLE_WORK: usize = 200_000;
+const SAMPLE_OFFSETS: usize = 20_000;
+const SAMPLE_STEP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The index of a group in [`Lags`], and of a partition in that group.
 type Slot = (usize, usize);
@@ -53,17 +59,45 @@ pub(super) async fn measure(
     partitions_max: usize,
 ) -> Option<GroupLags> {
     let mut measured = GroupLags::new(partitions_max);
-    let (mut measurement, groups) = (Measurement::new(shared, scrape), &scrape.view.groups);
-    let weights = groups.iter().zip(sources).map(|(group, source)| {
-        source.offsets + if group.kind == GroupKind::Share { SHARE_GROUP_OFFSETS } else { 1 }
-    });
+    let (mut measurement, groups) = (Measurement::of_scrape(shared, scrape), &scrape.view.groups);
+    let weights = groups.iter().zip(sources).map(|(group, source)| weight(group, source));
     for batch in batches(weights) {
         let (groups, sources) = (&groups[batch.clone()], &sources[batch]);
         let mut lags = super::unless_blocked(shared, read_offsets(shared, groups, sources)).await?;
         measurement.fill(groups, &mut lags).await;
+        spend(&mut measurement.ages_left, |timeout| {
+            ages_within(shared, &mut lags, wall_clock(), timeout)
+        })
+        .await;
         lags.0.iter().for_each(|group| measured.add(group));
     }
     Some(measured)
+}
+
+/// The lags in records of at most `groups_max` groups, those with members first. The work is bounded
+/// however many groups and partitions there are.
+pub(super) async fn sample(shared: &Arc<Shared>, groups_max: usize) -> Lags {
+    let cores = Vec::from_iter(shared.placement.cores());
+    let jobs = cores.iter().map(|id| (*id, SAMPLE_WORK / cores.len()));
+    let listed = ask_cores(shared, Vec::from_iter(jobs), |core, work| async move {
+        groups_of(&core, work).await
+    });
+    let mut listed = Vec::from_iter(listed.await.into_iter().flatten());
+    listed.sort_unstable_by(|(a, _), (b, _)| (a.members == 0, &a.id).cmp(&(b.members == 0, &b.id)));
+    let mut room = SAMPLE_OFFSETS;
+    listed.retain(|(group, source)| {
+        room.checked_sub(weight(group, source)).map(|left| room = left).is_some()
+    });
+    let (groups, sources): (Vec<_>, Vec<_>) = listed.into_iter().take(groups_max).unzip();
+    let mut lags = read_offsets(shared, &groups, &sources).await;
+    Measurement::new(shared, shared.controller.image(), SAMPLE_STEP_TIMEOUT)
+        .fill(&groups, &mut lags)
+        .await;
+    lags
+}
+
+fn weight(group: &GroupView, source: &GroupSource) -> usize {
+    source.offsets + if group.kind == GroupKind::Share { SHARE_GROUP_OFFSETS } else { 1 }
 }
 
 /// Divides the groups with these numbers of offsets into batches.
@@ -114,7 +148,7 @@ struct Measurement<'a> {
     image: Arc<MetadataImage>,
     /// The high watermarks. `None` if the partition's leader was asked and reported none.
     ends: HashMap<(Arc<str>, PartitionIndex), Option<Offset>, FixedState>,
-    /// The leaders that are not asked: this broker, and those that have timed out.
+    /// The leaders that are not asked: those that have timed out, and in a scrape this broker.
     skipped: BTreeSet<BrokerId>,
     /// The time that is left for each step, over all batches.
     shares_left: Duration,
@@ -123,20 +157,19 @@ struct Measurement<'a> {
 }
 
 impl<'a> Measurement<'a> {
-    fn new(shared: &'a Arc<Shared>, scrape: &Scrape) -> Self {
+    fn new(shared: &'a Arc<Shared>, image: Arc<MetadataImage>, timeout: Duration) -> Self {
+        // A stalled broker reports only what it knows without further requests.
+        let left = if shared.progress.stall().is_some() { Duration::ZERO } else { 2 * timeout };
+        let (ends, skipped) = (HashMap::default(), BTreeSet::new());
+        Self { shared, image, ends, skipped, shares_left: left, ends_left: left, ages_left: left }
+    }
+
+    /// A scrape already has the high watermarks of this broker.
+    fn of_scrape(shared: &'a Arc<Shared>, scrape: &Scrape) -> Self {
         let led = scrape.view.partitions.iter().filter(|partition| partition.led.is_some());
         let ends = led.map(|it| ((Arc::clone(&it.topic), it.index), Some(it.high_watermark)));
-        // A stalled broker reports only what it knows without further requests.
-        let timeout = if shared.progress.stall().is_some() { Duration::ZERO } else { STEP_TIMEOUT };
-        Self {
-            shared,
-            image: Arc::clone(&scrape.image),
-            ends: ends.collect(),
-            skipped: BTreeSet::from([shared.node_id()]),
-            shares_left: 2 * timeout,
-            ends_left: 2 * timeout,
-            ages_left: 2 * timeout,
-        }
+        let new = Self::new(shared, Arc::clone(&scrape.image), STEP_TIMEOUT);
+        Self { ends: ends.collect(), skipped: BTreeSet::from([shared.node_id()]), ..new }
     }
 
     async fn fill(&mut self, groups: &[GroupView], lags: &mut Lags) {
@@ -158,11 +191,9 @@ impl<'a> Measurement<'a> {
                 partitions.sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
             }
         }
-        spend(&mut self.ages_left, |timeout| ages_within(shared, lags, wall_clock(), timeout))
-            .await;
     }
 
-    /// Asks other brokers for the high watermarks that no earlier batch has asked for.
+    /// Asks the leaders for the high watermarks that no earlier batch has asked for.
     async fn ask_leaders(&mut self, lags: &Lags) {
         let is_new = |lag: &&Lag| !self.ends.contains_key(&(Arc::clone(&lag.topic), lag.partition));
         let new = lags.0.iter().flat_map(|group| &group.partitions).filter(is_new);
@@ -174,7 +205,10 @@ impl<'a> Measurement<'a> {
         let shared = self.shared;
         let ask = |timeout| {
             gather(shared, timeout, wanted, |core, (leader, positions), results| async move {
-                let ends = remote_offsets::high_watermarks(&core, leader, &positions).await;
+                let ends = match leader == core.shared.node_id() {
+                    true => local_high_watermarks(&core, positions).await,
+                    false => remote_offsets::high_watermarks(&core, leader, &positions).await,
+                };
                 let _ = results.send((leader, ends));
             })
         };
@@ -183,6 +217,35 @@ impl<'a> Measurement<'a> {
             self.ends.extend(ends.into_iter().map(|(topic, at, end)| ((topic, at), Some(end))));
         }
     }
+}
+
+/// The high watermarks of those partitions that this broker leads.
+async fn local_high_watermarks(core: &Core, positions: Vec<Position>) -> Vec<Position> {
+    fn place(core: &Core, (topic, index, _): &Position) -> Option<Place> {
+        Some(core.partitions.topic_by_name(topic)?.place(*index))
+    }
+    let mut by_owner: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for position in positions {
+        let owner =
+            if let Some(Place::Remote(owner)) = place(core, &position) { owner } else { core.id };
+        by_owner.entry(owner).or_default().push(position);
+    }
+    let found = ask_cores(&core.shared, by_owner, |core, positions| async move {
+        let (mut found, mut work) = (Vec::new(), 0);
+        for position in positions {
+            if let Some(Place::Online(partition)) = place(&core, &position) {
+                found.push((
+                    position.0,
+                    position.1,
+                    partition.replica.borrow().log().high_watermark(),
+                ));
+            }
+            work += GROUP_ENTRIES;
+            end_step(&mut work).await;
+        }
+        found
+    });
+    found.await.into_iter().flatten().collect()
 }
 
 /// Runs a step with a timeout and deducts its duration from `left`, unless no time is left. Half of

@@ -139,6 +139,28 @@ pub(super) async fn end_step(work: &mut usize) {
     }
 }
 
+/// The groups of a core, in short steps, until they amount to `work_max` entries.
+pub(super) async fn groups_of(
+    core: &Rc<Core>,
+    mut work_max: usize,
+) -> Vec<(GroupView, GroupSource)> {
+    let (mut groups, mut work) = (Vec::new(), 0);
+    for shard in core.coordinators.partitions() {
+        let mut last: Option<Arc<str>> = None;
+        while work_max > 0
+            && let Some((group, offsets)) =
+                core.coordinators.read(shard, |it| it.summaries(last.as_deref()).next()).flatten()
+        {
+            last = Some(Arc::clone(&group.id));
+            let entries = GROUP_ENTRIES + group.members + offsets;
+            (work, work_max) = (work + entries, work_max.saturating_sub(entries));
+            groups.push((group, GroupSource { core: core.id, shard, offsets }));
+            end_step(&mut work).await;
+        }
+    }
+    groups
+}
+
 /// The connections of one core by one listener.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct ListenerView {
@@ -225,19 +247,7 @@ impl View {
             work += part.states.iter().sum::<usize>();
             end_step(&mut work).await;
         }
-        let mut groups = Vec::new();
-        for shard in core.coordinators.partitions() {
-            let mut last: Option<Arc<str>> = None;
-            while let Some((group, offsets)) =
-                core.coordinators.read(shard, |it| it.summaries(last.as_deref()).next()).flatten()
-            {
-                last = Some(Arc::clone(&group.id));
-                work += GROUP_ENTRIES + group.members + offsets;
-                groups.push((group, GroupSource { core: core.id, shard, offsets }));
-                end_step(&mut work).await;
-            }
-        }
-        (view, groups)
+        (view, groups_of(core, usize::MAX).await)
     }
 
     /// Everything but partitions, groups and transactions.

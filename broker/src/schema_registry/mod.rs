@@ -192,18 +192,17 @@ pub(crate) fn is_enabled(shared: &Shared) -> bool {
     shared.schemas.is_some()
 }
 
-/// The status and body for a GET request of the web console, or `None` if the registry is off. Blocks.
-pub(crate) fn get(
+/// The status and body for a request of the web console, or `None` if the registry is off. Blocks.
+pub(crate) fn call(
     shared: &Shared,
     principal: Principal,
     client: SocketAddr,
-    target: &str,
+    request: Request,
 ) -> Option<(u16, Vec<u8>)> {
     let (sender, response) = std::sync::mpsc::channel();
     let running = shared.schemas.as_ref()?.service.get();
     let running =
         running.and_then(|(runtime, shared)| Some((runtime, Service::of(&shared.upgrade()?)?)));
-    let request = Request::new("GET", target, Vec::new());
     let response = running.and_then(|(runtime, service)| {
         runtime
             .spawn(async move { sender.send(service.respond(principal, client, request).await) });

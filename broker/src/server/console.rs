@@ -15,18 +15,22 @@ use kelda_console::{Backend, Logins, Settings};
 
 use self::registry::{Access, External};
 use super::http_security::{events, failure_delay};
-use crate::api::relay;
+use crate::api::relay::{self, Power};
 use crate::core::shared::Shared;
 use crate::net::authenticator::Stored;
 use crate::net::principal::Principal;
 use crate::security::events::{Attempt, Events};
 
+const ACTIONS: &str = "kelda.console.actions";
+
+#[derive(Clone)]
 struct Broker {
     /// Weak, so that a page under way does not keep a stopping broker alive.
     shared: Weak<Shared>,
-    events: Events,
+    events: Arc<Events>,
     failure_delay: Duration,
     external: Option<Arc<External>>,
+    power: Power,
 }
 
 /// Logs the URL of the console, whose listener is bound to `address`.
@@ -54,15 +58,27 @@ pub(super) fn routes(shared: &Arc<Shared>) -> Option<Router> {
              console as User:ANONYMOUS, without a login"
         );
     }
+    if is_open && shared.authorizer.is_none() && config.settings.text(ACTIONS) == "on" {
+        tracing::warn!(
+            "kelda.console.access=open with {ACTIONS}=on: anyone who reaches the admin listener can \
+             change and delete topics"
+        );
+    }
     let settings = Settings {
         node_id: shared.node_id().0,
         bootstrap: relay::BOOTSTRAP.to_owned(),
         is_open,
         hosts: known_hosts(config),
     };
-    let (events, failure_delay) = (events(config), failure_delay(config));
+    let (events, failure_delay) = (Arc::new(events(config)), failure_delay(config));
     let external = External::of(config).map(Arc::new);
-    let broker = Broker { shared: Arc::downgrade(shared), events, failure_delay, external };
+    let broker = Broker {
+        shared: Arc::downgrade(shared),
+        events,
+        failure_delay,
+        external,
+        power: Power::Read,
+    };
     Some(kelda_console::routes(Arc::new(broker), settings))
 }
 
@@ -106,7 +122,16 @@ impl Backend for Broker {
 
     fn connect(&self, user: &str, client: SocketAddr, broker: &str) -> io::Result<UnixStream> {
         let shared = self.shared.upgrade().ok_or_else(|| io::Error::other("the broker stopped"))?;
-        relay::connect(&shared, Principal::user(user), client, broker)
+        relay::connect(&shared, (Principal::user(user), self.power), client, broker)
+    }
+
+    fn for_actions(&self, is_local: bool) -> Option<Arc<dyn Backend>> {
+        let is_allowed = match self.shared.upgrade()?.config.settings.text(ACTIONS) {
+            "on" => true,
+            "loopback" => is_local,
+            _ => false,
+        };
+        is_allowed.then(|| Arc::new(Self { power: Power::Change, ..self.clone() }) as _)
     }
 
     fn schema_registry(
@@ -119,6 +144,12 @@ impl Backend for Broker {
             return None;
         }
         let (shared, external) = (self.shared.clone(), self.external.clone());
-        Some(Arc::new(Access { shared, external, user: user.to_owned(), client }))
+        Some(Arc::new(Access {
+            shared,
+            external,
+            user: user.to_owned(),
+            client,
+            power: self.power,
+        }))
     }
 }

@@ -589,8 +589,7 @@ fn tell_overridden(config: &BrokerConfig, image: &MetadataImage) {
         if wins.is_some_and(|wins| **wins != *set) {
             // Without the values: some are passwords.
             tracing::warn!(
-                "static config {name} is overridden by a dynamic config; see kafka-configs \
-                 --entity-type brokers"
+                "static config {name} is overridden by a dynamic config; see `kelda config list --broker ID`"
             );
         }
     }

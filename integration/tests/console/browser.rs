@@ -111,6 +111,29 @@ impl Browser {
         self.on_element(&format!("//input[@name='{name}']"), "value", &json!({"text": text}))
     }
 
+    /// Sets the fields of an action's form. The value `on` checks a box.
+    pub(crate) fn set_fields(&self, fields: &[(&str, &str)]) -> Result<()> {
+        let script = "forEach(([name, value]) => {
+            const field = document.querySelector('form.action').elements.namedItem(name);
+            field[field.type == 'checkbox' ? 'checked' : 'value'] = value;
+        })";
+        self.evaluate(&format!("{}.{script}", json!(fields))).map(drop)
+    }
+
+    /// Clicks the button of an action's form, and waits for the next page.
+    pub(crate) fn submit(&self) -> Result<()> {
+        self.evaluate("window.isOld = true")?;
+        self.on_element("//form[contains(@class, 'action')]//button", "click", &json!({}))?;
+        let is_new = "!window.isOld && document.readyState == 'complete'";
+        eventually(|| (self.evaluate(is_new)? == true).then_some(()).context("no new page"))
+    }
+
+    /// Allows downloads, and returns their directory.
+    pub(crate) fn save_downloads(&self) -> Result<&Path> {
+        let behavior = json!({"behavior": "allow", "downloadPath": self.directory.path()});
+        self.devtools("Browser.setDownloadBehavior", &behavior).map(|_| self.directory.path())
+    }
+
     /// Waits, without reloading, until the page shows all of these texts. Returns all that it shows.
     pub(crate) fn shows(&self, parts: &[&str]) -> Result<String> {
         eventually(|| {

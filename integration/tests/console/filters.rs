@@ -64,7 +64,7 @@ fn fields_of_plain_json_are_compared() -> Result<()> {
         ("value.a ~ 1", "`contains` at `~ 1`"),
         ("value.a = \"b", "double quotes"),
         ("value.a = 'b'", "double quotes"),
-        ("key = 1 or key = 2", "`and`"),
+        ("key = 1 xor key = 2", "`and`"),
         (&["key = 1"; 9].join(" and "), "at most 8"),
     ] {
         let path = format!("/topics/t/records?format=json&where={}", encode(filter));

@@ -1,8 +1,10 @@
 //! The web console: over HTTP, and in headless Chromium.
 
 mod access;
+mod actions;
 mod browser;
 mod filters;
+mod history;
 mod records;
 mod schemas;
 mod tour;

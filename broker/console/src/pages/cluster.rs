@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use kelda_client::admin::{BrokerStatus, LogDir, Quorum, QuorumState, Resource};
+use kelda_client::admin::{BrokerStatus, ConfigOwner, LogDir, Quorum, QuorumState};
 use kelda_client::client::name_of;
 use kelda_client::{CliError, escape};
 use maud::{Markup, html};
 
-use super::{Rendered, Visit, activity, page, topics};
+use super::{Rendered, Visit, activity, causes, configs, page, topics};
 use crate::format::{self, UNKNOWN, count};
-use crate::html::{self, badge, stat};
+use crate::html::{self, badge, stat, stat_and};
 use crate::problem::Problem;
 use crate::query::Query;
 
@@ -21,7 +21,16 @@ pub(super) fn overview(visit: &mut Visit, query: &Query) -> Rendered {
     let is_denied = status.quorum == QuorumState::Denied;
     let is_up = |it: &&BrokerStatus| !it.broker.is_fenced && it.error.is_none();
     let live: Vec<_> = status.brokers.iter().filter(is_up).map(|it| &it.broker).collect();
-    let plots = (!is_denied).then(|| activity::plots(visit, &live));
+    status.brokers.iter().filter(|it| it.error.is_some()).for_each(|it| visit.skip(it.broker.id));
+    let plots = (!is_denied).then(|| activity::of_brokers(visit, None));
+    let internal =
+        Vec::from_iter(status.partitions.keys().filter(|(topic, _)| topics::is_internal(topic)));
+    // The Topics page counts without the internal ones.
+    let own = |name, all: usize, internal: usize| {
+        let remark =
+            if internal == 0 { String::new() } else { format!("+ {} internal", count(internal)) };
+        stat_and(name, &count(all - internal), &remark)
+    };
     let mirrors = (!is_denied).then(|| super::mirrors::overview(visit));
     let problems = status.problems();
     let (tone, health) = match problems.iter().map(|problem| problem.is_outage).max() {
@@ -42,15 +51,11 @@ pub(super) fn overview(visit: &mut Visit, query: &Query) -> Rendered {
             div.title {
                 h1 { "Cluster" } (badge(tone, health)) span.muted.mono { (status.cluster_id) }
             }
-            @for problem in &problems {
-                p class={ "notice " (if problem.is_outage { "bad" } else { "warn" }) } {
-                    b { (html::prose(&problem.text)) } br; "Fix: " (html::prose(&problem.fix))
-                }
-            }
+            (causes::banners(&status))
             dl.stats {
                 (stat("Brokers up", &format!("{} of {}", live.len(), status.brokers.len()), brokers_tone))
-                (stat("Topics", &count(status.topics().len()), ""))
-                (stat("Partitions", &count(status.partitions.len()), ""))
+                (own("Topics", status.topics().len(), internal.chunk_by(|a, b| a.0 == b.0).count()))
+                (own("Partitions", status.partitions.len(), internal.len()))
                 (alarm("Offline", status.offline.len(), "bad"))
                 (alarm("Below min ISR", status.under_min_isr.len(), "bad"))
                 (alarm("Under-replicated", status.under_replicated.len(), "warn"))
@@ -146,13 +151,16 @@ pub(super) fn broker(visit: &mut Visit, query: &Query, id: &str) -> Rendered {
     let broker =
         broker.ok_or_else(|| Problem::not_found(format!("Broker {id} is not registered.")))?;
     if broker.is_fenced {
-        let detail =
-            format!("Broker {id} is fenced: it has stopped, or lost contact with the controller.");
-        return Err(CliError::Failed(detail).into());
+        let body = html! {
+            div.title { h1 { a href="/console" { "Cluster" } " / Broker " (broker.id) } (badge("bad", "Fenced")) }
+            p.notice.bad { "Broker " (broker.id) " is fenced: it has stopped, or lost contact with the controller." }
+            (activity::of_brokers(visit, Some(broker.id)))
+        };
+        return page(format!("Broker {id}"), body);
     }
     let directories = visit.cluster.log_dirs(&broker).map_err(CliError::from)?;
-    let plots = activity::plots(visit, &[&broker]);
-    let configs = visit.cluster.configs(Resource::Broker(broker.id)).map_err(CliError::from);
+    let plots = activity::of_brokers(visit, Some(broker.id));
+    let configs = configs::table(visit, query, ConfigOwner::Broker(broker.id));
     let rows = html! {
         @for directory in &directories {
             tr {
@@ -176,10 +184,7 @@ pub(super) fn broker(visit: &mut Visit, query: &Query, id: &str) -> Rendered {
         h2 { "Log directories" }
         (html::table(&["Path", "State", ">Replicas", ">Logs", "Disk"], &rows))
         h2 { "Configs" }
-        @match configs {
-            Ok(configs) => { (topics::config_table(query, &configs)) }
-            Err(error) => { (html::problem(&error.into())) }
-        }
+        (configs.unwrap_or_else(|problem| html::problem(&problem)))
     };
     page(format!("Broker {id}"), body)
 }

@@ -12,7 +12,7 @@ use kafka_protocol::messages::offset_fetch_request::{
 };
 use kafka_protocol::messages::{OffsetFetchRequest, TopicName};
 use kafka_protocol::protocol::StrBytes;
-use kelda_client::admin::{Lag, Place, SHARE};
+use kelda_client::admin::{Lag, Partition, Place, SHARE};
 use kelda_client::client::text;
 use maud::{Markup, html};
 use protocol_compat::codec::share_offsets::{
@@ -38,13 +38,24 @@ struct Scan<'a> {
     lags: BTreeMap<StrBytes, BTreeMap<Place, Lag>>,
 }
 
+/// The groups for the preview of a deletion. Further ones are on the topic's page.
+pub(super) fn affected(
+    visit: &mut Visit,
+    topic: &str,
+    partitions: &[(Place, Partition)],
+    bounds: &[Numbers; 2],
+) -> Markup {
+    of_topic(visit, &Query::new(&html::topic_path(topic, ""), &[]), topic, partitions, bounds)
+}
+
 pub(super) fn of_topic(
     visit: &mut Visit,
     query: &Query,
     topic: &str,
-    partitions: Vec<i32>,
+    partitions: &[(Place, Partition)],
     bounds: &[Numbers; 2],
 ) -> Markup {
+    let partitions = Vec::from_iter(partitions.iter().map(|(place, _)| place.1));
     let (all, first) = (groups::all(visit), query.get("group"));
     let rest = &all[all.partition_point(|(it, _)| it.group_id.as_str() < first)..];
     let batch_size = (OFFSETS_MAX / partitions.len().max(1)).clamp(1, GROUPS_MAX);

@@ -6,19 +6,21 @@ use std::time::{Duration, Instant};
 
 use kafka_protocol::messages::ListGroupsRequest;
 use kafka_protocol::messages::list_groups_response::ListedGroup;
-use kelda_client::admin::{Group, Lag, Member, Place};
+use kelda_client::admin::{ConfigOwner, Group, Lag, Member, Place};
 use kelda_client::{escape, report};
 use maud::{Markup, html};
 use serde_json::Value;
 
-use super::{Rendered, Visit, page};
+use super::{Rendered, Visit, activity, configs, page};
 use crate::format::{self, UNKNOWN, count, plural};
 use crate::html::{self, badge, stat};
 use crate::problem::Problem;
-use crate::query::Query;
+use crate::query::{Query, link};
 
 /// The list measures the lag of its groups for this long. Each group's own page always has it.
 const LAG_TIME_MAX: Duration = Duration::from_millis(400);
+/// The same for the list that is sorted by lag, which needs all groups.
+const SORT_TIME_MAX: Duration = Duration::from_secs(2);
 
 pub(super) fn state(name: &str) -> Markup {
     let tone = match name {
@@ -54,15 +56,35 @@ pub(super) fn all(visit: &mut Visit) -> Vec<(ListedGroup, i32)> {
 pub(super) fn list(visit: &mut Visit, query: &Query) -> Rendered {
     let mut groups = all(visit);
     groups.retain(|(it, _)| query.matches(&[&it.group_id, &it.group_state, &it.group_type]));
-    let (shown, pager) = html::paginate(query, "page", &groups);
-    let began = Instant::now();
+    let (began, is_sorted) = (Instant::now(), query.get("sort") == "lag");
+    let (page_range, pager) = html::page_range(query, "page", groups.len(), html::ROWS_PER_PAGE);
+    let (measured, time_max) = if is_sorted {
+        (&groups[..], SORT_TIME_MAX)
+    } else {
+        (&groups[page_range.clone()], LAG_TIME_MAX)
+    };
+    let mut shown = Vec::from_iter(measured.iter().map(|(group, coordinator)| {
+        let lags = (began.elapsed() < time_max)
+            .then(|| visit.cluster.lags(&group.group_id, &group.group_type, &[]));
+        (group, coordinator, lags.and_then(Result::ok))
+    }));
+    if is_sorted {
+        let sum = |lags: &BTreeMap<Place, Lag>| {
+            lags.values().filter_map(Lag::records).fold(0, i64::saturating_add)
+        };
+        shown.sort_by_cached_key(|(.., lags)| Reverse(lags.as_ref().map(sum)));
+        if let unmeasured @ 1.. = shown.iter().filter(|(.., lags)| lags.is_none()).count() {
+            let groups = plural(unmeasured, "group");
+            visit.note(format!(
+                "The lag of {groups} is not measured. Narrow the filter, or run `kelda group lag`."
+            ));
+        }
+        shown = shown.drain(page_range).collect();
+    }
+    let none = BTreeMap::new();
     let rows = html! {
-        @for (group, coordinator) in shown {
-            @let has_time = began.elapsed() < LAG_TIME_MAX;
-            @let lags = has_time.then(|| visit.cluster.lags(&group.group_id, &group.group_type, &[]));
-            @let lags = lags.and_then(Result::ok);
-            @let is_measured = lags.is_some();
-            @let lags = lags.unwrap_or_default();
+        @for (group, coordinator, lags) in &shown {
+            @let (is_measured, lags) = (lags.is_some(), lags.as_ref().unwrap_or(&none));
             @let topics = Vec::from_iter(lags.keys().map(|(topic, _)| topic));
             tr {
                 td.wrap { (html::group_link(&group.group_id)) }
@@ -70,14 +92,14 @@ pub(super) fn list(visit: &mut Visit, query: &Query) -> Rendered {
                 td { (group.group_type.as_str()) }
                 td.nowrap { "Broker " (coordinator) }
                 td.wrap { (topic_links(topics)) }
-                td.number { @if is_measured { (total(&lags)) } @else { span.muted { "not measured" } } }
+                td.number { @if is_measured { (total(lags)) } @else { span.muted { "not measured" } } }
             }
         }
     };
     let body = html! {
         div.title { h1 { "Groups" } span.muted { (plural(groups.len(), "group")) } }
         (visit.notices())
-        (html::filter(query, "Group id, state or type", &html! {}))
+        (html::filter(query, "Group id, state or type", &html::select(query, "sort", &[("", "By id"), ("lag", "By lag")])))
         @if shown.is_empty() {
             (html::no_rows(query, "No groups", "A group appears when a consumer joins it. Only groups that you may describe appear here."))
         } @else {
@@ -102,14 +124,25 @@ fn topic_links(mut topics: Vec<&String>) -> Markup {
     }
 }
 
-pub(super) fn detail(visit: &mut Visit, query: &Query) -> Rendered {
-    let id = query.get("id");
-    let missing = || Problem::not_found(format!("Group {id} does not exist."));
+pub(super) fn describe(visit: &mut Visit, id: &str) -> Result<Group, Problem> {
     let group = match visit.cluster.describe(id) {
         Err(error) if error.to_string().ends_with("GROUP_ID_NOT_FOUND") => None,
         described => described?,
     };
-    let group = group.ok_or_else(missing)?;
+    group.ok_or_else(|| Problem::not_found(format!("Group {id} does not exist.")))
+}
+
+pub(super) fn configs(visit: &mut Visit, query: &Query) -> Rendered {
+    let id = query.get("id");
+    let table = configs::table(visit, query, ConfigOwner::Group(id))?;
+    let title =
+        html! { a href="/console/groups" { "Groups" } " / " (html::group_link(id)) " / Configs" };
+    page(id, html! { div.title { h1 { (title) } } (table) })
+}
+
+pub(super) fn detail(visit: &mut Visit, query: &Query) -> Rendered {
+    let id = query.get("id");
+    let group = describe(visit, id)?;
     let lags = visit.cluster.lags(id, group.kind, &group.members).unwrap_or_else(|error| {
         visit.note(format!("The lag is unknown: {error}"));
         BTreeMap::new()
@@ -131,7 +164,11 @@ pub(super) fn detail(visit: &mut Visit, query: &Query) -> Rendered {
                 td.wrap { (html::topic_link(&place.0)) }
                 td.number { (place.1) }
                 td.wrap { (escape::line(owners.get(*place).map_or(UNKNOWN, |it| it.client.as_str()))) }
-                td.number { (count(lag.committed.unwrap_or(-1))) }
+                td.number {
+                    @if let Some(offset) = lag.committed.filter(|_| lag.records() > Some(0)) {
+                        a href=(html::record_path(&place.0, (place.1, offset), &[])) title="The next record" { (count(offset)) }
+                    } @else { (count(lag.committed.unwrap_or(-1))) }
+                }
                 td.number { (count(lag.end.unwrap_or(-1))) }
                 td.nowrap {
                     progress.warn max=(longest) value=(lag.records().unwrap_or(0)) {}
@@ -149,12 +186,18 @@ pub(super) fn detail(visit: &mut Visit, query: &Query) -> Rendered {
         coordinator.map_or_else(|| UNKNOWN.to_owned(), |it| format!("Broker {}", it.id));
     let assignor = if group.protocol.is_empty() { UNKNOWN } else { group.protocol.as_str() };
     let timeline = timeline(visit, query, &group);
+    let plot = activity::of_group(visit, id, lags.keys().map(|(topic, _)| topic).collect());
     let body = html! {
         // Each refresh would log a denial.
         div id="live" data-refresh[has_ages] {
             div.title {
                 h1 { a href="/console/groups" { "Groups" } " / " (escape::line(id)) }
                 (state(&group.state))
+                div.actions {
+                    a.button href=(link("/console/groups/configs", &[("id", id)])) { "Configs" }
+                    (visit.action("group/reset", &[("group", id)], "Reset offsets"))
+                    (visit.action("group/delete", &[("group", id)], "Delete group"))
+                }
             }
             (visit.notices())
             dl.stats {
@@ -165,6 +208,7 @@ pub(super) fn detail(visit: &mut Visit, query: &Query) -> Rendered {
                 (stat("Coordinator", &coordinator, ""))
             }
             h2 { "Lag" }
+            (plot)
             @if shown.is_empty() {
                 (html::empty("No offsets", "The group has committed no offset in a topic that you may describe."))
             } @else { (html::table(&headings, &rows)) (pager) }

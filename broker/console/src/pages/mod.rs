@@ -1,8 +1,11 @@
 //! The pages, by path.
 
 mod acls;
+pub(crate) mod actions;
 mod activity;
+mod causes;
 mod cluster;
+mod configs;
 mod consumers;
 mod groups;
 mod mirrors;
@@ -11,24 +14,27 @@ mod records;
 mod schemas;
 mod topics;
 mod transactions;
+mod users;
 mod visit;
 
+use axum::http::StatusCode;
 use maud::Markup;
 
-pub(crate) use self::visit::Visit;
+pub(crate) use self::visit::{Mode, Visit};
 use crate::problem::Problem;
 use crate::query::Query;
 
 /// The content of a response.
 pub(crate) enum View {
-    Page { title: String, body: Markup },
+    Page { status: StatusCode, title: String, body: Markup },
+    Redirect(String),
     Json(String),
 }
 
 type Rendered = Result<View, Problem>;
 
 fn page(title: impl Into<String>, body: Markup) -> Rendered {
-    Ok(View::Page { title: title.into(), body })
+    Ok(View::Page { status: StatusCode::OK, title: title.into(), body })
 }
 
 /// Queries the cluster and renders a page. Blocks.
@@ -40,13 +46,17 @@ pub(crate) fn render(visit: &mut Visit, query: &Query) -> Rendered {
         ["topics"] => topics::list(visit, query),
         ["topics", topic] => topics::partitions(visit, query, topic),
         ["topics", topic, "configs"] => topics::configs(visit, query, topic),
+        ["topics", topic, "traffic"] => topics::traffic(visit, topic),
         ["topics", topic, "records"] => records::browse(visit, query, topic),
         ["groups"] => groups::list(visit, query),
         ["groups", "detail"] => groups::detail(visit, query),
+        ["groups", "configs"] => groups::configs(visit, query),
         ["schemas", ref path @ ..] => schemas::render(visit, query, path),
         ["transactions"] => transactions::list(visit, query),
         ["reassignments"] => reassignments::list(visit, query),
         ["acls"] => acls::list(visit, query),
+        ["users"] => users::list(visit, query),
+        ["quotas"] => users::quotas(visit, query),
         _ => Err(Problem::not_found("The console has no such page.")),
     }
 }

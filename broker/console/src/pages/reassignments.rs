@@ -37,6 +37,9 @@ pub(super) fn list(visit: &mut Visit, query: &Query) -> Rendered {
                         (format::size(Some(copied))) " of " (format::size(Some(whole)))
                     } @else { (UNKNOWN) }
                 }
+                td.actions {
+                    (visit.action("reassignment/cancel", &[("topic", &place.0), ("partition", &place.1.to_string())], "Cancel"))
+                }
             }
         }
     };
@@ -48,7 +51,7 @@ pub(super) fn list(visit: &mut Visit, query: &Query) -> Rendered {
             @if shown.is_empty() {
                 (html::no_rows(query, "No reassignment is in progress", "To spread replicas evenly over the brokers, run `kelda cluster rebalance`."))
             } @else {
-                (html::table(&["Topic", ">Partition", "From brokers", "To brokers", "Copied"], &rows))
+                (html::table(&["Topic", ">Partition", "From brokers", "To brokers", "Copied", ""], &rows))
                 (pager)
             }
         }

@@ -11,6 +11,8 @@ use kafka_protocol::messages::{FetchRequest, TopicName};
 use kelda_client::admin::{Partition, Place};
 use kelda_client::client::text;
 use kelda_client::consumer::{EARLIEST, LATEST};
+use kelda_client::encoding::Encoding;
+use kelda_client::filter::Filter;
 use kelda_client::{CliError, escape};
 use maud::{Markup, html};
 use protocol_compat::ErrorCode;
@@ -20,11 +22,11 @@ use super::visit::by_broker;
 use super::{Rendered, View, Visit, page, topics};
 use crate::content::{self, preview};
 use crate::decoder::{Decoded, Decoder, Side};
-use crate::format::{self, count, plural};
+use crate::format::{self, count};
+use crate::html;
 use crate::problem::Problem;
 use crate::query::{Query, link};
 use crate::search::{Budget, Hit, Part, Search};
-use crate::{fields, html};
 
 const RECORDS_MAX: usize = 50;
 const PARTITIONS_MAX: usize = 100;
@@ -34,6 +36,34 @@ const FETCH_BYTES: i32 = 8 << 20;
 const REMOTE_WAIT_MS: i32 = 2_000;
 const STARTS: [(&str, &str); 4] =
     [("", "Newest"), ("oldest", "Oldest"), ("offset", "From offset"), ("time", "From time")];
+
+/// The formats of keys and values, with their labels.
+pub(super) const FORMATS: [(&str, &str); 7] = [
+    ("text", "Text"),
+    ("schema", "Schema"),
+    ("int64", "64-bit integer"),
+    ("int32", "32-bit integer"),
+    ("int16", "16-bit integer"),
+    ("hex", "Hex"),
+    ("base64", "Base64"),
+];
+
+pub(super) fn format_parameter(side: Side) -> &'static str {
+    ["key_format", "value_format"][side as usize]
+}
+
+/// The parameters that choose the formats.
+pub(super) fn formats(query: &Query) -> [(&str, &str); 2] {
+    Side::BOTH.map(format_parameter).map(|name| (name, query.get(name)))
+}
+
+/// `None` decides by the data.
+pub(super) fn format_of(query: &Query, side: Side) -> Result<Option<Encoding>, Problem> {
+    let (parameter, names) = (format_parameter(side), format::list(FORMATS.map(|(name, _)| name)));
+    let invalid = || Problem::invalid(format!("`{parameter}` must be one of {names}."));
+    let name = Some(query.get(parameter)).filter(|name| !name.is_empty());
+    name.map(|name| Encoding::from_name(name).ok_or_else(invalid)).transpose()
+}
 
 /// Offsets by partition, written as `0:17,1:4`.
 type Cursor = BTreeMap<i32, i64>;
@@ -76,8 +106,12 @@ fn parse_time(text: &str) -> Result<i64, Problem> {
 struct Found {
     topic: String,
     hits: Vec<Hit>,
-    /// The cursor of the next page.
+    /// The link to the next page.
     next: Option<String>,
+    /// The share of the selected offsets that this page and those before it have covered.
+    progress: f64,
+    /// Whether these partitions have further records.
+    has_more: bool,
     /// The cursor after the newest records.
     ends: String,
     is_backward: bool,
@@ -91,7 +125,6 @@ pub(super) fn browse(visit: &mut Visit, query: &Query, topic: &str) -> Rendered 
     if query.get("format") == "json" {
         let Found { hits, next, .. } = found?;
         let records: Vec<_> = hits.iter().map(to_json).collect();
-        let next = next.map(|next| query.with(&[("cursor", &next)]));
         return Ok(View::Json(
             json!({"records": records, "next": next, "notices": visit.notices}).to_string(),
         ));
@@ -107,20 +140,27 @@ pub(super) fn browse(visit: &mut Visit, query: &Query, topic: &str) -> Rendered 
         Err(problem) if problem.status.as_u16() == 400 => html::problem(&problem),
         Err(problem) => return Err(problem),
     };
-    let kept = ["partition", "q", "where", "committed"].map(|name| (name, query.get(name)));
+    let kept = ["partition", "q", "where", "committed", "key_format", "value_format"]
+        .map(|name| (name, query.get(name)));
     let controls = html! {
         input type="search" name="where" value=(query.get("where")) aria-label="Field filter"
             placeholder="value.customer.id = 42" spellcheck="false"
-            title="Compare fields with =, !=, <, <=, >, >= or contains. Join conditions with and.";
+            title="Compare fields with =, !=, <, <=, >, >= or contains. Join conditions with and, or with or.";
         input name="partition" value=(query.get("partition")) placeholder="All partitions"
             aria-label="Partition";
         (html::select(query, "from", &STARTS))
         input name="at" value=(query.get("at")) placeholder="17 or 2026-12-17 06:21"
             aria-label="Offset or time";
+        @for (side, label) in Side::BOTH.into_iter().zip(["Key", "Value"]) {
+            @let labels = FORMATS.map(|(_, name)| format!("{label}: {name}"));
+            @let automatic = format!("{label}: automatic");
+            @let options = FORMATS.iter().zip(&labels).map(|((name, _), label)| (*name, &**label));
+            (html::select(query, format_parameter(side), &Vec::from_iter([("", &*automatic)].into_iter().chain(options))))
+        }
         (html::checkbox(query, "committed", "Only committed"))
     };
     let body = html! {
-        (topics::heading(topic, &partitions, "Records"))
+        (topics::heading(visit, topic, &partitions, "Records"))
         div.bar {
             (html::filter(query, "Text in key, value or headers", &controls))
             div.toolbar {
@@ -131,9 +171,12 @@ pub(super) fn browse(visit: &mut Visit, query: &Query, topic: &str) -> Rendered 
                     }
                 }
                 a.button href=(query.with(&[("format", "json")])) { "JSON" }
+                @if !is_live {
+                    button id="save" hidden data-save=(query.with(&[("format", "json")])) data-name={ (topic) ".jsonl" } { "Save" }
+                }
             }
         }
-        (visit.notices())
+        div id="notices" { (visit.notices()) }
         (results)
     };
     page(topic, body)
@@ -145,7 +188,8 @@ fn find(
     topic: &str,
     all: &[(Place, Partition)],
 ) -> Result<Found, Problem> {
-    let conditions = &fields::parse(query.get("where"))?;
+    let filter = &Filter::new(query.get("q"), query.get("where")).map_err(Problem::invalid)?;
+    let formats = [format_of(query, Side::Key)?, format_of(query, Side::Value)?];
     let wanted = parse_partitions(query.get("partition").trim())?;
     let mut partitions: Vec<_> =
         all.iter().filter(|it| wanted.contains(&it.0.1)).cloned().collect();
@@ -153,13 +197,22 @@ fn find(
         let last = all.len().saturating_sub(1);
         return Err(Problem::invalid(format!("The topic's partitions are 0 to {last}.")));
     }
-    if let Some(((_, next), _)) = partitions.get(PARTITIONS_MAX) {
+    // The next page continues with the next partitions once these are read.
+    let (selected, skipped) = (partitions.len(), query.get("skip").parse().unwrap_or(0));
+    let skipped = skipped.min(selected - 1);
+    partitions.drain(..skipped);
+    partitions.truncate(PARTITIONS_MAX);
+    let next_skip = Some(skipped + partitions.len()).filter(|it| *it < selected);
+    if selected > PARTITIONS_MAX {
+        let effect = if query.get("live").is_empty() {
+            "and merges only those by time"
+        } else {
+            "so the live tail shows only those"
+        };
         visit.note(format!(
-            "The browser reads {PARTITIONS_MAX} partitions at a time. For the next ones, enter \
-             `{next}-{}` as the partition.",
-            (*next as usize + PARTITIONS_MAX).min(all.len()) - 1
+            "The browser reads {PARTITIONS_MAX} partitions at a time, {effect}. To choose them, enter a range such \
+             as `100-199` as the partition."
         ));
-        partitions.truncate(PARTITIONS_MAX);
     }
     if let Some(((_, index), _)) = partitions.iter().find(|(_, it)| it.leader.is_none()) {
         visit.note(format!("Offline partitions, such as partition {index}, are left out."));
@@ -192,6 +245,11 @@ fn find(
         "" | "oldest" => since,
         _ => return Err(Problem::invalid("`from` must be `oldest`, `offset` or `time`.")),
     };
+    let length = |range: &Range<i64>, lowest: i64| {
+        range.end.saturating_sub(range.start.max(lowest)).max(0) as f64
+    };
+    let total: f64 =
+        remaining.iter().map(|(at, range)| length(range, *lowest.get(at).unwrap_or(&0))).sum();
     let mut highest = Cursor::new();
     let side = if is_backward { &mut highest } else { &mut lowest };
     side.extend(parse_cursor(query.get("cursor"))?);
@@ -204,10 +262,9 @@ fn find(
         text => text.parse().map_err(|_| Problem::invalid("`limit` must be a number."))?,
     };
     let limit = limit.clamp(1, RECORDS_MAX);
-    let (filter, budget) = (query.get("q"), Budget::start());
-    let (decoder, errors) = (Decoder::new(visit.registry.as_ref(), topic), Vec::new());
-    let mut search =
-        Search { remaining, is_backward, filter, conditions, decoder, limit, budget, errors };
+    let (budget, errors) = (Budget::start(), Vec::new());
+    let decoder = Decoder::new(visit.registry.as_ref(), topic, formats);
+    let mut search = Search { remaining, is_backward, filter, decoder, limit, budget, errors };
     let unread = search.remaining.clone();
     let hits = search.run(&mut |wanted| fetch(visit, topic, &partitions, is_committed, wanted))?;
     let has_more = search.remaining.values().any(|range| !range.is_empty());
@@ -229,17 +286,24 @@ fn find(
         );
     }
     let needs_schemas =
-        !conditions.is_empty() || (search.is_filtered() && visit.registry.is_some());
+        filter.has_conditions() || (search.is_filtered() && visit.registry.is_some());
     if let Some(failure) = &search.decoder.failure {
         visit.note(format!("Some records are not decoded: {failure}"));
     } else if needs_schemas && let Some(reason) = &search.decoder.first_error {
         visit.note(format!("The filter may miss records that are not decoded: {reason}"));
     }
     search.errors.into_iter().for_each(|error| visit.note(error));
-    let next = has_more.then(|| cursor(&search.remaining, is_backward));
+    let next = match has_more {
+        true => Some(query.with(&[("cursor", &cursor(&search.remaining, is_backward))])),
+        false => next_skip.map(|skip| query.with(&[("cursor", ""), ("skip", &skip.to_string())])),
+    };
+    let unread =
+        search.remaining.values().map(|range| length(range, 0)).sum::<f64>() / total.max(1.0);
     Ok(Found {
         topic: topic.to_owned(),
-        is_partial: has_more && hits.len() < limit,
+        is_partial: next.is_some() && hits.len() < limit,
+        progress: (skipped as f64 + (1.0 - unread) * partitions.len() as f64) / selected as f64,
+        has_more,
         hits,
         next,
         ends,
@@ -284,26 +348,40 @@ fn fetch(
 
 fn results(query: &Query, found: &Found) -> Markup {
     let is_everything =
-        matches!(query.get("from"), "" | "oldest") && query.get("cursor").is_empty();
+        matches!(query.get("from"), "" | "oldest") && !query.has("cursor") && !query.has("skip");
+    let is_search = !query.get("q").is_empty()
+        || !query.get("where").is_empty()
+        || found.is_partial
+        || query.has("skip");
     html! {
-        @if !found.hits.is_empty() {
+        @if !found.hits.is_empty() || found.is_partial {
             (list(query, found, None))
-        } @else if found.is_partial {
-            (html::empty("No match so far", "One search reads a limited amount. Continue it to read more."))
         } @else if is_everything {
             (html::no_rows(query, "No records", "Write some with `kelda produce TOPIC`, or wait for them with the live tail."))
         } @else {
             (html::no_rows(query, "No further records", "The partitions have no records from this position on."))
         }
-        @if let Some(next) = &found.next {
-            nav.pager {
-                span { (plural(found.hits.len(), "record")) }
-                a.button rel="next" href=(query.with(&[("cursor", next)])) {
-                    @if found.is_partial { "Continue the search" }
-                    @else if found.is_backward { "Older records" }
-                    @else { "Newer records" }
+        div.results {
+            nav.pager id="more" data-search=[found.next.as_ref().filter(|_| found.is_partial)] {
+                @if found.next.is_some() || is_search {
+                    span role="status" {
+                        "Records found: " b { (found.hits.len()) }
+                        @if is_search {
+                            " · " progress value=(format!("{:.3}", found.progress)) {}
+                            @if found.next.is_some() { (format!("{:.0}% searched", (found.progress * 100.0).floor())) }
+                            @else { "The search is complete" }
+                        }
+                    }
+                }
+                @if let Some(next) = &found.next {
+                    a.button rel="next" href=(next) {
+                        @if found.is_partial { "Continue the search" }
+                        @else if found.is_backward { "Older records" }
+                        @else { "Newer records" }
+                    }
                 }
             }
+            button id="stop" hidden { "Stop the search" }
         }
     }
 }
@@ -318,7 +396,7 @@ fn list(query: &Query, found: &Found, tail: Option<&str>) -> Markup {
             }
             div id="records" data-tail=[tail] {
                 @for hit in &found.hits { (record(query, &found.topic, hit)) }
-                @if found.next.is_some() && !query.get("since").is_empty() {
+                @if found.has_more && !query.get("since").is_empty() {
                     p.gap { "The live tail skipped some records here" }
                 }
             }
@@ -330,7 +408,9 @@ fn list(query: &Query, found: &Found, tail: Option<&str>) -> Markup {
 fn full(part: Option<&Part>, subject: &str) -> Markup {
     html! {
         (content::full(part.map(Part::shown)))
-        @if let Some(Decoded { id, json }) = part.and_then(|it| it.decoded.as_ref()) {
+        @if let Some(Decoded { is_plain: true, json, .. }) = part.and_then(|it| it.decoded.as_ref()) {
+            @if let Err(reason) = json { p.muted.origin { "Not decoded: " (escape::line(reason)) } }
+        } @else if let Some(Decoded { id, json, .. }) = part.and_then(|it| it.decoded.as_ref()) {
             @let schema = html! {
                 @match id {
                     Some(id) => { a href=(html::schema_path(*id, subject)) { "schema " (id) } }
@@ -339,7 +419,7 @@ fn full(part: Option<&Part>, subject: &str) -> Markup {
             };
             p.muted.origin {
                 @match json {
-                    Ok((kind, _)) => { (format::schema_type(kind.name())) ", decoded with " (schema) }
+                    Ok((kind, _)) => { (format::schema_type(kind)) ", decoded with " (schema) }
                     Err(reason) => { "Not decoded with " (schema) ": " (escape::line(reason)) }
                 }
             }
@@ -349,13 +429,12 @@ fn full(part: Option<&Part>, subject: &str) -> Markup {
 
 fn record(query: &Query, topic: &str, hit: &Hit) -> Markup {
     let (key, value) = (hit.key.as_ref(), hit.value.as_ref());
-    let (partition, offset) = (hit.partition.to_string(), hit.offset.to_string());
-    let alone = [("partition", &*partition), ("from", "offset"), ("at", &*offset), ("limit", "1")];
+    let alone = html::record_path(topic, (hit.partition, hit.offset), &formats(query));
     let size: usize = key.iter().chain(&value).map(|it| it.raw.size).sum();
     html! {
         details open[query.get("limit") == "1"] {
             summary.row {
-                span.number { (partition) }
+                span.number { (hit.partition) }
                 span.number { (count(hit.offset)) }
                 span.muted { (format::time(hit.timestamp)) }
                 span.mono { (preview(key.map(Part::shown))) }
@@ -372,7 +451,7 @@ fn record(query: &Query, topic: &str, hit: &Hit) -> Markup {
                 @if hit.header_count > hit.headers.len() {
                     dt {} dd.muted { "and " (count(hit.header_count - hit.headers.len())) " more" }
                 }
-                dt {} dd { a href=(link(&query.path, &alone)) { "Link to this record" } }
+                dt {} dd { a href=(alone) { "Link to this record" } }
             }
         }
     }
@@ -391,11 +470,11 @@ fn to_json(hit: &Hit) -> Value {
         "headers": headers.collect::<Vec<_>>(),
     });
     for (side, part) in Side::BOTH.into_iter().zip([&hit.key, &hit.value]) {
-        if let Some(Decoded { id, json }) = part.as_ref().and_then(|it| it.decoded.as_ref()) {
+        if let Some(Decoded { id, json, .. }) = part.as_ref().and_then(|it| it.decoded.as_ref()) {
             record["decoded"][side.name()] = match json {
                 Ok((kind, text)) => {
                     let text = content::to_json(Some(text));
-                    json!({"schema_id": id, "format": kind.name(), "json": text})
+                    json!({"schema_id": id, "format": kind, "json": text})
                 }
                 Err(reason) => json!({"schema_id": id, "error": reason}),
             };

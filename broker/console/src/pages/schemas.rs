@@ -89,7 +89,7 @@ fn format_of(definition: &Definition) -> String {
     escape::line(schema_type(definition.type_name())).into_owned()
 }
 
-fn subject_path(subject: &str) -> String {
+pub(super) fn subject_path(subject: &str) -> String {
     link("/console/schemas/subject", &[("subject", subject)])
 }
 
@@ -132,13 +132,24 @@ fn uses(versions: &[Value]) -> Markup {
 }
 
 /// The version numbers of a subject, in order.
-struct History {
-    all: Vec<i32>,
+pub(super) struct History {
+    pub(super) all: Vec<i32>,
     /// Those that are not soft-deleted.
-    live: Vec<i32>,
+    pub(super) live: Vec<i32>,
 }
 
 impl History {
+    pub(super) fn of(registry: &Registry<'_>, subject: &str) -> Result<Self, Error> {
+        let mut all = registry.versions(subject, true)?;
+        let mut live = match registry.versions(subject, false) {
+            Err(error) if error.status() == Some(404) => Vec::new(),
+            live => live?,
+        };
+        all.sort_unstable();
+        live.sort_unstable();
+        Ok(Self { all, live })
+    }
+
     fn before(&self, version: i32) -> Option<i32> {
         self.all[..self.all.partition_point(|it| *it < version)].last().copied()
     }
@@ -183,7 +194,10 @@ impl Pages<'_> {
             }
         };
         let body = html! {
-            div.title { h1 { "Schemas" } span.muted { (plural(subjects.len(), "subject")) } }
+            div.title {
+                h1 { "Schemas" } span.muted { (plural(subjects.len(), "subject")) }
+                div.actions { (self.visit.action("schema/register", &[], "Register schema")) }
+            }
             (self.visit.notices())
             (html::filter(query, "Subject or schema id", &html::checkbox(query, "deleted", "Deleted subjects")))
             @if let Ok(id @ 0..) = query.get("q").trim().parse::<i32>() {
@@ -199,17 +213,6 @@ impl Pages<'_> {
         page("Schemas", body)
     }
 
-    fn history(&self) -> Result<History, Error> {
-        let mut all = self.registry.versions(self.subject, true)?;
-        let mut live = match self.registry.versions(self.subject, false) {
-            Err(error) if error.status() == Some(404) => Vec::new(),
-            live => live?,
-        };
-        all.sort_unstable();
-        live.sort_unstable();
-        Ok(History { all, live })
-    }
-
     /// The subject's own setting, or else the registry's.
     fn setting(&mut self, route: &str, field: &str) -> String {
         let path = format!("/{route}/{}?defaultToGlobal=true", segment(self.subject));
@@ -218,7 +221,7 @@ impl Pages<'_> {
     }
 
     fn versions(&mut self) -> Rendered {
-        let (subject, history) = (self.subject, self.history()?);
+        let (subject, history) = (self.subject, History::of(&self.registry, self.subject)?);
         let level = self.setting("config", "compatibilityLevel");
         let mode = self.setting("mode", "mode");
         let topic = subject.strip_suffix("-value").or_else(|| subject.strip_suffix("-key"));
@@ -245,6 +248,10 @@ impl Pages<'_> {
             div.title {
                 h1 { a href="/console/schemas" { "Schemas" } " / " (escape::line(subject)) }
                 @if history.live.is_empty() { (badge("warn", "Deleted")) }
+                div.actions {
+                    (self.visit.action("schema/register", &[("subject", subject)], "Register version"))
+                    (self.visit.action("schema/delete", &[("subject", subject)], "Delete subject"))
+                }
             }
             (self.visit.notices())
             dl.stats.words {
@@ -278,11 +285,16 @@ impl Pages<'_> {
 
     fn version(&mut self) -> Rendered {
         let Version { version, id, definition, .. } = self.load("version")?;
-        let (subject, history) = (self.subject, self.history()?);
+        let (subject, history) = (self.subject, History::of(&self.registry, self.subject)?);
         let content = self.content(&definition);
         let referrers = self.referrers(version);
         let body = html! {
-            div.title { (self.heading(&format!("Version {version}"))) (history.badge(version)) }
+            div.title {
+                (self.heading(&format!("Version {version}"))) (history.badge(version))
+                div.actions {
+                    (self.visit.action("schema/delete", &[("subject", subject), ("version", &version.to_string())], "Delete version"))
+                }
+            }
             (self.visit.notices())
             div.toolbar {
                 (badge("", &format_of(&definition)))

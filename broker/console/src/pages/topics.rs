@@ -2,22 +2,24 @@
 
 use std::cmp::Reverse;
 
-use kelda_client::admin::{Configs, Partition, Place, Resource};
+use kelda_client::CliError;
+use kelda_client::admin::{ConfigOwner, Partition, Place};
 use kelda_client::consumer::{EARLIEST, LATEST};
-use kelda_client::{CliError, escape};
-use kelda_coordinator::topics::is_internal;
 use maud::{Markup, html};
+use protocol_compat::system_topics;
 
 use super::visit::Numbers;
-use super::{Rendered, Visit, consumers, page, schemas};
-use crate::format::{self, UNKNOWN, count, plural};
+use super::{Rendered, Visit, activity, configs, consumers, page, schemas};
+use crate::format::{self, count, plural};
 use crate::html::{self, badge, stat, topic_path};
 use crate::query::{Query, link};
 
 type Partitions = [(Place, Partition)];
 
-/// Kafka's `ConfigSource` of a value that nobody set.
-const DEFAULT_SOURCE: i8 = 5;
+/// Metadata does not mark every system topic as internal.
+pub(super) fn is_internal(topic: &str) -> bool {
+    system_topics::rules(topic).owner.is_some()
+}
 
 fn is_unhealthy(partition: &Partition) -> bool {
     partition.leader.is_none() || partition.isr.len() < partition.replicas.len()
@@ -33,17 +35,17 @@ fn health(partitions: &Partitions) -> Markup {
 }
 
 /// The sum over the partitions, unless some of them has no number.
-fn total(partitions: &Partitions, numbers: &Numbers) -> Option<i64> {
+pub(super) fn total(partitions: &Partitions, numbers: &Numbers) -> Option<i64> {
     partitions.iter().try_fold(0_i64, |sum, (place, _)| sum.checked_add(*numbers.get(place)?))
 }
 
 /// The log start offsets and the high watermarks.
-fn bounds(visit: &mut Visit, partitions: &Partitions) -> [Numbers; 2] {
+pub(super) fn bounds(visit: &mut Visit, partitions: &Partitions) -> [Numbers; 2] {
     [EARLIEST, LATEST].map(|timestamp| visit.offsets(partitions, timestamp, false))
 }
 
 /// The number of offsets. Compaction and transaction markers make the records fewer.
-fn records(partitions: &Partitions, [starts, ends]: &[Numbers; 2]) -> String {
+pub(super) fn records(partitions: &Partitions, [starts, ends]: &[Numbers; 2]) -> String {
     let offsets = total(partitions, ends).zip(total(partitions, starts));
     count(offsets.map_or(-1, |(end, start)| end.saturating_sub(start)))
 }
@@ -106,6 +108,7 @@ pub(super) fn list(visit: &mut Visit, query: &Query) -> Rendered {
         div.title {
             h1 { "Topics" }
             span.muted { (plural(topics.len(), "topic")) ", " (plural(partition_count, "partition")) }
+            div.actions { (visit.action("topic/create", &[], "Create topic")) }
         }
         (visit.notices())
         (html::filter(query, "Topic name", &controls))
@@ -122,14 +125,26 @@ pub(super) fn list(visit: &mut Visit, query: &Query) -> Rendered {
 }
 
 /// The title and the tabs of a topic's pages.
-pub(super) fn heading(topic: &str, partitions: &Partitions, current: &str) -> Markup {
+pub(super) fn heading(
+    visit: &Visit,
+    topic: &str,
+    partitions: &Partitions,
+    current: &str,
+) -> Markup {
+    let actions = [
+        ("topic/produce", "Produce record"),
+        ("topic/partitions", "Add partitions"),
+        ("topic/trim", "Delete records"),
+        ("topic/delete", "Delete topic"),
+    ];
     html! {
         div.title {
             h1 { a href="/console/topics" { "Topics" } " / " (topic) }
             (health(partitions))
+            div.actions { @for (path, label) in actions { (visit.action(path, &[("topic", topic)], label)) } }
         }
         nav.tabs aria-label="Topic" {
-            @for (suffix, name) in [("", "Partitions"), ("/records", "Records"), ("/configs", "Configs")] {
+            @for (suffix, name) in [("", "Partitions"), ("/records", "Records"), ("/traffic", "Traffic"), ("/configs", "Configs")] {
                 (html::tab(&topic_path(topic, suffix), name, name == current))
             }
         }
@@ -160,16 +175,17 @@ pub(super) fn partitions(visit: &mut Visit, query: &Query, topic: &str) -> Rende
                 @for offsets in &bounds { td.number { (count(*offsets.get(place).unwrap_or(&-1))) } }
                 td.number { (format::size(sizes.get(place).copied())) }
                 @if !remote.is_empty() { td.number { (format::size(remote.get(place).copied())) } }
+                td.actions { (visit.action("reassignment/start", &[("topic", topic), ("partition", &index)], "Reassign")) }
             }
         }
     };
-    let headings =
+    let mut headings =
         with_sizes(&["Partition", "Leader", "Replicas", ">Start offset", ">End offset"], &remote);
-    let indexes = all.iter().map(|(place, _)| place.1).collect();
-    let groups = consumers::of_topic(visit, query, topic, indexes, &bounds);
+    headings.push("");
+    let groups = consumers::of_topic(visit, query, topic, &all, &bounds);
     let subjects = schemas::of_topic(visit, topic);
     let body = html! {
-        (heading(topic, &all, "Partitions"))
+        (heading(visit, topic, &all, "Partitions"))
         (visit.notices())
         dl.stats {
             (stat("Partitions", &count(all.len()), ""))
@@ -199,40 +215,14 @@ fn replica(partition: &Partition, id: i32) -> Markup {
     }
 }
 
-pub(super) fn configs(visit: &mut Visit, query: &Query, topic: &str) -> Rendered {
-    let partitions = visit.topic(topic)?;
-    let configs = visit.cluster.configs(Resource::Topic(topic)).map_err(CliError::from)?;
-    page(topic, html! { (heading(topic, &partitions, "Configs")) (config_table(query, &configs)) })
+pub(super) fn traffic(visit: &mut Visit, topic: &str) -> Rendered {
+    let (partitions, plots) = (visit.topic(topic)?, activity::of_topic(visit, topic));
+    let heading = heading(visit, topic, &partitions, "Traffic");
+    page(topic, html! { (heading) div id="live" data-refresh { (visit.notices()) (plots) } })
 }
 
-/// The configs of a topic or a broker. Those that somebody set come first.
-pub(super) fn config_table(query: &Query, configs: &Configs) -> Markup {
-    let mut configs: Vec<_> = configs.iter().filter(|(name, _)| query.matches(&[name])).collect();
-    configs.sort_by_key(|(_, config)| config.source.min(DEFAULT_SOURCE));
-    let (shown, pager) = html::paginate(query, "page", &configs);
-    let rows = html! {
-        @for (name, config) in shown {
-            tr {
-                td.wrap.mono { (escape::line(name)) }
-                td.wrap.mono {
-                    @if config.is_sensitive { i.muted { "hidden" } }
-                    @else { (escape::line(config.value.as_deref().unwrap_or(UNKNOWN))) }
-                }
-                td {
-                    @match config.source {
-                        1 => { (badge("good", "Topic")) }
-                        2 => { (badge("good", "Broker")) }
-                        3 => { (badge("good", "Cluster")) }
-                        4 => { (badge("", "Properties file")) }
-                        _ => { span.muted { "Default" } }
-                    }
-                }
-            }
-        }
-    };
-    html! {
-        (html::filter(query, "Config name", &html! {}))
-        @if shown.is_empty() { (html::no_rows(query, "No configs", "The broker reported none.")) }
-        @else { (html::table(&["Name", "Value", "Source"], &rows)) (pager) }
-    }
+pub(super) fn configs(visit: &mut Visit, query: &Query, topic: &str) -> Rendered {
+    let partitions = visit.topic(topic)?;
+    let table = configs::table(visit, query, ConfigOwner::Topic(topic))?;
+    page(topic, html! { (heading(visit, topic, &partitions, "Configs")) (table) })
 }

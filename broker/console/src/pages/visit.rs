@@ -19,6 +19,9 @@ use crate::problem::{DENIED, Problem};
 use crate::registry::Source;
 
 const REQUEST_TIMEOUT_SECONDS: u64 = 3;
+const ACTION_TIMEOUT_SECONDS: u64 = 20;
+/// How long an action retries, for example while a leader changes.
+const ACTION_PATIENCE: Duration = Duration::from_millis(900);
 /// After this time a page opens no further connection.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(10);
 const NOTICES_MAX: usize = 5;
@@ -26,7 +29,18 @@ const NOTICES_MAX: usize = 5;
 /// Numbers by partition.
 pub(super) type Numbers = BTreeMap<Place, i64>;
 
+/// What a request may do.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Mode {
+    Read,
+    /// The page also links to actions.
+    OfferActions,
+    /// The request carries out an action.
+    Act,
+}
+
 pub(crate) struct Visit {
+    pub(super) may_act: bool,
     pub(super) cluster: Cluster,
     /// The registered brokers, by id.
     pub(super) brokers: Vec<Broker>,
@@ -38,23 +52,35 @@ pub(crate) struct Visit {
 impl Visit {
     pub(crate) fn new(
         bootstrap: String,
+        mode: Mode,
         registry: Option<Source>,
         connect: impl Fn(&str) -> io::Result<UnixStream> + Send + Sync + 'static,
     ) -> Result<Self, Problem> {
-        let deadline = Instant::now() + PAGE_TIMEOUT;
+        // The user decides when to retry a page.
+        let (timeout, patience) = match mode {
+            Mode::Act => (ACTION_TIMEOUT_SECONDS, ACTION_PATIENCE),
+            Mode::Read | Mode::OfferActions => (REQUEST_TIMEOUT_SECONDS, Duration::ZERO),
+        };
+        let deadline = Instant::now() + PAGE_TIMEOUT.max(Duration::from_secs(timeout));
         let mut cluster = Cluster::connect(&Connect {
             bootstrap_server: bootstrap,
-            timeout: REQUEST_TIMEOUT_SECONDS,
+            timeout,
             client_id: "kelda-console".to_owned(),
-            // The user decides when to retry.
-            patience: Some(Duration::ZERO),
+            patience: Some(patience),
             security: Security::relayed(move |address| match Instant::now() < deadline {
                 true => connect(address),
                 false => Err(io::Error::other("the page has taken too long")),
             }),
         })?;
         let brokers = cluster.brokers()?;
-        Ok(Self { cluster, brokers, registry, failed: BTreeSet::new(), notices: Vec::new() })
+        Ok(Self {
+            may_act: mode != Mode::Read,
+            cluster,
+            brokers,
+            registry,
+            failed: BTreeSet::new(),
+            notices: Vec::new(),
+        })
     }
 
     /// The ids of the unfenced brokers.
@@ -74,6 +100,11 @@ impl Visit {
             self.note(format!("The data of broker {id} is missing: {error}"));
         }
         response.ok()
+    }
+
+    /// Sends a broker no further requests.
+    pub(super) fn skip(&mut self, id: i32) {
+        self.failed.insert(id);
     }
 
     /// Whether a broker's error code is NONE. Any other leaves a notice.

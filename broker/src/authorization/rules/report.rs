@@ -3,6 +3,7 @@
 use controller::acl::AclOperation::{Alter, Describe};
 use controller::acl::ResourceType::{Group, Topic};
 use kafka_protocol::messages::{DescribeClusterRequest, DescribeClusterResponse};
+use kelda_client::history::{COPIES_TAG, SERIES_TAG, Series, TOPICS_MAX};
 use kelda_client::report::{ACTIVITY_TAG, HEALTH_TAG, MIRROR_TAG, TIMELINE_TAG};
 use serde_json::Value;
 
@@ -15,6 +16,17 @@ pub(super) fn remove_denied(caller: &Caller<'_>, request: &mut DescribeClusterRe
         TIMELINE_TAG => {
             std::str::from_utf8(value).is_ok_and(|group| caller.allows(Describe, Group, group))
         }
+        SERIES_TAG => match serde_json::from_slice(value) {
+            Ok(Series::Brokers) => caller.allows_cluster(Describe),
+            Ok(Series::Topic(topic)) => caller.allows(Describe, Topic, &topic),
+            Ok(Series::Lag(group, topics)) => {
+                topics.len() <= TOPICS_MAX
+                    && caller.allows(Describe, Group, &group)
+                    && topics.iter().all(|topic| caller.allows(Describe, Topic, topic))
+            }
+            _ => false,
+        },
+        COPIES_TAG => caller.is_node(),
         MIRROR_TAG if caller.is_node() => true,
         // A check makes the broker log in to another cluster.
         MIRROR_TAG => {

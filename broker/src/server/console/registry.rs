@@ -12,11 +12,12 @@ use ::controller::acl::{AclOperation, ResourceType};
 use kelda_client::properties::{self, Properties};
 use kelda_client::registry::{Error, Http, Transport};
 use kelda_config::BrokerConfig;
-use kelda_schema::acl_resource;
+use kelda_schema::{Request, acl_resource};
 use protocol_compat::api_table::ListenerKind;
 use protocol_compat::frame::RequestHeader;
 use serde_json::{Value, json};
 
+use crate::api::relay::Power;
 use crate::authorization::{Caller, Origin, SCHEMA_REGISTRY_API};
 use crate::core::shared::Shared;
 use crate::net::connection::Peer;
@@ -134,18 +135,25 @@ pub(super) struct Access {
     pub(super) external: Option<Arc<External>>,
     pub(super) user: String,
     pub(super) client: SocketAddr,
+    pub(super) power: Power,
 }
 
 impl Transport for Access {
-    fn send(&self, method: &str, path: &str, _: Option<&[u8]>) -> Response {
-        if method != "GET" {
-            return Err(Error::unavailable("the console is read-only"));
+    fn send(&self, method: &str, path: &str, body: Option<&[u8]>) -> Response {
+        if method != "GET" && self.power == Power::Read {
+            return Err(Error::unavailable("only an action can change the registry"));
+        }
+        if method != "GET" && self.external.is_some() {
+            let message = "An external registry would see the broker's login and not yours. Use `kelda schema`";
+            return Ok((403, json!({"error_code": 40301, "message": message}).to_string().into()));
         }
         let stopped = || Error::unavailable("the schema registry is not running");
         let (shared, principal) =
             (self.shared.upgrade().ok_or_else(stopped)?, Principal::user(&self.user));
         let Some(external) = &self.external else {
-            return schema_registry::get(&shared, principal, self.client, path).ok_or_else(stopped);
+            let request = Request::new(method, path, body.unwrap_or_default().to_vec());
+            return schema_registry::call(&shared, principal, self.client, request)
+                .ok_or_else(stopped);
         };
         let Some(authorizer) = &shared.authorizer else { return external.get(path) };
         let header = &RequestHeader {
