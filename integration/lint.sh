@@ -2,31 +2,27 @@
 # Lints the test programs that are not Rust or shell. Add each new file here.
 set -euo pipefail
 cd "$(dirname "$0")"
-cache=${KELDA_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/kelda}
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
-ruff=$cache/ruff-0.12.0
-if [ ! -x "$ruff/bin/ruff" ]; then
-  python3 -m venv "$ruff"
-  "$ruff/bin/pip" install --quiet ruff==0.12.0
-fi
-"$ruff/bin/ruff" check --quiet --no-cache compat/python/{registry_sequences,security,serializers}.py packages/*.py
+tools=$(packages/python-tools.sh)/bin
+"$tools/ruff" check --quiet --no-cache compat/python/{registry_sequences,security,serializers}.py packages/*.py
 
-"$ruff/bin/ruff" check --quiet --no-cache ../broker/dist/testing
-"$(packages/python-tools.sh)/bin/mypy" --strict --cache-dir "$work/mypy" ../broker/dist/testing/{python,wheel.py}
+"$tools/ruff" check --quiet --no-cache ../broker/dist/testing
+"$tools/mypy" --strict --cache-dir "$work/mypy" ../broker/dist/testing/{python,wheel.py}
 
 (cd ../broker/dist/testing/node && npx --yes oxlint@1.0.0 --deny-warnings index.js index.d.ts)
 npx --yes --package typescript@5.9.3 tsc --noEmit --strict --lib es2022 ../broker/dist/testing/node/index.d.ts
 npx --yes oxlint@1.0.0 --deny-warnings oidc/server.js compat/node/serializers.js
 (cd ../broker/console && npx --yes oxlint@1.0.0 --deny-warnings assets/console.js)
+npx --yes --package typescript@5.9.3 tsc --noEmit --strict --allowJs --target es2022 --lib es2022,dom,dom.iterable ../broker/console/assets/console.js
 
 javac -Xlint:all,-path -Werror -proc:none -cp "$(kafka/kafka.sh fetch)/*" -d "$work" tests/security/tls/Reference.java apps/streams/EndToEnd.java
 javac -Xlint:all -Werror -XDignore.symbol.file --add-exports java.base/sun.security.util=ALL-UNNAMED \
   -d "$work" tests/security/tls/Chains.java
 ./java.sh avro com.sun.tools.javac.Main -Xlint:all,-path -Werror -proc:none -d "$work" apps/avro/Reference.java
 
-"$ruff/bin/ruff" check --quiet --no-cache apps/*.py apps/*/*.py
+"$tools/ruff" check --quiet --no-cache apps/*.py apps/*/*.py
 (cd .. && git ls-files -z '*.md' | xargs -0 python3 integration/packages/links.py)
 
 # go vet takes whole packages, so only its findings in these files count.

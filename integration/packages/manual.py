@@ -2,6 +2,7 @@
 
 The `sh` blocks of the pages run in order in one shell. A block in another language that begins with
 its file name is saved. The lines of a `text` block must be in the output of the `sh` block before it.
+A broker in the foreground gets a terminal of its own, and replaces the previous one.
 """
 
 import re
@@ -11,16 +12,27 @@ import sys
 from collections import Counter
 from pathlib import Path
 
-BLOCK = re.compile(r"(?ms)^(<!-- The tests install[^\n]*\n)?```(\w+)\n(.*?)^```$")
+BLOCK = re.compile(r"(?ms)^(<!-- The tests (?:install|skip)[^\n]*\n)?```(\w+)\n(.*?)^```$")
 FILE_NAME = re.compile(r"(?:#|//) ([\w.]+\.\w+)\n")
+FOREGROUND = re.compile(r"(?m)^((?:\w+=\S+ )*(?:make run|kelda serve)[^#&\\\n]*)(?:#.*)?$")
+# These take many minutes, and have make targets or a test of their own.
+ELSEWHERE = re.compile(r"(?m)^(?:make dist|make test|docker compose)\b.*$")
+PREAMBLE = """set -eo pipefail
+in_terminal() {
+  if [ -n "${terminal:-}" ]; then kill "$terminal"; wait "$terminal" || true; fi
+  env "$@" >&2 &
+  terminal=$!
+  until "$KELDA_BIN" health 2> /dev/null; do kill -0 "$terminal"; sleep 0.1; done
+}"""
 
 
 def follow(text: str) -> list[str]:
     """Returns the expected lines that are missing. Raises an error if a command fails."""
-    script, expected = ["set -eo pipefail"], {}
+    script, expected = [PREAMBLE], {}
     for is_skipped, language, body in BLOCK.findall(text):
         if language == "sh" and not is_skipped:
-            script.append(f"{{\n{body}}} > output-{len(script)}")
+            commands = ELSEWHERE.sub(":", FOREGROUND.sub(r"in_terminal \1", body))
+            script.append(f"{{\n{commands}}} > output-{len(script)}")
             output = Path(f"output-{len(script) - 1}")
         elif language == "text":
             expected[output] = Counter(body.splitlines())

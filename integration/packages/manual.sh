@@ -1,6 +1,8 @@
 #!/usr/bin/env bash
 # Runs the examples of the manual with $KELDA_BIN, in an empty directory and on a network of their own.
 #
+#   manual.sh readme                 the README, with `make run` on a finished build
+#   manual.sh quick-starts           the first steps of security, tiered storage and the registry
 #   manual.sh tutorial               the tutorial
 #   manual.sh guides                 the guides for application developers
 #   manual.sh test-broker DIRECTORY  the wheel and the npm package that `make dist` wrote to DIRECTORY
@@ -28,8 +30,32 @@ link_programs() {
   jars=$("$here/../kafka/kafka.sh" fetch)
   ln -s "$jars"/{kafka-clients,slf4j-api}-[0-9]*.jar libs
   ln -s "$KELDA_BIN" bin/kelda
-  ln -s kelda bin/kafka-configs
   export JAVA_TOOL_OPTIONS='-XX:TieredStopAtLevel=1 -XX:+UseSerialGC'
+}
+
+# section PAGE HEADING: from that heading up to the next one
+section() { awk -v start="$2" '/^#+ / && !in_block { is_wanted = $0 == start } /^```/ { in_block = !in_block } is_wanted' "$docs/$1"; }
+
+readme() {
+  ln -s "$docs"/../{Makefile,integration} .
+  mkdir -p target/quick
+  ln -s "$KELDA_BIN" target/quick/kelda
+  unset CARGO_TARGET_DIR MAKEFLAGS MAKELEVEL
+  CARGO=true follow "$docs/../README.md"
+}
+
+quick_starts() {
+  link_programs
+  mkdir security tiered schemas
+  section security.md '## Quick start' > security/page.md
+  section tiered-storage.md '## First steps' > tiered/page.md
+  # The page begins with the setting for a running broker.
+  # shellcheck disable=SC2016 # The backticks are Markdown.
+  printf '```sh\n%s\n```\n' "kelda serve --override $(section schema-registry.md '# Schema registry' | grep '^kelda\.schema')" > schemas/page.md
+  section schema-registry.md '# Schema registry' >> schemas/page.md
+  for page in security tiered schemas; do
+    (cd "$page" && follow page.md)
+  done
 }
 
 guides() {
@@ -55,8 +81,10 @@ test_broker() {
 
 case ${1:-} in
   tutorial) link_programs; follow "$docs/tutorial.md" ;;
+  readme) readme ;;
+  quick-starts) quick_starts ;;
   guides) guides ;;
   test-broker) test_broker "$2" ;;
-  *) echo "usage: manual.sh tutorial|guides, or manual.sh test-broker DIRECTORY" >&2; exit 2 ;;
+  *) echo "usage: manual.sh readme|quick-starts|tutorial|guides, or manual.sh test-broker DIRECTORY" >&2; exit 2 ;;
 esac
 echo "manual.sh: $1 passed"

@@ -82,6 +82,16 @@ mod manual {
     }
 
     #[test]
+    fn the_readme_runs_as_written() -> Result<()> {
+        follow("readme")
+    }
+
+    #[test]
+    fn the_quick_starts_run_as_written() -> Result<()> {
+        follow("quick-starts")
+    }
+
+    #[test]
     fn the_tutorial_runs_as_written() -> Result<()> {
         follow("tutorial")
     }
