@@ -62,17 +62,15 @@ fn page(
     has_latency: bool,
 ) -> String {
     let arguments: Vec<_> = crate::arguments().collect();
-    let mut text = format!(
-        "# Benchmark results\n\n`make bench BENCH='{}'` generated this page. Values are medians of \
-         {rounds} round(s), except for what `--once` names. The [method](method.md) explains the workloads.\n\n\
+    let mut text = String::from(
+        "# Benchmark results\n\nThe [method](method.md) explains the workloads, and the last section has the \
+         run's command.\n\n\
          **Kelda syncs to disk before it acknowledges `acks=all`, and Kafka by default does not.** \
          Each ratio is to Kafka's defaults in the same run. Above 1 is better; losses are bold.\n\n",
-        arguments.join(" "),
     );
     if options.is_quick {
         text += "**A quick run**: Kafka was not warmed up, so the ratios are only indicative.\n\n";
     }
-    let _ = writeln!(text, "Machine: {}.\n", limits.summary());
     if has_latency {
         text += "## Latency\n\n![p99 latency against the offered rate](latency.svg)\n\n";
     }
@@ -91,7 +89,14 @@ fn page(
             let _ = write!(text, "\n## {heading}\n\n{body}");
         }
     }
-    text + "\n![Ratios to Apache Kafka](ratios.svg)\n\n[results.json](results.json) has every round.\n"
+    let rounds = if rounds == 1 { "one round".to_owned() } else { format!("{rounds} rounds") };
+    format!(
+        "{text}\n![Ratios to Apache Kafka](ratios.svg)\n\n## The run\n\n\
+         `make bench BENCH='{}'` generated this page. Values are medians of {rounds}, except for what \
+         `--once` names. [results.json](results.json) has every round.\n\nMachine: {}.\n",
+        arguments.join(" "),
+        limits.summary(),
+    )
 }
 
 fn cell(results: &Results, kind: Kind, metric: &Metric) -> Option<String> {
