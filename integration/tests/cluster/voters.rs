@@ -250,8 +250,8 @@ fn kelda_cluster_removes_and_adds_a_controller_and_keeps_a_majority() -> anyhow:
     };
     fails("remove-controller 7 --execute", "not a voter")?;
     cluster.node(2).kill();
-    let refuses = || fails("remove-controller 3", "no majority");
-    eventually(refuses)?;
+    // The last fetch of node 2 is still recent.
+    fails("remove-controller 3 --execute", "no majority")?;
     kelda("remove-controller 2 --execute")?;
     cluster.voters(|voters| voters.keys().eq(&[1, 3]));
     cluster.node(2).set("controller.quorum.auto.join.enable", "false");

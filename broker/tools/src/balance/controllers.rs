@@ -6,6 +6,7 @@ use clap::Args;
 use kelda_client::connect::ConnectArgs;
 use kelda_client::refusal::check;
 use kelda_client::{CliError, membership};
+use protocol_compat::ErrorCode;
 
 use super::print::Report;
 use super::session::Session;
@@ -36,12 +37,19 @@ impl AddController {
         let config = node_config::load(Some(&self.file), &[])?;
         let (directory, endpoints) = new_node::own_place(&config).ok_or_else(|| {
             CliError::Failed(
-                "cannot read meta.properties: start the controller first, and run this as its user"
+                "cannot read meta.properties in the metadata log directory: start the controller \
+                 first, and run this as its user and in its working directory"
                     .to_owned(),
             )
         })?;
         let request = membership::add(config.node_id, directory, &endpoints);
         let response = self.connect.load()?.client()?.call(&request)?;
+        if response.error_code == ErrorCode::DuplicateVoter.code() {
+            return Err(CliError::Failed(format!(
+                "node {} is already a voter. After a change of its disk, remove it first",
+                config.node_id
+            )));
+        }
         check(response.error_code, response.error_message.as_deref())?;
         say!("Added voter {}.", config.node_id);
         Ok(())

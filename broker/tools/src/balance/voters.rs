@@ -1,7 +1,9 @@
 //! What a decommission does with brokers that are also voters of the metadata quorum.
 
+use std::time::{Duration, Instant};
+
 use kafka_protocol::messages::RemoveRaftVoterRequest;
-use kelda_client::admin::QuorumMember;
+use kelda_client::admin::{Quorum, QuorumMember};
 use kelda_client::connect::Failure;
 use kelda_client::refusal::check;
 use kelda_client::{CliError, membership};
@@ -14,6 +16,9 @@ use super::session::Session;
 
 /// A voter that has not fetched for this long counts as down.
 const SILENCE_MAX_MS: i64 = 5_000;
+/// A running voter fetches several times in this period.
+const FETCH_WAIT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The leaving brokers that are voters.
 pub(super) struct Voters {
@@ -52,8 +57,11 @@ pub(super) fn plan(
             None => voters.kept.push(id),
         }
     }
-    let up = staying.iter().filter(|voter| is_up(voter)).count();
-    if !voters.removed.is_empty() && up * 2 <= staying.len() {
+    if voters.removed.is_empty() {
+        return Ok(voters);
+    }
+    let up = count_running(session, &quorum, leaving)?;
+    if up * 2 <= staying.len() {
         return Err(CliError::Failed(format!(
             "cannot {action}: the metadata quorum would have no majority, with {up} of {} \
              remaining voters running; start or add a controller first",
@@ -61,6 +69,30 @@ pub(super) fn plan(
         )));
     }
     Ok(voters)
+}
+
+/// The remaining voters that fetch after `first` was described. A recent fetch proves nothing,
+/// because a voter may have died since. The wait ends as soon as they are a majority.
+fn count_running(
+    session: &mut Session,
+    first: &Quorum,
+    leaving: &[i32],
+) -> Result<usize, CliError> {
+    let (began, mut before) = (Instant::now(), first.clone());
+    loop {
+        let now = session.persist(|admin| Ok(admin.quorum()?))?;
+        if now.epoch != before.epoch {
+            before.clone_from(&now);
+        }
+        let passed_ms = now.now_ms.zip(before.now_ms).map_or(0, |(now, before)| now - before);
+        let staying = || now.voters.iter().filter(|it| !leaving.contains(&it.id));
+        let has_fetched = |it: &QuorumMember| it.last_fetch_ms_ago.is_some_and(|ms| ms < passed_ms);
+        let running = staying().filter(|it| it.id == now.leader || has_fetched(it)).count();
+        if running * 2 > staying().count() || began.elapsed() >= FETCH_WAIT {
+            return Ok(running);
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
 }
 
 impl Voters {
@@ -96,12 +128,18 @@ impl Voters {
                 .with_cluster_id(None)
                 .with_voter_id(id)
                 .with_voter_directory_id(directory);
-            session.persist(|admin| {
+            let removal = session.persist(|admin| {
                 let response = admin.call_any(&request)?;
                 if response.error_code != ErrorCode::VoterNotFound.code() {
                     check(response.error_code, response.error_message.as_deref())?;
                 }
                 Ok(())
+            });
+            removal.map_err(|error| match error {
+                CliError::TimedOut(reason) => CliError::TimedOut(format!(
+                    "{reason}; the removal of voter {id} may still take effect"
+                )),
+                other => other,
             })?;
             report.item("removed_voters", json!(id), &format!("Removed voter {id}."));
         }
