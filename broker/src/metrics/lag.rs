@@ -78,9 +78,12 @@ pub(super) async fn measure(
 /// however many groups and partitions there are.
 pub(super) async fn sample(shared: &Arc<Shared>, groups_max: usize) -> Lags {
     let cores = Vec::from_iter(shared.placement.cores());
-    let jobs = cores.iter().map(|id| (*id, SAMPLE_WORK / cores.len()));
+    let jobs = cores.iter().map(|id| (*id, (SAMPLE_WORK / 2 / cores.len()).max(SAMPLE_OFFSETS)));
     let listed = ask_cores(shared, Vec::from_iter(jobs), |core, work| async move {
-        groups_of(&core, work).await
+        // Empty groups must not use up the work before those with members are listed.
+        let mut groups = groups_of(&core, work, |members| members > 0).await;
+        groups.extend(groups_of(&core, work, |members| members == 0).await);
+        groups
     });
     let mut listed = Vec::from_iter(listed.await.into_iter().flatten());
     listed.sort_unstable_by(|(a, _), (b, _)| (a.members == 0, &a.id).cmp(&(b.members == 0, &b.id)));

@@ -139,17 +139,21 @@ pub(super) async fn end_step(work: &mut usize) {
     }
 }
 
-/// The groups of a core, in short steps, until they amount to `work_max` entries.
+/// The groups of a core, in short steps, until they amount to `work_max` entries. `is_wanted`
+/// selects them by their number of members.
 pub(super) async fn groups_of(
     core: &Rc<Core>,
     mut work_max: usize,
+    is_wanted: fn(usize) -> bool,
 ) -> Vec<(GroupView, GroupSource)> {
     let (mut groups, mut work) = (Vec::new(), 0);
     for shard in core.coordinators.partitions() {
         let mut last: Option<Arc<str>> = None;
         while work_max > 0
-            && let Some((group, offsets)) =
-                core.coordinators.read(shard, |it| it.summaries(last.as_deref()).next()).flatten()
+            && let Some((group, offsets)) = core
+                .coordinators
+                .read(shard, |it| it.summaries_if(last.as_deref(), is_wanted).next())
+                .flatten()
         {
             last = Some(Arc::clone(&group.id));
             let entries = GROUP_ENTRIES + group.members + offsets;
@@ -247,7 +251,7 @@ impl View {
             work += part.states.iter().sum::<usize>();
             end_step(&mut work).await;
         }
-        (view, groups_of(core, usize::MAX).await)
+        (view, groups_of(core, usize::MAX, |_| true).await)
     }
 
     /// Everything but partitions, groups and transactions.

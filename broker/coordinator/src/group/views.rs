@@ -16,8 +16,18 @@ impl GroupShard {
 
     /// The groups whose ids follow `after`, each without its offsets but with their number.
     pub fn summaries(&self, after: Option<&str>) -> impl Iterator<Item = (GroupView, usize)> {
+        self.summaries_if(after, |_| true)
+    }
+
+    /// As [`Self::summaries`], for the groups whose number of members is wanted.
+    pub fn summaries_if(
+        &self,
+        after: Option<&str>,
+        is_wanted: fn(usize) -> bool,
+    ) -> impl Iterator<Item = (GroupView, usize)> {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-        self.groups.range::<str, _>((from, Bound::Unbounded)).map(|(id, group)| {
+        let groups = self.groups.range::<str, _>((from, Bound::Unbounded));
+        groups.filter(move |(_, group)| is_wanted(group.member_count())).map(|(id, group)| {
             let view = GroupView {
                 id: Arc::clone(id),
                 kind: group.kind(),
