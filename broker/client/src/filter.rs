@@ -119,6 +119,22 @@ impl Filter {
         !self.alternatives.is_empty()
     }
 
+    /// A warning about an operand that is compared as text, but was probably not meant so.
+    #[must_use]
+    pub fn doubt(&self) -> Option<String> {
+        self.alternatives.iter().flatten().find_map(|it| {
+            let (text, digits) = (&it.operand, it.operand.replace(',', ""));
+            if text.starts_with(['“', '„', '‘']) {
+                Some(format!(
+                    "the quotes are part of the text {text:.40}; use straight double quotes"
+                ))
+            } else {
+                (it.is_string && text.contains(',') && number(&digits).is_some())
+                    .then(|| format!("{text:.40} is compared as text; a number has no comma"))
+            }
+        })
+    }
+
     /// `decode` is called at most once for each side, and only if the result depends on it.
     pub fn matches<'a>(
         &self,

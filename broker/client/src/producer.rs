@@ -50,6 +50,14 @@ pub struct Record {
     timestamp: Option<i64>,
 }
 
+impl Record {
+    /// The key, the value and the headers.
+    #[must_use]
+    pub fn line(&self) -> &Line {
+        &self.line
+    }
+}
+
 impl Line {
     /// [`Options::partition`] overrides `partition`. The default timestamp is the time of sending.
     pub fn at(self, partition: Option<i32>, timestamp: Option<i64>) -> Record {

@@ -47,10 +47,10 @@ pub fn parse_bytes(text: &str) -> Option<u64> {
     let number = lower.strip_suffix(unit)?;
     let power = match unit.trim_start() {
         "" | "b" => 0,
-        "k" | "kb" | "kib" => 10,
-        "m" | "mb" | "mib" => 20,
-        "g" | "gb" | "gib" => 30,
-        "t" | "tb" | "tib" => 40,
+        "k" | "kb" | "ki" | "kib" => 10,
+        "m" | "mb" | "mi" | "mib" => 20,
+        "g" | "gb" | "gi" | "gib" => 30,
+        "t" | "tb" | "ti" | "tib" => 40,
         _ => return None,
     };
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
@@ -95,6 +95,36 @@ pub fn plain<'a>(name: &str, value: &'a str) -> Result<Cow<'a, str>, String> {
         }
     };
     Ok(number?.to_string().into())
+}
+
+/// As [`plain`], and refuses a number whose unit was probably forgotten, such as `retention.ms=7`.
+///
+/// # Errors
+/// Those of [`plain`], and a number so small that it would delete a topic's records or stop a client.
+pub fn deliberate<'a>(name: &str, value: &'a str) -> Result<Cow<'a, str>, String> {
+    let deletes = is_retention(name) && !name.contains("local.");
+    let (least, unit, example) = match unit_of(name) {
+        Some(Unit::Time(1)) if deletes => (60_000, "ms", "d"),
+        Some(Unit::Bytes) if deletes => (1 << 20, "B", "GiB"),
+        Some(Unit::BytesPerSecond) => (1 << 10, "B", "MiB"),
+        _ => return plain(name, value),
+    };
+    match value.trim().parse::<u64>() {
+        Ok(number) if (1..least).contains(&number) => Err(format!(
+            "{name}={number} means {number} {unit}; add the unit, as in {number}{unit} or {number}{example}"
+        )),
+        _ => plain(name, value),
+    }
+}
+
+/// The value of the config `from` in the unit of its synonym `to`.
+pub(crate) fn converted(from: &str, to: &str, value: &str) -> String {
+    match (unit_of(from), unit_of(to), value.parse::<u64>()) {
+        (Some(Unit::Time(from)), Some(Unit::Time(to)), Ok(number)) => {
+            (number.saturating_mul(from) / to).to_string()
+        }
+        _ => value.to_owned(),
+    }
 }
 
 /// The value with its unit, such as `7 d`, if it has one and that is easier to read.
@@ -162,6 +192,22 @@ mod tests {
             ("retention.bytes", "99999999999T"),
         ] {
             assert!(plain(name, value).is_err(), "{name}={value}");
+        }
+    }
+
+    #[test]
+    fn a_forgotten_unit_is_refused_where_it_does_harm() {
+        for name in ["retention.ms", "log.retention.bytes", "consumer_byte_rate"] {
+            assert!(deliberate(name, "7").is_err(), "{name}");
+            assert_eq!(deliberate(name, "86400000").as_deref(), Ok("86400000"));
+        }
+        for (name, value) in [
+            ("retention.ms", "7ms"),
+            ("log.retention.hours", "7"),
+            ("local.retention.ms", "7"),
+            ("delete.retention.ms", "7"),
+        ] {
+            assert_eq!(deliberate(name, value).as_deref(), Ok("7"), "{name}");
         }
     }
 

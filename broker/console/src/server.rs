@@ -25,6 +25,8 @@ use crate::threads::Threads;
 use crate::{Backend, Logins, Settings, Visitor, login};
 
 const PAGES_MAX: usize = 4;
+/// Actions have their own threads, because they wait long for a quorum that is down.
+const ACTIONS_MAX: usize = 3;
 const LOGINS_MAX: usize = 3;
 /// How long a request waits for a thread.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -60,13 +62,14 @@ struct Console {
     settings: Settings,
     sessions: Mutex<Sessions>,
     pages: Threads,
+    actions: Threads,
     logins: Threads,
 }
 
 /// The routes under `/console`.
 pub fn routes(backend: Arc<dyn Backend>, settings: Settings) -> Router {
-    let (pages, logins) = (Threads::new(PAGES_MAX), Threads::new(LOGINS_MAX));
-    let console = Console { backend, settings, sessions: Mutex::default(), pages, logins };
+    let [pages, actions, logins] = [PAGES_MAX, ACTIONS_MAX, LOGINS_MAX].map(Threads::new);
+    let console = Console { backend, settings, sessions: Mutex::default(), pages, actions, logins };
     let paths = ["/console", "/console/", "/console/{*rest}"].into_iter();
     paths
         .fold(Router::new(), |all, path| all.route(path, any(handle)))
@@ -263,6 +266,6 @@ impl Console {
                 }
             })
         };
-        on_thread(&self.pages, owner, job).await?
+        on_thread(if mode == Mode::Act { &self.actions } else { &self.pages }, owner, job).await?
     }
 }

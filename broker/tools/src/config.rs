@@ -28,7 +28,7 @@ pub struct Configs {
 #[derive(Debug, Subcommand)]
 enum Action {
     /// List the configs that differ from their defaults, or those whose name contains a text.
-    #[command(visible_alias = "describe")]
+    #[command(visible_aliases = ["describe", "get"])]
     List {
         #[command(flatten)]
         owner: Owner,
@@ -126,7 +126,11 @@ pub(crate) fn split(item: &str) -> Result<(&str, &str), String> {
 pub(crate) fn pairs(given: &[String]) -> Result<Vec<(String, String)>, CliError> {
     let pair = |item: &String| {
         let (name, value) = split(item)?;
-        Ok((name.to_owned(), units::plain(name, value)?.into_owned()))
+        let plain = units::plain(name, value)?.into_owned();
+        if let Err(doubt) = units::deliberate(name, value) {
+            eprintln!("warning: {}", escape::line(&doubt));
+        }
+        Ok((name.to_owned(), plain))
     };
     given.iter().map(pair).collect::<Result<_, String>>().map_err(CliError::Usage)
 }
@@ -150,7 +154,11 @@ impl Configs {
             Action::Set { owner, configs, file, mode } => {
                 let read = file.as_deref().map(properties::read).transpose()?.unwrap_or_default();
                 let read = read.iter().map(|(name, value)| format!("{name}={value}"));
-                let pairs = pairs(&Vec::from_iter(read.chain(configs.iter().cloned())))?;
+                let given = Vec::from_iter(read.chain(configs.iter().cloned()));
+                for (name, value) in given.iter().filter_map(|it| split(it).ok()) {
+                    units::deliberate(name, value).map_err(CliError::Usage)?;
+                }
+                let pairs = pairs(&given)?;
                 let changes = pairs.into_iter().map(|(name, value)| (name, Some(value)));
                 change(&mut connect()?, owner.get(), &Vec::from_iter(changes), mode)
             }

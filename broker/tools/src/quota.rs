@@ -109,6 +109,11 @@ impl Quotas {
                     ));
                 }
                 quotas::alter(&mut connect()?, &entity, &changes, *dry_run)?;
+                if entity.names().contains(&Some("default")) {
+                    eprintln!(
+                        "kelda: `default` is an ordinary name; see --default-user and --default-client"
+                    );
+                }
                 let would = if *dry_run { "would " } else { "" };
                 for (name, value) in changes {
                     let value = with_unit(name, &value.unwrap_or_default().to_string());

@@ -388,6 +388,9 @@ fn print(
     for partition in &topic.partitions {
         let place = (name(topic).to_owned(), partition.partition_index);
         let sizes = sizes.get(&place).map(|it| {
+            if usage.is_some() && it.remote.is_none() {
+                return format!("  size {}", HumanBytes(it.local));
+            }
             let remote = it.remote.map_or_else(|| "-".to_owned(), |it| HumanBytes(it).to_string());
             format!("  local {}  remote {remote}", HumanBytes(it.local))
         });

@@ -62,7 +62,7 @@ const CASES: &[Case] = &[
         ["User:carol", "applies at once"], "DeleteAcls", ["/acls", "-User:carol"]),
     Case("user/create", &[("user", "carol"), ("password", "first"), ("repeated", "first")], AT_ONCE,
         "AlterUserScramCredentials", ["/users", "+carol"]),
-    Case("user/password?user=carol", &[("password", "second"), ("repeated", "second")], AT_ONCE,
+    Case("user/password?user=carol", &[("password", "second"), ("repeated", "second"), ("confirm", "carol")], AT_ONCE,
         "AlterUserScramCredentials", ["login as carol", "+second"]),
     Case("user/delete?user=carol", &[], ["carol", "no longer log in"], "AlterUserScramCredentials", ["/users", "-carol"]),
     Case("quota/set", &[("new_user", "<default>"), ("value", "10MiB")], AT_ONCE, "AlterClientQuotas", ["/quotas", "+10485760"]),
@@ -243,6 +243,8 @@ fn a_confirmation_does_only_what_its_preview_showed() -> Result<()> {
     kelda("produce t", b"a\nb\n")?;
     let (trim, delete) =
         (confirmation("topic/trim", "topic=t&way=all")?, confirmation("topic/delete", "topic=t")?);
+    kelda("consume t -e -g t", b"")?;
+    let reset = confirmation("group/reset", "group=t&topic=t&way=latest")?;
     kelda("produce t", b"later\n")?;
     // A link cannot confirm, and a browser elsewhere has no actions.
     contains_all(
@@ -255,7 +257,9 @@ fn a_confirmation_does_only_what_its_preview_showed() -> Result<()> {
 
     kelda("topic delete t", b"")?;
     kelda("produce t", b"new\n")?;
-    for (path, body) in [("topic/trim", &trim), ("topic/delete", &delete)] {
+    kelda("consume t -e -g t", b"")?;
+    for (path, body) in [("topic/trim", &trim), ("topic/delete", &delete), ("group/reset", &reset)]
+    {
         let (status, body) = send(path, body)?;
         assert_eq!(status, 409, "{body}");
         contains_all(&body, &["no longer the one that you saw"])?;
@@ -277,6 +281,10 @@ fn invalid_input_returns_to_its_form_and_changes_nothing() -> Result<()> {
         ("topic/create", "name=t", "TOPIC_ALREADY_EXISTS"),
         ("topic/create", "name=u&partitions=-1", "needs a number"),
         ("topic/create", "name=u&retention.ms=6m", "for months"),
+        ("topic/create", "name=u&retention.ms=7", "add the unit"),
+        ("config", "topic=t&name=retention.bytes&value=10", "add the unit"),
+        ("quota/set", "new_user=u&new_quota=producer_byte_rate&value=10", "add the unit"),
+        ("topic/trim", "topic=__consumer_offsets&way=all", "system topic"),
         ("topic/create", "name=u&configs=retention", "NAME=VALUE"),
         ("topic/partitions", "topic=t&count=1", "INVALID_PARTITIONS"),
         ("topic/trim", "topic=t&way=offset&at=5", "ends at offset 1"),
@@ -297,5 +305,33 @@ fn invalid_input_returns_to_its_form_and_changes_nothing() -> Result<()> {
     }
     assert_eq!(kelda("topic list --exclude-internal", b"")?, b"t\n");
     assert_eq!(kelda("consume t -e", b"")?, b"a\n");
+    Ok(())
+}
+
+#[test]
+fn a_preview_names_the_inherited_value_and_who_loses_access() -> Result<()> {
+    let mut node = Node::new(1, &Pki::new()?, &["PLAINTEXT", "CONTROLLER"])?;
+    node.set(&[
+        ("kelda.console.actions", "loopback"),
+        ("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer"),
+        ("allow.everyone.if.no.acl.found", "true"),
+        ("super.users", "User:ANONYMOUS"),
+    ]);
+    node.start()?;
+    let kelda = |words: &str| run(&format!("kelda {words} -b {}", node.address("PLAINTEXT")), b"");
+    kelda("topic create t -c retention.ms=forever")?;
+    kelda("config set --broker 1 log.cleaner.backoff.ms=90s")?;
+    kelda("config set --cluster log.cleaner.backoff.ms=30s")?;
+    let acl = "type=TOPIC&permission=ALLOW&READ=on&resource=t&principal";
+    for (path, body, shown) in [
+        ("config", "topic=t&name=retention.ms&reset=on", "7 d"),
+        ("config", "broker=1&scope=cluster&name=log.cleaner.backoff.ms&value=1s", "30 s"),
+        ("acl/create", &format!("{acl}=carol"), "locks out all other"),
+        ("acl/create", &format!("{acl}=*"), "allows every client"),
+    ] {
+        eventually(|| {
+            contains_all(&post(&node, path, body, ("Accept", "*/*"))?.1, &[shown, "To confirm"])
+        })?;
+    }
     Ok(())
 }

@@ -108,6 +108,12 @@ fn configs_take_units_and_a_slip_changes_nothing() -> Result<()> {
     }
     shell.says(2, &format!("topic alter {topic} -c retention.ms=6m"), "for months")?;
     shell.says(1, &format!("topic alter {topic} -c retention.ms=1d -p 1"), "INVALID_PARTITIONS")?;
+    shell.says(2, &format!("config set -t {topic} retention.ms=7"), "add the unit")?;
+    shell.says(
+        2,
+        &format!("config set -t {topic} log.retention.ms=7d"),
+        "nearest: retention.ms",
+    )?;
     shell.says(3, "config list --topic absent", "not found")?;
     assert_eq!(
         shell.json(&format!("topic describe {topic}"))?[0]["configs"],
@@ -128,6 +134,7 @@ fn quotas_are_set_listed_and_removed() -> Result<()> {
     shell.run("quota set --ip 192.0.2.1 connection_creation_rate=5", "")?;
     shell.says(2, "quota set -u alice producer_bytes_rate=1", "expected producer_byte_rate")?;
     shell.says(2, "quota set -u alice producer_byte_rate=0", "positive")?;
+    shell.says(2, "quota set -u * producer_byte_rate=1MiB", "no wildcard")?;
     let of_address = json!({"user": null, "client_id": null, "ip": "192.0.2.1", "quotas": {"connection_creation_rate": 5.0}});
     let of_user = json!({"user": "alice", "client_id": "<default>", "ip": null, "quotas": {"producer_byte_rate": 1048576.0}});
     let is = |expected: Value| {
@@ -180,7 +187,33 @@ fn a_trim_shows_its_effect_first_and_listings_show_the_rest() -> Result<()> {
     ensure!(listed["local_bytes"].as_u64() > Some(0), "{listed}");
     let compacted = shell.topic("-c cleanup.policy=compact")?;
     shell.run(&format!("produce {compacted} -k key"), "value\n")?;
-    shell.says(1, &format!("topic trim {compacted} --all --execute"), "cleanup.policy")
+    shell.says(2, &format!("topic trim {compacted} --all"), "cleanup.policy")
+}
+
+/// Kafka reports an unreadable batch with an error code that is not retriable.
+#[cfg(feature = "kafka")]
+#[test]
+fn a_failed_search_by_time_deletes_and_skips_nothing() -> Result<()> {
+    use std::os::unix::fs::FileExt;
+    const BATCH_HEADER_BYTES: u64 = 61;
+    let broker = Broker::start_kind(Kind::Kafka, &[]);
+    let shell = Shell::of(&broker.address())?;
+    let topic = shell.topic("-p 1")?;
+    shell.run(&format!("produce {topic} --compression gzip"), "new\n")?;
+    let segment = broker.data().join(format!("{topic}-0/{:020}.log", 0));
+    fs::File::options().write(true).open(segment)?.write_all_at(&[0; 4], BATCH_HEADER_BYTES)?;
+    shell.says(
+        1,
+        &format!("topic trim {topic} --before 30d --execute"),
+        "search by time failed",
+    )?;
+    let reset = format!("group reset g -t {topic} --to-datetime 2026-01-01T00:00:00 --execute");
+    shell.says(1, &reset, "search by time failed")?;
+    assert_eq!(
+        shell.json(&format!("topic describe {topic} --long"))?[0]["partitions"][0]["start_offset"],
+        0
+    );
+    Ok(())
 }
 
 #[test]
@@ -203,6 +236,8 @@ fn consume_filters_like_the_console_and_counts_only_what_it_prints() -> Result<(
             "{options}"
         );
     }
+    shell.says(0, &format!("consume {topic} -e -w value.n<1,000"), "a number has no comma")?;
+    shell.says(0, &format!("consume {topic} -e -w value.m>0"), "matched none of 4 records")?;
     shell.says(2, &format!("consume {topic} -w n=1"), "needs `key` or `value`")
 }
 
@@ -219,6 +254,14 @@ fn produce_checks_its_files_before_it_creates_or_sends_anything() -> Result<()> 
     shell.says(1, &format!("produce {topic} /dev/zero"), "exceeds 256 MiB")?;
     shell.says(0, &format!("produce {topic} a.jsonl"), "pass --lines")?;
     shell.says(0, &format!("produce {topic} --lines a.jsonl"), "produced 2 records")?;
+    let strict = shell.topic("-c cleanup.policy=compact -c max.message.bytes=1KiB")?;
+    for (last, reason) in
+        [("no key", "needs a key"), (&format!("k:{:2000}", ""), "max.message.bytes")]
+    {
+        shell.write("lines", format!("k:first\n{last}\n"))?;
+        shell.says(1, &format!("produce {strict} -K : --lines lines"), reason)?;
+    }
+    assert_eq!(shell.run(&format!("consume {strict} -e"), "")?, "");
 
     let export = |partition: fn(u32) -> u32| {
         String::from_iter((0..20).map(|key| {
@@ -351,18 +394,19 @@ fn an_election_needs_execute_and_leaves_alone_what_needs_none() -> Result<()> {
     let addresses = [1, 2, 3].map(|id| cluster.node(id).address());
     let (shell, router) = (Shell::of(&addresses[0])?, Router::new(addresses.into()));
     retry_write(|| router.create("t", &[&[2, 3, 1]], &[("min.insync.replicas", "1")]))?;
-    let leads = |id: i32| {
+    let leads = |ids: &[i32]| {
         eventually(|| {
-            (router.partition("t", 0)?.leader_id.0 == id).then_some(()).context("another leader")
+            let leader = router.partition("t", 0)?.leader_id.0;
+            ids.contains(&leader).then_some(()).context(leader)
         })
     };
     shell.says(0, "topic elect-leader t --unclean --execute", "has a leader")?;
     cluster.node(2).stop();
-    leads(3)?;
+    leads(&[1, 3])?;
     cluster.node(2).start_again();
     cluster.await_in_sync("t");
     shell.says(0, "topic elect-leader t", "add --execute")?;
-    leads(3)?;
+    leads(&[1, 3])?;
     shell.says(0, "topic elect-leader t --execute", "elected")?;
-    leads(2)
+    leads(&[2])
 }

@@ -19,6 +19,7 @@ use protocol_compat::ErrorCode;
 use super::{Broker, Cluster};
 use crate::client::{ClientError, text};
 use crate::refusal::{Refusal, check};
+use crate::units;
 
 /// The `config_operation` that removes a config.
 const DELETE: i8 = 1;
@@ -60,6 +61,8 @@ pub struct ConfigEntry {
     pub config: Config,
     /// Whether the value is set on the owner itself.
     pub is_own: bool,
+    /// The value that applies without the owner's own, if the broker reports one.
+    pub inherited: Option<String>,
     /// Whether a change needs a restart.
     pub is_read_only: bool,
     /// The broker's description, which may be empty.
@@ -164,7 +167,12 @@ impl ConfigOwner<'_> {
         if known.contains(&name) || (is_broker && definition::find_prefixed(name).is_some()) {
             return Ok(());
         }
-        let near = nearest(name, known.into_iter()).map(|near| format!("; nearest: {near}"));
+        // A broker's default for a topic config has the prefix `log.`.
+        let is_twin = |it: &&str| {
+            it.strip_prefix("log.") == Some(name) || name.strip_prefix("log.") == Some(it)
+        };
+        let near = known.iter().copied().find(is_twin).or_else(|| nearest(name, known.into_iter()));
+        let near = near.map(|near| format!("; nearest: {near}"));
         Err(format!("{name:.100} is not a config of {self}{}", near.unwrap_or_default()))
     }
 
@@ -218,11 +226,18 @@ impl Cluster {
         let has_help =
             self.connection(&address)?.version(DescribeConfigsRequest::KEY, 3, 4).is_ok();
         let request = DescribeConfigsRequest::default().with_resources(vec![owner.describe(None)]);
-        let response = self.call(&address, &request.with_include_documentation(has_help))?;
+        let response = self.call(
+            &address,
+            &request.with_include_documentation(has_help).with_include_synonyms(true),
+        )?;
         let Some(result) = response.results.first() else { return Ok(BTreeMap::new()) };
         check(result.error_code, result.error_message.as_deref())?;
         let entries = result.configs.iter().map(|it| {
+            let next = it.synonyms.iter().find(|other| other.source != owner.codes().1);
             let entry = ConfigEntry {
+                inherited: next.and_then(|next| {
+                    Some(units::converted(&next.name, &it.name, next.value.as_deref()?))
+                }),
                 config: config_of(it),
                 is_own: it.config_source == owner.codes().1,
                 is_read_only: it.read_only,
@@ -231,6 +246,16 @@ impl Cluster {
             (it.name.to_string(), entry)
         });
         Ok(entries.collect())
+    }
+
+    /// The value that a broker gives a topic without one of its own. A topic's synonyms omit the
+    /// settings in other units, such as `log.retention.hours`.
+    pub fn topic_default(&mut self, broker: i32, name: &str) -> Option<String> {
+        let known = definition::topic().iter().find(|it| it.name == name)?;
+        let configs = self.configs(Resource::Broker(broker)).ok()?;
+        known.synonyms.iter().find_map(|it| {
+            Some(units::converted(it.name, name, configs.get(it.name)?.value.as_deref()?))
+        })
     }
 
     /// Some configs of a broker whose address is known.

@@ -63,6 +63,16 @@ impl Cluster {
         leaders: &BTreeMap<Place, String>,
         timestamp: i64,
     ) -> Result<BTreeMap<Place, i64>, CliError> {
+        let results = self.list_offsets(leaders, timestamp)?.into_iter();
+        Ok(results.filter_map(|(place, it)| Some((place, it.ok()??))).collect())
+    }
+
+    /// Each partition's offset or error code. The offset is `None` if no record is that new.
+    pub(super) fn list_offsets(
+        &mut self,
+        leaders: &BTreeMap<Place, String>,
+        timestamp: i64,
+    ) -> Result<BTreeMap<Place, Result<Option<i64>, i16>>, CliError> {
         let mut asked: BTreeMap<&str, BTreeMap<&str, Vec<i32>>> = BTreeMap::new();
         for ((topic, index), address) in leaders {
             asked.entry(address).or_default().entry(topic).or_default().push(*index);
@@ -91,8 +101,12 @@ impl Cluster {
             })?;
             for topic in answer.topics {
                 let name = topic.name.to_string();
-                for part in topic.partitions.iter().filter(|part| part.offset >= 0) {
-                    found.insert((name.clone(), part.partition_index), part.offset);
+                for part in &topic.partitions {
+                    let result = match part.error_code {
+                        0 => Ok(Some(part.offset).filter(|offset| *offset >= 0)),
+                        code => Err(code),
+                    };
+                    found.insert((name.clone(), part.partition_index), result);
                 }
             }
         }

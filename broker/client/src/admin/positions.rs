@@ -2,7 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Cluster, Committer, Place};
+use kafka_protocol::messages::offset_fetch_request::OffsetFetchRequestGroup;
+use kafka_protocol::messages::{FindCoordinatorRequest, GroupId, OffsetFetchRequest};
+use kafka_protocol::protocol::Request;
+
+use super::{Cluster, Committer, Place, partition_name};
+use crate::client::{ClientError, name_of, text};
 use crate::consumer::{EARLIEST, LATEST};
 use crate::error::CliError;
 
@@ -54,7 +59,7 @@ impl Cluster {
         // A record that arrives after the search by time must not be passed.
         let ends = self.offsets_at(&leaders, LATEST)?;
         let times = match way {
-            Way::Time(time) => self.offsets_at(&leaders, time.max(0))?,
+            Way::Time(time) => self.list_offsets(&leaders, time.max(0))?,
             _ => BTreeMap::new(),
         };
         let mut moves = BTreeMap::new();
@@ -72,7 +77,18 @@ impl Cluster {
                 Way::Current => from,
                 Way::Offset(offset) => Some(offset),
                 Way::ShiftBy(records) => from.map(|from| from.saturating_add(records)),
-                Way::Time(_) => times.get(place).copied(),
+                // A failed search must not look like one that found no record.
+                Way::Time(_) => match times.get(place) {
+                    Some(Ok(offset)) => *offset,
+                    failed => {
+                        let code = failed.and_then(|it| it.err());
+                        return Err(CliError::Failed(format!(
+                            "{}: the search by time failed with {}; no offsets were changed",
+                            partition_name(place),
+                            code.map_or_else(|| "no result".to_owned(), name_of)
+                        )));
+                    }
+                },
             };
             let to = target.unwrap_or(end).min(end).max(start);
             moves.insert(place.clone(), Move { from, to, is_found: target.is_some(), start, end });
@@ -91,6 +107,42 @@ impl Cluster {
         }
         let lags = self.share_lags(id)?.into_iter();
         Ok(lags.filter_map(|(place, lag)| Some((place, lag.committed?))).collect())
+    }
+
+    /// The committed offsets of many groups, with one request to each coordinator. A group with an
+    /// error is left out, and [`Cluster::positions`] can retry it.
+    pub fn offsets_of_groups(
+        &mut self,
+        ids: &[&str],
+    ) -> Result<BTreeMap<String, BTreeMap<Place, i64>>, ClientError> {
+        // These versions name several groups, and their topics by name.
+        self.bootstrap()?.version(FindCoordinatorRequest::KEY, 4, 6)?;
+        let keys = ids.iter().copied().map(text).collect();
+        let found =
+            self.call_any(&FindCoordinatorRequest::default().with_coordinator_keys(keys))?;
+        let mut by_coordinator: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for it in found.coordinators.into_iter().filter(|it| it.error_code == 0) {
+            let group = OffsetFetchRequestGroup::default().with_group_id(GroupId(it.key));
+            let address = format!("{}:{}", it.host.as_str(), it.port);
+            by_coordinator.entry(address).or_default().push(group.with_topics(None));
+        }
+        let mut all = BTreeMap::new();
+        for (address, groups) in by_coordinator {
+            let client = self.connection(&address)?;
+            client.version(OffsetFetchRequest::KEY, 8, 9)?;
+            let response =
+                client.call_up_to(&OffsetFetchRequest::default().with_groups(groups), 9)?;
+            for group in response.groups.into_iter().filter(|it| it.error_code == 0) {
+                let offsets = group.topics.iter().flat_map(|topic| {
+                    let known = topic.partitions.iter().filter(|it| it.committed_offset >= 0);
+                    known.map(|it| {
+                        ((topic.name.to_string(), it.partition_index), it.committed_offset)
+                    })
+                });
+                all.insert(group.group_id.to_string(), offsets.collect());
+            }
+        }
+        Ok(all)
     }
 
     /// Sets the positions of a group without members. Returns the rejected ones, with the reason.

@@ -39,9 +39,6 @@ impl Entity {
                 Err("the quota of an IP address cannot also name a user or a client id".to_owned())
             }
             _ if names.contains(&Some("")) => Err("a name must not be empty".to_owned()),
-            [Some(user), ..] if user.starts_with("User:") => {
-                Err("give the user's name without User:".to_owned())
-            }
             _ => Ok(Self(names.map(|name| name.map(str::to_owned)))),
         }
     }
@@ -69,10 +66,23 @@ impl Entity {
     /// Parses the value of one of this entity's quotas. A byte rate may have a unit.
     ///
     /// # Errors
-    /// The entity has no such quota, or the value is not a positive number.
+    /// The entity has no such quota or would match no client, or the value is not a positive number.
     pub fn parse_quota(&self, name: &str, value: &str) -> Result<f64, String> {
         self.check_quota(name)?;
-        let number = units::plain(name, value)?.trim().parse().ok();
+        if self.0[0].as_ref().is_some_and(|user| user.starts_with("User:")) {
+            return Err("give the user's name without User:".to_owned());
+        }
+        if self.names().contains(&Some("*")) {
+            return Err(format!(
+                "`*` is no wildcard in a quota; the default is named {DEFAULT_NAME}"
+            ));
+        }
+        let value = value
+            .trim()
+            .strip_suffix('%')
+            .filter(|_| name.ends_with("percentage"))
+            .unwrap_or(value);
+        let number = units::deliberate(name, value)?.trim().parse().ok();
         let number = number.filter(|it: &f64| it.is_finite() && *it > 0.0);
         number.ok_or_else(|| format!("{name}={value:.40}: expected a positive number"))
     }

@@ -1,5 +1,7 @@
 //! Requests that create, widen and delete topics.
 
+use std::collections::BTreeSet;
+
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka_protocol::messages::create_topics_request::CreatableTopic;
 use kafka_protocol::messages::create_topics_response::CreatableTopicResult;
@@ -11,7 +13,7 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::Request;
 
 use crate::client::{Client, text};
-use crate::connect::empty;
+use crate::connect::{empty, topics};
 use crate::error::CliError;
 use crate::refusal::{Refusal, check};
 
@@ -61,4 +63,14 @@ pub fn delete_topics(
         request.with_topic_names(names.collect())
     };
     Ok(client.call(&request)?.responses)
+}
+
+/// The ids of the topics as one text, which changes if one of them is recreated.
+pub fn topic_ids<'a>(
+    client: &mut Client,
+    names: impl IntoIterator<Item = &'a str>,
+) -> Result<String, CliError> {
+    let names = Vec::from_iter(BTreeSet::from_iter(names).into_iter().map(str::to_owned));
+    let found = if names.is_empty() { Vec::new() } else { topics(client, &names)? };
+    Ok(BTreeSet::from_iter(found.iter().map(|it| it.topic_id.to_string())).into_iter().collect())
 }

@@ -6,13 +6,14 @@ use kafka_protocol::messages::DeleteRecordsRequest;
 use kafka_protocol::messages::delete_records_request::{
     DeleteRecordsPartition, DeleteRecordsTopic,
 };
-use protocol_compat::ErrorCode;
+use protocol_compat::{ErrorCode, system_topics};
 
 use super::{Cluster, Move, Place, Way, by_topic, partition_name};
 use crate::client::name_of;
 use crate::connect::{Failure, name, topics};
 use crate::error::CliError;
 
+const POLICY: &str = "cleanup.policy";
 /// How long a leader waits for its followers to delete the records too.
 const REPLICATION_TIMEOUT_MS: i32 = 30_000;
 
@@ -27,6 +28,19 @@ impl Cluster {
         places: &BTreeSet<Place>,
         way: Way,
     ) -> Result<BTreeMap<Place, Move>, CliError> {
+        let names = BTreeSet::from_iter(places.iter().map(|(topic, _)| topic.as_str()));
+        if let Some(name) = names.iter().find(|it| system_topics::rules(it).owner.is_some()) {
+            return Err(CliError::Usage(format!(
+                "{name} is a system topic, and cannot be trimmed"
+            )));
+        }
+        for (name, configs) in self.topic_configs(names, &[POLICY])? {
+            let policy = configs.get(POLICY).and_then(|it| it.value.as_deref());
+            if policy.is_some_and(|it| it.contains("compact") && !it.contains("delete")) {
+                let text = format!("topic {name} needs `delete` in its {POLICY} to be trimmed");
+                return Err(CliError::Usage(text));
+            }
+        }
         let moves = self.plan_moves(places, &BTreeMap::new(), way)?;
         if let Way::Offset(offset) = way
             && let Some((place, it)) = moves.iter().find(|(_, it)| offset > it.end)

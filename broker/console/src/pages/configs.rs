@@ -50,6 +50,9 @@ pub(super) fn table(
     query: &Query,
     owner: ConfigOwner<'_>,
 ) -> Result<Markup, Problem> {
+    if let ConfigOwner::Topic(topic) = owner {
+        visit.topic(topic)?;
+    }
     let mut configs = Vec::from_iter(visit.cluster.config_entries(owner)?);
     configs.retain(|(name, _)| query.matches(&[name]));
     configs.sort_by_key(|(_, it)| (!it.is_own, it.config.source.min(DEFAULT_SOURCE)));

@@ -40,7 +40,7 @@ pub(super) struct Features {
 fn feature(text: &str) -> Result<(String, i16), &'static str> {
     let pair =
         text.split_once('=').and_then(|(name, it)| Some((name.to_owned(), it.parse().ok()?)));
-    pair.ok_or("expected a name and a number, such as kraft.version=1")
+    pair.ok_or("expected a name and a number, such as kraft.version=1; --release takes a version")
 }
 
 /// The finalized and the highest supported level of each feature.
@@ -95,6 +95,9 @@ impl Features {
             );
         }
         if !self.execute {
+            if wanted.iter().any(|(name, _)| name == "kraft.version") {
+                say!("kraft.version=1 makes the quorum dynamic, which cannot be undone");
+            }
             say!(
                 "dry run: add --execute to raise the levels. Older releases may then no longer start"
             );

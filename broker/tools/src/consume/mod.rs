@@ -198,6 +198,7 @@ impl Consume {
             return Err(CliError::Said);
         }
         drop(printing);
+        selector.finish();
         match decoder.failures {
             0 => Ok(()),
             count => Err(CliError::Failed(format!(

@@ -1,25 +1,34 @@
 //! `kelda consume --grep` and `--where`.
 
-use kelda_client::CliError;
 use kelda_client::filter::{Filter, Reading};
 use kelda_client::registry::Side;
+use kelda_client::{CliError, escape};
 use kelda_serdes::split_prefix;
 use protocol_compat::batch::Record;
 
+use crate::counted;
 use crate::format::Shown;
 use crate::progress::without_line;
 
 pub(super) struct Selector {
     filter: Filter,
     has_warned: bool,
+    /// The records that were left out, until the first match.
+    skipped: Option<u64>,
 }
 
 impl Selector {
     pub(super) fn new(text: &str, conditions: &str) -> Result<Self, CliError> {
-        Ok(Self {
-            filter: Filter::new(text, conditions).map_err(CliError::Usage)?,
-            has_warned: false,
-        })
+        let filter = Filter::new(text, conditions).map_err(CliError::Usage)?;
+        filter.doubt().iter().for_each(|it| eprintln!("warning: {}", escape::line(it)));
+        Ok(Self { filter, has_warned: false, skipped: Some(0) })
+    }
+
+    /// Says so if the output is empty because of the filter.
+    pub(super) fn finish(&self) {
+        if let Some(count @ 1..) = self.skipped {
+            eprintln!("kelda: the filter matched none of {}", counted(count, "record"));
+        }
     }
 
     pub(super) fn selects(&mut self, record: &Record, shown: &[Shown; 2]) -> bool {
@@ -42,6 +51,7 @@ impl Selector {
                 );
             });
         }
+        self.skipped = self.skipped.filter(|_| !is_selected).map(|count| count + 1);
         is_selected
     }
 }

@@ -7,6 +7,7 @@ use kelda_client::lines::Lines;
 use kelda_client::producer::{Record, Sender};
 use kelda_client::{CliError, escape};
 
+use super::limits::Limits;
 use crate::encoding;
 use crate::progress::Progress;
 
@@ -18,6 +19,7 @@ pub(super) struct Input<'a> {
     pub(super) files: &'a [PathBuf],
     pub(super) is_raw: bool,
     pub(super) shows_progress: bool,
+    pub(super) limits: Limits,
 }
 
 /// Whether the input cannot be read twice.
@@ -49,7 +51,11 @@ impl Input<'_> {
                 continue;
             }
             let (source, lines) = self.open(path)?;
-            let mut parse = numbered(&source, parse, &progress);
+            let mut checked = |line: &[u8]| {
+                let record = parse(line)?;
+                record.iter().try_for_each(|it| self.limits.check(it.line())).map(|()| record)
+            };
+            let mut parse = numbered(&source, &mut checked, &progress);
             for line in lines {
                 let line = line.map_err(|error| CliError::Failed(format!("{source}: {error}")))?;
                 count += u64::from(parse(&line)?.is_some());
@@ -84,7 +90,10 @@ fn numbered(
     move |line| {
         number += 1;
         let record = parse(line).map_err(|reason| {
-            let hint = match reason.contains("EOF while parsing") {
+            let hint = match ["EOF while parsing", "found an array"]
+                .iter()
+                .any(|it| reason.contains(it))
+            {
                 true => "; write one JSON object on each line, as `jq -c '.[]'` does for an array",
                 false => "",
             };

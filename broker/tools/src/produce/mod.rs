@@ -3,6 +3,7 @@
 mod encode;
 mod export;
 mod input;
+mod limits;
 mod replay;
 
 use std::path::{Path, PathBuf};
@@ -18,6 +19,7 @@ use serde::de::IgnoredAny;
 
 use self::encode::{EncodeArgs, Encoder};
 use self::input::Input;
+use self::limits::Limits;
 use self::replay::Replay;
 use crate::counted;
 use crate::encoding::{self, Encoding};
@@ -137,9 +139,9 @@ impl Produce {
         let result = if self.json_lines {
             self.replay(&connect, Replay::new(&self, &headers, &encoders), &mut sender, open)
         } else if self.lines || self.files.is_empty() || is_json_lines {
-            self.send_lines(&headers, &encoders, &mut sender, open)
+            self.send_lines(&self.input(&connect), &headers, &encoders, &mut sender, open)
         } else {
-            self.send_files(&headers, &encoders, &mut sender, open)
+            self.send_files(self.input(&connect).limits, &headers, &encoders, &mut sender, open)
         };
         if !self.quiet && !is_unopened.get() {
             let sent = sender.map_or(0, |it| it.sent);
@@ -148,12 +150,16 @@ impl Produce {
         result
     }
 
-    fn input(&self) -> Input<'_> {
-        Input { files: &self.files, is_raw: self.raw, shows_progress: !self.quiet }
+    fn input(&self, connect: &Connect) -> Input<'_> {
+        let has_files = self.files.iter().any(|it| it.is_file());
+        let limits = has_files.then(|| Limits::of(connect, &self.topic, self.compression));
+        let limits = limits.flatten().unwrap_or_default();
+        Input { files: &self.files, is_raw: self.raw, shows_progress: !self.quiet, limits }
     }
 
     fn send_lines(
         &self,
+        input: &Input<'_>,
         headers: &[Header],
         encoders: &[Encoder; 2],
         sender: &mut Option<Sender>,
@@ -173,9 +179,9 @@ impl Produce {
             has_key |= record.key.is_some();
             Ok(Some(record.at(None, None)))
         };
-        let total = self.input().check(&mut parse)?;
+        let total = input.check(&mut parse)?;
         let sender = sender.insert(open()?);
-        self.input().send(sender, total, &mut parse)?;
+        input.send(sender, total, &mut parse)?;
         if self.key_delimiter.is_some() && sender.sent > 0 && !has_key {
             eprintln!("kelda: no line contains the -K delimiter, so every key is null");
         }
@@ -184,6 +190,7 @@ impl Produce {
 
     fn send_files(
         &self,
+        limits: Limits,
         headers: &[Header],
         encoders: &[Encoder; 2],
         sender: &mut Option<Sender>,
@@ -198,7 +205,8 @@ impl Produce {
                 }
                 _ => encoding::read_text(path)?.into_bytes(),
             };
-            encoded(self.record(None, value, headers), encoders).map_err(failed)
+            let line = encoded(self.record(None, value, headers), encoders).map_err(failed)?;
+            limits.check(&line).map(|()| line).map_err(failed)
         };
         if self.key_delimiter.is_some() {
             eprintln!("kelda: -K is ignored because each file is one record; {ADVICE}");
@@ -226,7 +234,7 @@ impl Produce {
         sender: &mut Option<Sender>,
         open: impl FnOnce() -> Result<Sender, CliError>,
     ) -> Result<(), CliError> {
-        let input = self.input();
+        let input = self.input(connect);
         let existing = Cluster::connect(connect)?.partitions(std::slice::from_ref(&self.topic));
         if existing.is_ok_and(|it| it.is_empty()) {
             input.check(&mut |line| replay.parse(line))?;

@@ -41,7 +41,14 @@ impl ElectLeader {
         if !self.execute {
             for (place, it) in &partitions {
                 let leader = it.leader.map_or_else(|| "none".to_owned(), |id| id.to_string());
-                say!("{}  leader {leader}  replicas {:?}", partition_name(place), it.replicas);
+                let is_ready =
+                    self.unclean || it.replicas.first().is_some_and(|id| it.isr.contains(id));
+                let remark = if is_ready { "" } else { "  the preferred leader is not in the ISR" };
+                say!(
+                    "{}  leader {leader}  replicas {:?}{remark}",
+                    partition_name(place),
+                    it.replicas
+                );
             }
             let risk = if self.unclean { ", which may lack committed records" } else { "" };
             say!("dry run: add --execute to elect the leaders{risk}");

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
+use kelda_client::admin::topics::topic_ids;
 use kelda_client::admin::{Cluster, Way};
 use kelda_client::{CliError, escape, time};
 use serde_json::{Value, json};
@@ -41,6 +42,7 @@ pub(super) struct Trim {
 impl Trim {
     pub(super) fn run(self, cluster: &mut Cluster) -> Result<(), CliError> {
         let places = selected(cluster, &self.name, &self.partition)?.into_keys().collect();
+        let id = topic_ids(cluster.bootstrap()?, [&*self.name])?;
         let way = self.before_offset.map(Way::Offset).or_else(|| self.before.map(Way::Time));
         let moves = cluster.plan_trim(&places, way.unwrap_or(Way::Latest))?;
         let moved = moves.iter().filter(|(_, it)| it.to > it.start);
@@ -63,6 +65,10 @@ impl Trim {
             }
         }
         if self.execute {
+            if topic_ids(cluster.bootstrap()?, [&*self.name])? != id {
+                let text = format!("topic {} was recreated; nothing was deleted", self.name);
+                return Err(CliError::Failed(text));
+            }
             cluster.trim(&offsets)?;
         }
         if self.json {

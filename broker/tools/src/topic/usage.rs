@@ -18,6 +18,8 @@ use crate::say;
 /// The timestamp in ListOffsets for the first offset on the broker's disk.
 pub(crate) const EARLIEST_LOCAL: i64 = -4;
 
+const GROUPS_PER_REQUEST: usize = 100;
+
 type Offsets = BTreeMap<Place, i64>;
 
 pub(super) struct Usage {
@@ -45,20 +47,25 @@ pub(super) fn readers(
     let (groups, mut found, mut failure) =
         (or_warn("groups", cluster.list()), BTreeMap::new(), Ok(()));
     let progress = Progress::start("Reading", "groups", groups.len().try_into().ok());
-    for group in groups {
-        match cluster.positions(&group.id, group.kind == SHARE) {
-            Ok(mut positions) => {
-                positions.retain(|(topic, _), _| is_wanted(topic));
-                found.extend((!positions.is_empty()).then_some((group.id, positions)));
+    'all: for batch in groups.chunks(GROUPS_PER_REQUEST) {
+        let ids = batch.iter().filter(|it| it.kind != SHARE).map(|it| it.id.as_str());
+        let mut known = cluster.offsets_of_groups(&Vec::from_iter(ids)).unwrap_or_default();
+        for group in batch {
+            let one = || cluster.positions(&group.id, group.kind == SHARE);
+            match known.remove(&group.id).map_or_else(one, Ok) {
+                Ok(mut positions) => {
+                    positions.retain(|(topic, _), _| is_wanted(topic));
+                    found.extend((!positions.is_empty()).then(|| (group.id.clone(), positions)));
+                }
+                // The groups after it would each wait as long.
+                Err(error @ CliError::TimedOut(_)) => {
+                    failure = Err(error);
+                    break 'all;
+                }
+                Err(error) => failure = Err(error),
             }
-            // The groups after it would each wait as long.
-            Err(error @ CliError::TimedOut(_)) => {
-                failure = Err(error);
-                break;
-            }
-            Err(error) => failure = Err(error),
+            progress.advance();
         }
-        progress.advance();
     }
     drop(progress);
     or_warn("groups", failure);

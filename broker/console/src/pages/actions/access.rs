@@ -9,11 +9,11 @@ use controller::acl::{
 };
 use kelda_client::admin::quotas::{self, Entity};
 use kelda_client::admin::users::{self, ITERATIONS_MIN, MECHANISMS, User};
-use kelda_client::admin::{acl_lint, acls};
+use kelda_client::admin::{Resource, acl_lint, acls};
 use kelda_client::escape;
 use maud::{Markup, html};
 
-use super::{Action, Outcome, Step, ask, confirmed, number, required};
+use super::{Action, Outcome, Step, ask, confirmed, is_named, name_field, number, required};
 use crate::format::plural;
 use crate::pages::{self, Visit};
 use crate::problem::Problem;
@@ -42,16 +42,26 @@ pub(super) const ALL: &[Action] = &[
         title: "Create user",
         subjects: &[],
         form: Some(|_, input| {
-            Ok(html! { (form::text(input, "user", "Name", "Without `User:`")) (password_fields()) })
+            Ok(
+                html! { (form::text(input, "user", "Name", "Without `User:`. With an authorizer, the user also needs ACLs.")) (password_fields()) },
+            )
         }),
         run: create_user,
-        done: "The user is created. With an authorizer, it also needs ACLs.",
+        done: "The user is created.",
     },
     Action {
         path: "user/password",
         title: "Change password",
         subjects: &["user"],
-        form: Some(|visit, input| existing_user(visit, input).map(|_| password_fields())),
+        // A preview would have to send the password back to the browser.
+        form: Some(|visit, input| {
+            let name = existing_user(visit, input)?.name;
+            Ok(html! {
+                (password_fields())
+                p.notice.warn { "Clients with the old password can no longer log in." }
+                (name_field(&name))
+            })
+        }),
         run: change_password,
         done: "The password is changed. Open connections and sessions continue.",
     },
@@ -128,7 +138,11 @@ fn entered_acls(input: &Query) -> Result<Vec<AccessControlEntry>, Problem> {
     let pattern =
         if input.get("prefix").is_empty() { PatternType::Literal } else { PatternType::Prefixed };
     if let Some(reason) = acl_lint::impossible(kind, name, pattern) {
-        return Err(Problem::invalid(reason));
+        let hint = match name.contains([',', '*']) {
+            true => "Enter one name, or the start of several as a prefix.".to_owned(),
+            false => reason,
+        };
+        return Err(Problem::invalid(hint));
     }
     let host = match input.get("host").trim() {
         "" => WILDCARD.to_owned(),
@@ -157,6 +171,24 @@ fn entered_acls(input: &Query) -> Result<Vec<AccessControlEntry>, Problem> {
     operations().filter(|it| !input.get(it.name()).is_empty()).map(acl).collect()
 }
 
+/// Whether the ACL may be the first on a resource that is open to everyone without one.
+fn closes_resource(visit: &mut Visit, acl: &AccessControlEntry) -> bool {
+    let broker = visit.live_brokers().first().copied();
+    let configs = broker.and_then(|id| visit.cluster.configs(Resource::Broker(id)).ok());
+    let is_open = configs.is_none_or(|all| {
+        let value = all.get("allow.everyone.if.no.acl.found").map(|it| it.value.as_deref());
+        value.is_some_and(|it| it.is_none_or(|it| it.eq_ignore_ascii_case("true")))
+    });
+    let filter = AclFilter {
+        resource_type: ResourceType::from_code(acl.resource_type),
+        resource_name: Some(&acl.resource_name),
+        pattern_type: PatternType::from_code(acl.pattern_type),
+        ..AclFilter::ANY
+    };
+    let others = |visit: &mut Visit| acls::describe(visit.cluster.bootstrap().ok()?, &filter).ok();
+    is_open && others(visit).is_none_or(|it| it.is_empty())
+}
+
 fn create_acls(visit: &mut Visit, input: &Query) -> Outcome {
     let entries = entered_acls(input)?;
     let first =
@@ -167,6 +199,17 @@ fn create_acls(visit: &mut Visit, input: &Query) -> Outcome {
             "A denial overrides every ACL that allows the operation, also for running clients."
                 .to_owned(),
         );
+    }
+    if first.permission_type == Permission::Allow.code() {
+        if first.principal == "User:*" {
+            doubts.insert("This allows every client, also one without a login.".to_owned());
+        } else if closes_resource(visit, first) {
+            doubts.insert(
+                "With allow.everyone.if.no.acl.found, the first ACL on a resource locks out all \
+                 other principals."
+                    .to_owned(),
+            );
+        }
     }
     if !doubts.is_empty() && confirmed(input, &first.principal).is_none() {
         let effect = html! {
@@ -266,6 +309,9 @@ fn create_user(visit: &mut Visit, input: &Query) -> Outcome {
 
 fn change_password(visit: &mut Visit, input: &Query) -> Outcome {
     let user = existing_user(visit, input)?;
+    if !is_named(input, &user.name) {
+        return Err(Problem::invalid("Nothing was changed: the name differs."));
+    }
     set_password(visit, input, input.get("user"), Some(user))
 }
 

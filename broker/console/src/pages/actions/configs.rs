@@ -1,7 +1,5 @@
 //! Sets or deletes one config of a topic, a broker, all brokers or a group.
 
-use std::collections::BTreeMap;
-
 use kelda_client::admin::{ConfigEntry, ConfigOwner, Way};
 use kelda_client::clock::wall_clock;
 use kelda_client::{escape, units};
@@ -80,7 +78,7 @@ fn change(visit: &mut Visit, input: &Query) -> Outcome {
     let value = match input.get("value") {
         _ if is_reset => None,
         text if entry.config.is_sensitive => Some(text.into()),
-        text => Some(units::plain(name, text.trim()).map_err(Problem::invalid)?),
+        text => Some(units::deliberate(name, text.trim()).map_err(Problem::invalid)?),
     };
     let changes = [(name, value.as_deref())];
     let subject = if owner == ConfigOwner::Cluster {
@@ -100,17 +98,30 @@ fn change(visit: &mut Visit, input: &Query) -> Outcome {
             _ => link(&format!("/console/brokers/{}", owner_parameters(page).1), &[("q", name)]),
         }));
     }
-    let mut changed = entry.clone();
-    changed.config.value = value.as_deref().map(str::to_owned);
-    let expired = match (owner, name, value.and_then(|it| it.parse::<i64>().ok())) {
+    let inherited = entry.inherited.clone().or_else(|| {
+        let broker = *visit.live_brokers().first().filter(|_| is_reset && !is_of_broker)?;
+        visit.cluster.topic_default(broker, name)
+    });
+    // The page's broker may have a value of its own, which is not the one that changes.
+    let (old, new) = match owner {
+        ConfigOwner::Cluster => {
+            let old = visit.cluster.config_entries(owner)?.remove(name);
+            (old.and_then(|it| it.config.value), value.as_deref())
+        }
+        _ => (entry.config.value.clone(), value.as_deref().or(inherited.as_deref())),
+    };
+    let expired = match (owner, name, new.and_then(|it| it.parse::<i64>().ok())) {
         (ConfigOwner::Topic(topic), "retention.ms", Some(ms @ 0..)) => older_than(visit, topic, ms),
         _ => None,
+    };
+    let shown = |value: Option<&str>| match value {
+        Some(value) => configs::with_unit(name, value),
+        None => html! { "its default" },
     };
     let effect = html! {
         p {
             "For " (escape::line(&owner.to_string())) ", " code { (escape::line(name)) } " changes from "
-            (configs::value(name, &entry)) " to "
-            @if is_reset { "its default" } @else { (configs::value(name, &changed)) } "."
+            (shown(old.as_deref())) " to " (shown(new)) "."
         }
         p.muted { (html::prose(&entry.help)) }
         @if owner == ConfigOwner::Cluster && entry.is_own {
@@ -128,6 +139,6 @@ fn change(visit: &mut Visit, input: &Query) -> Outcome {
 fn older_than(visit: &mut Visit, topic: &str, age_ms: i64) -> Option<i64> {
     let places = visit.topic(topic).ok()?.into_iter().map(|(place, _)| place).collect();
     let way = Way::Time(wall_clock().0.saturating_sub(age_ms));
-    let moves = visit.cluster.plan_moves(&places, &BTreeMap::new(), way).ok()?;
+    let moves = visit.cluster.plan_trim(&places, way).ok()?;
     Some(moves.values().map(|it| it.to - it.start).sum())
 }

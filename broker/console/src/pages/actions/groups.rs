@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use axum::http::StatusCode;
+use kelda_client::admin::topics::topic_ids;
 use kelda_client::admin::{Group, SHARE, Way, partition_name};
 use kelda_client::refusal::check;
 use kelda_client::{CliError, escape, time};
@@ -94,8 +95,10 @@ fn way(input: &Query) -> Result<Way, Problem> {
 fn reset(visit: &mut Visit, input: &Query) -> Outcome {
     let group = stopped(visit, input)?;
     let (id, is_share) = (&*group.id, group.kind == SHARE);
-    if let Some(planned) = confirmed(input, id) {
-        let offsets = read_offsets(planned)?;
+    if let Some((ids, planned)) = confirmed(input, id).and_then(|it| it.split_once('/'))
+        && let offsets = read_offsets(planned)?
+        && ids == topic_ids(visit.cluster.bootstrap()?, offsets.keys().map(|it| &*it.0))?
+    {
         let rejected = visit.cluster.set_positions(id, is_share, &offsets)?;
         let Some((place, reason)) = rejected.first() else { return Ok(Step::Done(group_path(id))) };
         let (name, done, all) =
@@ -106,13 +109,14 @@ fn reset(visit: &mut Visit, input: &Query) -> Outcome {
         .into());
     }
     let (way, current) = (way(input)?, visit.cluster.positions(id, is_share)?);
-    let places = match input.get("topic").trim() {
+    let places: BTreeSet<_> = match input.get("topic").trim() {
         "" if !input.get("partition").trim().is_empty() => {
             return Err(Problem::invalid("A partition needs its topic."));
         }
         "" => current.keys().cloned().collect(),
         topic => selected(input, &visit.topic(topic)?)?,
     };
+    let ids = topic_ids(visit.cluster.bootstrap()?, places.iter().map(|it| &*it.0))?;
     let moves = visit.cluster.plan_moves(&places, &current, way)?;
     if moves.is_empty() || (matches!(way, Way::ShiftBy(_)) && moves.values().any(|it| !it.is_found))
     {
@@ -136,11 +140,8 @@ fn reset(visit: &mut Visit, input: &Query) -> Outcome {
         p.notice.warn { "The group will skip " (records(skipped)) ", and read " (records(repeated)) " again." }
         (excerpt(&["Topic", ">Partition", ">Committed", ">New offset", ">New lag"], rows))
     };
-    ask(
-        id,
-        write_offsets(&moves.iter().map(|(place, it)| (place.clone(), it.to)).collect()),
-        effect,
-    )
+    let offsets = write_offsets(&moves.iter().map(|(place, it)| (place.clone(), it.to)).collect());
+    ask(id, format!("{ids}/{offsets}"), effect)
 }
 
 fn delete(visit: &mut Visit, input: &Query) -> Outcome {

@@ -157,13 +157,19 @@ fn preview(
             (form::hidden(name, value))
         }
         (form::hidden(PLANNED, planned))
+        (name_field(name))
+        div.toolbar { button.danger { (action.title) } }
+    };
+    (if is_repeated { StatusCode::CONFLICT } else { StatusCode::OK }, content)
+}
+
+fn name_field(name: &str) -> Markup {
+    html! {
         label {
             span { "To confirm, enter " code { (escape::line(name)) } }
             input name=(CONFIRM) required autocomplete="off" spellcheck="false";
         }
-        div.toolbar { button.danger { (action.title) } }
-    };
-    (if is_repeated { StatusCode::CONFLICT } else { StatusCode::OK }, content)
+    }
 }
 
 fn is_named(input: &Query, name: &str) -> bool {

@@ -9,9 +9,9 @@ use kelda_client::producer::ALL as ALL_REPLICAS;
 use kelda_client::refusal::check;
 use kelda_client::registry::Side;
 use maud::{Markup, html};
-use protocol_compat::ErrorCode;
 use protocol_compat::batch::{BatchBuilder, BatchOptions, NewRecord};
 use protocol_compat::hashing::partition_for_key;
+use protocol_compat::{ErrorCode, system_topics};
 
 use super::topics::{selected, subject};
 use super::{Action, Outcome, Step, TIMEOUT_MS, pairs};
@@ -78,6 +78,9 @@ fn encode(visit: &Visit, input: &Query, topic: &str, side: Side) -> Result<Vec<u
 
 fn produce(visit: &mut Visit, input: &Query) -> Outcome {
     let (topic, partitions) = subject(visit, input)?;
+    if system_topics::rules(topic).owner.is_some() {
+        return Err(Problem::invalid("This is a system topic: only brokers write to it."));
+    }
     let is_tombstone = !input.get("tombstone").is_empty();
     if is_tombstone && !input.get("value").is_empty() {
         return Err(Problem::invalid("A tombstone has no value: clear one of the two."));
@@ -114,8 +117,8 @@ fn produce(visit: &mut Visit, input: &Query) -> Outcome {
         Some(ErrorCode::InvalidRecord) => {
             Some("a compacted topic needs a key, and one that validates schema ids a schema")
         }
-        Some(ErrorCode::InvalidTopicException) => Some("only brokers write to this topic"),
-        Some(ErrorCode::RequestTimedOut | ErrorCode::NotEnoughReplicasAfterAppend) => {
+        Some(ErrorCode::NotEnoughReplicas) => None,
+        Some(code) if code.is_retriable() || code == ErrorCode::UnknownServerError => {
             Some("the record may have been written: look for it before you send it again")
         }
         _ => None,

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kelda_client::admin::{Partition, Place, partition_name};
+use kelda_client::admin::{Partition, Place, Resource, partition_name};
 use kelda_client::refusal::check;
 use maud::{Markup, html};
 
@@ -72,6 +72,9 @@ fn start(visit: &mut Visit, input: &Query) -> Outcome {
     }
     let added = Vec::from_iter(target.iter().filter(|id| !current.replicas.contains(id)));
     let size = visit.leader_sizes(&[(place.clone(), current.clone())]).0.get(&place).copied();
+    let stopped = Vec::from_iter(target.iter().filter(|id| !live.contains(id)));
+    let configs = visit.cluster.configs(Resource::Topic(&place.0)).unwrap_or_default();
+    let min_isr = configs.get("min.insync.replicas").and_then(|it| it.value.as_ref()?.parse().ok());
     let effect = html! {
         p { "The replicas of " (name) " move from brokers " (from) " to " (format::list(&target)) "." }
         @if !added.is_empty() {
@@ -84,6 +87,12 @@ fn start(visit: &mut Visit, input: &Query) -> Outcome {
         }
         @if target.len() < current.replicas.len() {
             p.notice.bad { "The replication factor falls from " (current.replicas.len()) " to " (target.len()) "." }
+            @if min_isr.is_some_and(|it: usize| target.len() < it) {
+                p.notice.bad { "That is below the topic's " code { "min.insync.replicas" } "." }
+            }
+        }
+        @if !stopped.is_empty() {
+            p.notice.bad { "Broker " (format::list(&stopped)) " is not running, so the move may not complete." }
         }
     };
     ask(&name, from, effect)
@@ -99,6 +108,7 @@ fn cancel(visit: &mut Visit, input: &Query) -> Outcome {
         return reassign(visit, place, None);
     }
     let kept = format::list(running.replicas.iter().filter(|id| !running.adding.contains(id)));
-    let effect = html! { p { (name) " stays on brokers " (kept) ". Broker " (added) " deletes what it has copied." } };
+    let effect = html! { p { (name) " stays on brokers " (kept) "."
+    @if !running.adding.is_empty() { " Broker " (added) " deletes what it has copied." } } };
     ask(&name, added, effect)
 }

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kafka_protocol::messages::TopicName;
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
-use kelda_client::admin::topics::{add_partitions, create_topic, delete_topics};
+use kelda_client::admin::topics::{add_partitions, create_topic, delete_topics, topic_ids};
 use kelda_client::admin::{Partition, Place, Way};
 use kelda_client::client::text;
 use kelda_client::refusal::check;
-use kelda_client::{connect, time, units};
+use kelda_client::{time, units};
 use maud::{Markup, html};
 use protocol_compat::system_topics;
 
@@ -69,12 +69,6 @@ pub(super) fn subject<'a>(
     Ok((topic, visit.topic(topic)?))
 }
 
-/// The topic's id, by which a preview does not apply to a recreated topic.
-fn id_of(visit: &mut Visit, topic: &str) -> Result<String, Problem> {
-    let found = connect::topics(visit.cluster.bootstrap()?, &[topic.to_owned()])?;
-    Ok(found.first().map(|it| it.topic_id.to_string()).unwrap_or_default())
-}
-
 fn create_form(_: &mut Visit, input: &Query) -> Result<Markup, Problem> {
     const DEFAULT: &str = "Empty: the broker's default";
     let policies = [
@@ -104,7 +98,8 @@ fn create(visit: &mut Visit, input: &Query) -> Outcome {
     for (name, value) in
         named.into_iter().filter(|it| !it.1.is_empty()).chain(pairs(input, "configs")?)
     {
-        if configs.insert(name, units::plain(name, value).map_err(Problem::invalid)?).is_some() {
+        if configs.insert(name, units::deliberate(name, value).map_err(Problem::invalid)?).is_some()
+        {
             return Err(Problem::invalid(format!("`{name}` is given twice.")));
         }
     }
@@ -172,7 +167,7 @@ pub(super) fn selected(
 
 fn trim(visit: &mut Visit, input: &Query) -> Outcome {
     let (topic, partitions) = subject(visit, input)?;
-    let id = id_of(visit, topic)?;
+    let id = topic_ids(visit.cluster.bootstrap()?, [topic])?;
     if let Some(planned) = confirmed(input, topic).and_then(|it| it.strip_prefix(&id)) {
         let mut offsets = read_offsets(planned)?;
         offsets.retain(|(name, _), _| name == topic);
@@ -215,7 +210,7 @@ fn trim(visit: &mut Visit, input: &Query) -> Outcome {
 
 fn delete(visit: &mut Visit, input: &Query) -> Outcome {
     let (topic, partitions) = subject(visit, input)?;
-    let id = id_of(visit, topic)?;
+    let id = topic_ids(visit.cluster.bootstrap()?, [topic])?;
     if confirmed(input, topic) == Some(&id) {
         let results = delete_topics(visit.cluster.bootstrap()?, &[topic.to_owned()], TIMEOUT_MS)?;
         results.iter().try_for_each(|it| check(it.error_code, it.error_message.as_deref()))?;
