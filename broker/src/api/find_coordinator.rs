@@ -29,10 +29,19 @@ pub async fn handle(
 ) -> FindCoordinatorResponse {
     let many = context.version >= 4;
     let keys = if many { request.coordinator_keys } else { vec![request.key] };
-    let mut found = Vec::with_capacity(keys.len());
-    for key in keys {
-        found.push(find(core, context, request.key_type, key).await);
+    let topic_of = |key: &StrBytes| match request.key_type {
+        GROUP => Some(OFFSETS_TOPIC),
+        TRANSACTION => Some(TRANSACTION_TOPIC),
+        SHARE if context.version >= 6 && ShareKey::parse(key).is_some() => Some(SHARE_STATE_TOPIC),
+        _ => None,
+    };
+    // Both steps can wait, so they run once for all keys.
+    if let Some(topic) = keys.iter().find_map(topic_of) {
+        crate::kraft::auto_create::create_own(core, topic).await;
+        replaced(core, |name| name == topic).await;
     }
+    let found =
+        Vec::from_iter(keys.into_iter().map(|key| find(core, context, topic_of(&key), key)));
     if many {
         return FindCoordinatorResponse::default()
             .with_node_id(BrokerId(0))
@@ -50,7 +59,7 @@ pub async fn handle(
     }
 }
 
-async fn find(core: &Rc<Core>, context: &Context, kind: i8, key: StrBytes) -> Coordinator {
+fn find(core: &Rc<Core>, context: &Context, topic: Option<&str>, key: StrBytes) -> Coordinator {
     let failed = |code: ErrorCode, message: &'static str| {
         Coordinator::default()
             .with_key(key.clone())
@@ -59,16 +68,9 @@ async fn find(core: &Rc<Core>, context: &Context, kind: i8, key: StrBytes) -> Co
             .with_error_code(code as i16)
             .with_error_message(Some(StrBytes::from_static_str(message)))
     };
-    let topic = match kind {
-        GROUP => OFFSETS_TOPIC,
-        TRANSACTION => TRANSACTION_TOPIC,
-        SHARE if context.version >= 6 && ShareKey::parse(&key).is_some() => SHARE_STATE_TOPIC,
-        _ => {
-            return failed(ErrorCode::InvalidRequest, "invalid coordinator type or key");
-        }
+    let Some(topic) = topic else {
+        return failed(ErrorCode::InvalidRequest, "invalid coordinator type or key");
     };
-    crate::kraft::auto_create::create_own(core, topic).await;
-    replaced(core, |name| name == topic).await;
     let image = core.image();
     let unavailable =
         || failed(ErrorCode::CoordinatorNotAvailable, "The coordinator is not available.");

@@ -11,6 +11,7 @@ use integration::harness::{
 };
 use integration::wire::router::Router;
 use integration::wire::unique;
+use kafka_protocol::messages::FindCoordinatorRequest;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -409,4 +410,19 @@ fn an_election_needs_execute_and_leaves_alone_what_needs_none() -> Result<()> {
     leads(&[1, 3])?;
     shell.says(0, "topic elect-leader t --execute", "elected")?;
     leads(&[2])
+}
+
+/// A wait for each key would outlast the client's timeout.
+#[test]
+fn one_request_finds_the_coordinators_of_many_groups() -> Result<()> {
+    const GROUPS: usize = 30_000;
+    let mut cluster = Cluster::start(&[]);
+    let keys = (0..GROUPS).map(|it| it.to_string().into()).collect();
+    let request = FindCoordinatorRequest::default().with_coordinator_keys(keys);
+    let mut client = cluster.node(1).connect();
+    eventually(|| {
+        let found = client.try_call(4, &request)?.coordinators;
+        ensure!(found.iter().filter(|it| it.error_code == 0).count() == GROUPS, "no coordinator");
+        Ok(())
+    })
 }
