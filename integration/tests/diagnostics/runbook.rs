@@ -180,11 +180,7 @@ fn an_unclean_election_ends_an_outage_and_sets_records_aside() -> Result<()> {
     let fix = node_fix(&mut cluster, 2, "partition t-0 has no leader")?;
     assert_eq!(cluster_fix(&address, "offline (no leader): t-0")?, fix);
     assert!(cluster_fix(&address, "is fenced")?.contains("keep its disks"));
-    follow(
-        &fix,
-        "kafka-leader-election",
-        &format!("--bootstrap-server {address} --topic t --partition 0"),
-    )?;
+    follow(&fix.replace("TOPIC", "t"), "kelda topic", &format!("-b {address} --execute"))?;
     cluster.write("t", "after the election");
 
     cluster.start_nodes(&[3]);
@@ -304,7 +300,7 @@ fn a_majority_of_voters_lost_their_metadata() -> Result<()> {
     cluster.start_nodes(&[1, 2]);
     let address = cluster.node(1).address();
     let fix = common_fix(&mut cluster, 1, "compaction are paused")?;
-    follow(&fix, "kafka-configs", &format!("--bootstrap-server {address}"))?;
+    follow(&fix, "kelda config", &format!("--bootstrap-server {address}"))?;
     eventually(|| {
         let status = await_healthy(&address)?;
         ensure!(status["warnings"] == serde_json::json!([]), "{status}");
