@@ -33,7 +33,7 @@ fn descriptions_and_pages_have_both_sizes() -> Result<()> {
     assert!(run.out.ends_with("isr 1  local 1.71 KiB  remote 7.69 KiB\n"), "{run:?}");
     for path in ["/console/topics?sort=size", "/console/topics/tiered"] {
         let page = node.page(path)?;
-        for part in ["Local size", "1.75 kB", "Remote size", "7.88 kB"] {
+        for part in ["Local size", "1.71 KiB", "Remote size", "7.69 KiB"] {
             assert!(page.contains(part), "{part}: {page}");
         }
     }
