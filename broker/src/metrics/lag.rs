@@ -4,6 +4,7 @@
 //! group offsets, high watermarks, timestamps. Each step queries all brokers concurrently and ends
 //! after [`STEP_TIMEOUT`] with the results that it has.
 
+use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Range;
 use std::rc::Rc;
@@ -139,8 +140,11 @@ async fn read_offsets(shared: &Shared, groups: &[GroupView], sources: &[GroupSou
         found
     });
     let mut lags = Vec::from_iter(groups.iter().map(|group| GroupLag::unmeasured(group, &[])));
+    let mut work = 0;
     for (index, offsets) in read.await.into_iter().flatten() {
         lags[index] = GroupLag::unmeasured(&groups[index], &offsets);
+        work += GROUP_ENTRIES + offsets.len();
+        end_step(&mut work).await;
     }
     Lags(lags)
 }
@@ -149,7 +153,7 @@ async fn read_offsets(shared: &Shared, groups: &[GroupView], sources: &[GroupSou
 struct Measurement<'a> {
     shared: &'a Arc<Shared>,
     image: Arc<MetadataImage>,
-    /// The high watermarks. `None` if the partition's leader was asked and reported none.
+    /// The high watermarks. `None` if the partition has no leader, or its leader reported none.
     ends: HashMap<(Arc<str>, PartitionIndex), Option<Offset>, FixedState>,
     /// The leaders that are not asked: those that have timed out, and in a scrape this broker.
     skipped: BTreeSet<BrokerId>,
@@ -182,6 +186,7 @@ impl<'a> Measurement<'a> {
         })
         .await;
         self.ask_leaders(lags).await;
+        let mut work = 0;
         for (group_index, group) in lags.0.iter_mut().enumerate() {
             for (index, lag) in group.partitions.iter_mut().enumerate() {
                 let end = self.ends.get(&(Arc::clone(&lag.topic), lag.partition));
@@ -193,17 +198,23 @@ impl<'a> Measurement<'a> {
                 partitions.retain(|lag| lag.committed != NOT_STARTED);
                 partitions.sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
             }
+            work += GROUP_ENTRIES + group.partitions.len();
+            end_step(&mut work).await;
         }
     }
 
     /// Asks the leaders for the high watermarks that no earlier batch has asked for.
     async fn ask_leaders(&mut self, lags: &Lags) {
-        let is_new = |lag: &&Lag| !self.ends.contains_key(&(Arc::clone(&lag.topic), lag.partition));
-        let new = lags.0.iter().flat_map(|group| &group.partitions).filter(is_new);
-        let new = new.map(|lag| (Arc::clone(&lag.topic), lag.partition, Offset(0)));
-        let mut wanted = by_leader(&self.image, new);
-        let asked = wanted.values().flatten();
-        self.ends.extend(asked.map(|(topic, index, _)| ((Arc::clone(topic), *index), None)));
+        let (mut new, mut work) = (Vec::new(), 0);
+        for lag in lags.0.iter().flat_map(|group| &group.partitions) {
+            if let Entry::Vacant(end) = self.ends.entry((Arc::clone(&lag.topic), lag.partition)) {
+                end.insert(None);
+                new.push((Arc::clone(&lag.topic), lag.partition, Offset(0)));
+            }
+            work += 1;
+            end_step(&mut work).await;
+        }
+        let mut wanted = by_leader(&self.image, new.into_iter());
         wanted.retain(|leader, _| self.skipped.insert(*leader));
         let shared = self.shared;
         let ask = |timeout| {

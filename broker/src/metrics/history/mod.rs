@@ -28,6 +28,7 @@ use tokio::time::{sleep, timeout};
 use self::frame::{Details, ENTRIES_MAX, Frame, lag_key, topic_key};
 use self::store::Store;
 use super::lag;
+use super::view::{GROUP_ENTRIES, end_step};
 use crate::core::Core;
 use crate::net::context::{FETCH, PRODUCE};
 use crate::net::nodes;
@@ -132,7 +133,7 @@ impl TopicTotals {
 /// has all of its topics or none.
 async fn lags(core: &Rc<Core>) -> Vec<(u64, f32)> {
     let measured = timeout(LAG_TIMEOUT, Box::pin(lag::sample(&core.shared, ENTRIES_MAX))).await;
-    let (image, mut lags) = (core.image(), Vec::new());
+    let (image, mut lags, mut work) = (core.image(), Vec::new(), 0);
     for group in measured.unwrap_or_default().0 {
         let topics = group.partitions.chunk_by(|a, b| a.topic == b.topic).filter_map(|all| {
             let key = lag_key(&group.group, image.topics().by_name(&all[0].topic)?.id());
@@ -142,6 +143,8 @@ async fn lags(core: &Rc<Core>) -> Vec<(u64, f32)> {
         if lags.len() + topics.len() <= ENTRIES_MAX {
             lags.extend(topics);
         }
+        work += GROUP_ENTRIES + group.partitions.len();
+        end_step(&mut work).await;
     }
     lags
 }
