@@ -1,11 +1,13 @@
 //! Field filters on plain JSON, and the groups of a topic.
 
-use anyhow::Result;
-use integration::harness::retry_write;
+use anyhow::{Result, ensure};
+use integration::harness::{Cluster, eventually, http, retry_write};
+use integration::scrape::Scrape;
 use integration::wire::router::Router;
 
 use super::node::{Node, Pki};
 use super::{contains_all, encode, fill, offsets, page};
+use crate::tools::input::run;
 
 #[test]
 fn fields_of_plain_json_are_compared() -> Result<()> {
@@ -96,5 +98,36 @@ fn the_pages_of_a_topic_list_each_of_its_groups_once() -> Result<()> {
     assert_eq!(rows.len(), 56);
     rows.iter().zip((0..).step_by(5)).try_for_each(|(row, number)| {
         contains_all(row, &[&format!(">g{number:03}<"), &format!(">{}</td></tr>", 300 - number)])
+    })
+}
+
+/// In a cluster, each Metadata and FindCoordinator request takes 5 ms.
+#[test]
+fn the_sort_by_lag_requests_offsets_in_batches() -> Result<()> {
+    let mut cluster = Cluster::start(&[("offsets.topic.num.partitions", "1")]);
+    let router = Router::new([1, 2, 3].map(|id| cluster.node(id).address()).to_vec());
+    retry_write(|| router.create("t", &[&[1]], &[]))?;
+    run(&format!("kelda produce t -b {}", cluster.node(1).address()), &b"x\n".repeat(200))?;
+    for lag in 0..120 {
+        retry_write(|| router.commit(&format!("g{lag:03}"), "t", 200 - lag))?;
+    }
+    eventually(|| {
+        // A broker does not count the requests of its own console.
+        let coordinator = cluster.leader("__consumer_offsets", 0);
+        let offset_fetches = || {
+            let page = http::send(cluster.pages(coordinator), "GET /metrics", &[], "")?.body;
+            let scrape = Scrape::parse(&page).map_err(anyhow::Error::msg)?;
+            let all = scrape.of("kafka_network_requestmetrics_requests_total");
+            anyhow::Ok(all.filter(|it| it.0.contains("OffsetFetch")).map(|it| it.1).sum::<f64>())
+        };
+        let before = offset_fetches()?;
+        let body = page(cluster.pages(coordinator % 3 + 1), "", "/groups?sort=lag", 200)?;
+        ensure!(body.contains(">g119<") && !body.contains("not measured"), "{body}");
+        body.split("detail?id=").skip(1).zip((0..120).rev()).try_for_each(|(row, lag)| {
+            contains_all(row, &[&format!(">g{lag:03}<"), &format!(">{lag}</td></tr>")])
+        })?;
+        let requests = offset_fetches()? - before;
+        ensure!((1.0..10.0).contains(&requests), "{requests} requests");
+        Ok(())
     })
 }

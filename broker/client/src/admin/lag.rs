@@ -1,6 +1,6 @@
 //! The lag of a group, in records and in seconds.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::time::Instant;
 
@@ -82,16 +82,36 @@ impl Cluster {
         for place in members.iter().flat_map(|member| &member.partitions) {
             lags.entry(place.clone()).or_default();
         }
-        let topics = lags.keys().map(|(topic, _)| topic.clone()).collect();
-        let mut leaders = self.leaders(&topics)?;
-        leaders.retain(|place, _| lags.contains_key(place));
-        for (place, start) in self.offsets_at(&leaders, EARLIEST)? {
-            lags.entry(place).or_default().start = Some(start);
-        }
-        for (place, end) in self.offsets_at(&leaders, LATEST)? {
-            lags.entry(place).or_default().end = Some(end);
-        }
+        self.add_bounds(&mut [&mut lags])?;
         Ok(lags)
+    }
+
+    /// The lags of many groups, with one request to each coordinator and leader. Share groups and
+    /// groups with an error need [`Cluster::lags`].
+    pub fn lags_of_groups(
+        &mut self,
+        ids: &[&str],
+    ) -> Result<BTreeMap<String, BTreeMap<Place, Lag>>, CliError> {
+        let lag = |(place, offset)| (place, Lag { committed: Some(offset), ..Lag::default() });
+        let offsets = self.offsets_of_groups(ids)?.into_iter();
+        let mut all: BTreeMap<_, BTreeMap<_, _>> =
+            offsets.map(|(id, offsets)| (id, offsets.into_iter().map(lag).collect())).collect();
+        self.add_bounds(&mut Vec::from_iter(all.values_mut()))?;
+        Ok(all)
+    }
+
+    /// Sets the log start offset and the high watermark of each partition that has a leader.
+    fn add_bounds(&mut self, groups: &mut [&mut BTreeMap<Place, Lag>]) -> Result<(), CliError> {
+        let places = BTreeSet::from_iter(groups.iter().flat_map(|lags| lags.keys()));
+        let mut leaders = self.leaders(&places.iter().map(|(topic, _)| topic.clone()).collect())?;
+        leaders.retain(|place, _| places.contains(place));
+        let starts = self.offsets_at(&leaders, EARLIEST)?;
+        let ends = self.offsets_at(&leaders, LATEST)?;
+        for (place, lag) in groups.iter_mut().flat_map(|lags| lags.iter_mut()) {
+            lag.start = starts.get(place).copied().or(lag.start);
+            lag.end = ends.get(place).copied().or(lag.end);
+        }
+        Ok(())
     }
 
     /// Sets [`Lag::seconds`] by fetching the first unconsumed record of each lagging partition.

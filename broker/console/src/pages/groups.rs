@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use kafka_protocol::messages::ListGroupsRequest;
 use kafka_protocol::messages::list_groups_response::ListedGroup;
-use kelda_client::admin::{ConfigOwner, Group, Lag, Member, Place};
+use kelda_client::admin::{ConfigOwner, Group, Lag, Member, Place, SHARE};
 use kelda_client::{escape, report};
 use maud::{Markup, html};
 use serde_json::Value;
@@ -21,6 +21,10 @@ use crate::query::{Query, link};
 const LAG_TIME_MAX: Duration = Duration::from_millis(400);
 /// The same for the list that is sorted by lag, which needs all groups.
 const SORT_TIME_MAX: Duration = Duration::from_secs(2);
+/// A batch grows to about [`BATCH_OFFSETS`], if its groups are as wide as those of the previous one.
+const FIRST_BATCH_GROUPS: usize = 4;
+const BATCH_GROUPS_MAX: usize = 100;
+const BATCH_OFFSETS: usize = 10_000;
 
 pub(super) fn state(name: &str) -> Markup {
     let tone = match name {
@@ -53,6 +57,50 @@ pub(super) fn all(visit: &mut Visit) -> Vec<(ListedGroup, i32)> {
     groups
 }
 
+/// What the list shows of a group's lag.
+struct Summary {
+    records: i64,
+    total: String,
+    topics: Markup,
+}
+
+impl Summary {
+    fn of(lags: &BTreeMap<Place, Lag>) -> Self {
+        Self {
+            records: lags.values().filter_map(Lag::records).fold(0, i64::saturating_add),
+            total: total(lags),
+            topics: topic_links(lags.keys().map(|(topic, _)| topic).collect()),
+        }
+    }
+}
+
+/// One summary for each group, which is `None` after an error or after the deadline.
+fn measure(
+    visit: &mut Visit,
+    groups: &[(ListedGroup, i32)],
+    deadline: Instant,
+) -> Vec<Option<Summary>> {
+    let (mut summaries, mut size) = (Vec::new(), FIRST_BATCH_GROUPS);
+    while summaries.len() < groups.len() && Instant::now() < deadline {
+        let batch = groups.iter().skip(summaries.len()).take(size).map(|(group, _)| group);
+        let ids = batch.clone().filter(|it| it.group_type.as_str() != SHARE);
+        let ids = Vec::from_iter(ids.map(|it| it.group_id.as_str()));
+        let found = visit.cluster.lags_of_groups(&ids).unwrap_or_default();
+        summaries.extend(batch.map(|group| match found.get(group.group_id.as_str()) {
+            Some(lags) => Some(Summary::of(lags)),
+            None if Instant::now() >= deadline => None,
+            None => {
+                let lags = visit.cluster.lags(&group.group_id, &group.group_type, &[]);
+                lags.ok().as_ref().map(Summary::of)
+            }
+        }));
+        let widest = found.values().map(BTreeMap::len).max().unwrap_or_default();
+        size = (BATCH_OFFSETS / widest.max(1)).clamp(1, BATCH_GROUPS_MAX.min(size * 4));
+    }
+    summaries.resize_with(groups.len(), || None);
+    summaries
+}
+
 pub(super) fn list(visit: &mut Visit, query: &Query) -> Rendered {
     let mut groups = all(visit);
     groups.retain(|(it, _)| query.matches(&[&it.group_id, &it.group_state, &it.group_type]));
@@ -63,17 +111,10 @@ pub(super) fn list(visit: &mut Visit, query: &Query) -> Rendered {
     } else {
         (&groups[page_range.clone()], LAG_TIME_MAX)
     };
-    let mut shown = Vec::from_iter(measured.iter().map(|(group, coordinator)| {
-        let lags = (began.elapsed() < time_max)
-            .then(|| visit.cluster.lags(&group.group_id, &group.group_type, &[]));
-        (group, coordinator, lags.and_then(Result::ok))
-    }));
+    let mut shown = Vec::from_iter(measured.iter().zip(measure(visit, measured, began + time_max)));
     if is_sorted {
-        let sum = |lags: &BTreeMap<Place, Lag>| {
-            lags.values().filter_map(Lag::records).fold(0, i64::saturating_add)
-        };
-        shown.sort_by_cached_key(|(.., lags)| Reverse(lags.as_ref().map(sum)));
-        if let unmeasured @ 1.. = shown.iter().filter(|(.., lags)| lags.is_none()).count() {
+        shown.sort_by_key(|(_, lag)| Reverse(lag.as_ref().map(|it| it.records)));
+        if let unmeasured @ 1.. = shown.iter().filter(|(_, lag)| lag.is_none()).count() {
             let groups = plural(unmeasured, "group");
             visit.note(format!(
                 "The lag of {groups} is not measured. Narrow the filter, or run `kelda group lag`."
@@ -81,18 +122,20 @@ pub(super) fn list(visit: &mut Visit, query: &Query) -> Rendered {
         }
         shown = shown.drain(page_range).collect();
     }
-    let none = BTreeMap::new();
     let rows = html! {
-        @for (group, coordinator, lags) in &shown {
-            @let (is_measured, lags) = (lags.is_some(), lags.as_ref().unwrap_or(&none));
-            @let topics = Vec::from_iter(lags.keys().map(|(topic, _)| topic));
+        @for ((group, coordinator), lag) in &shown {
             tr {
                 td.wrap { (html::group_link(&group.group_id)) }
                 td { (state(&group.group_state)) }
                 td { (group.group_type.as_str()) }
                 td.nowrap { "Broker " (coordinator) }
-                td.wrap { (topic_links(topics)) }
-                td.number { @if is_measured { (total(lags)) } @else { span.muted { "not measured" } } }
+                @if let Some(lag) = lag {
+                    td.wrap { (lag.topics) }
+                    td.number { (lag.total) }
+                } @else {
+                    td.wrap { (UNKNOWN) }
+                    td.number { span.muted { "not measured" } }
+                }
             }
         }
     };
