@@ -14,7 +14,7 @@ use kelda_client::{Client, report};
 
 use super::browser::{Browser, MARKUP};
 use super::node::{LIMIT, Node, Pki, password};
-use super::{contains_all, log_in, page};
+use super::{contains_all, fill, log_in, page};
 
 const ORDER: &str =
     r#"{"id":12345678901234567890,"items":[{"sku":"<b>A-7</b>","count":2}],"paid":true}"#;
@@ -226,5 +226,27 @@ fn every_node_enforces_the_acls(rig: &Rig) -> Result<()> {
         timelines += usize::from(report::timeline(&mut alice, "billing")?.is_some());
     }
     ensure!(timelines > 0, "no node has the group's timeline");
+    Ok(())
+}
+
+#[test]
+fn the_live_tail_keeps_an_opened_record() -> Result<()> {
+    let mut node = Node::new(1, &Pki::new()?, &["PLAINTEXT", "CONTROLLER"])?;
+    node.start()?;
+    fill(&node, "t", ["opened", "closed"].map(|value| (Vec::new(), Some(value.into()))))?;
+    let (browser, router) = (Browser::start()?, Router::new(vec![node.address("PLAINTEXT")]));
+    browser.open(&format!("http://{}/console/topics/t/records", node.address("admin")))?;
+    browser.click("Live tail")?;
+    browser.shows(&["Stop live tail", "closed"])?;
+    browser.click("opened")?;
+    let mut text = String::new();
+    for burst in 0..5 {
+        let value = format!("burst-{burst}");
+        let batch = Batch::of((0..45).map(|_| Record::value(&value).at(now_ms())).collect());
+        let response = router.leader("t", 0)?.try_produce(9, "t", 0, -1, batch.bytes())?;
+        success("Produce", response.error_code)?;
+        text = browser.shows(&[&value])?;
+    }
+    ensure!(text.contains("opened") && !text.contains("closed"), "{text}");
     Ok(())
 }
