@@ -235,9 +235,10 @@ impl Produce {
         open: impl FnOnce() -> Result<Sender, CliError>,
     ) -> Result<(), CliError> {
         let input = self.input(connect);
-        let existing = Cluster::connect(connect)?.partitions(std::slice::from_ref(&self.topic));
-        if existing.is_ok_and(|it| it.is_empty()) {
+        let mut cluster = Cluster::connect(connect)?;
+        if cluster.partitions(std::slice::from_ref(&self.topic)).is_ok_and(|it| it.is_empty()) {
             input.check(&mut |line| replay.parse(line))?;
+            replay.check_new_topic(&mut cluster)?;
         }
         let sender = sender.insert(open()?);
         replay.partition_count = Some(sender.partition_count());

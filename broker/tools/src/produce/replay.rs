@@ -1,6 +1,10 @@
 //! `kelda produce --json`: what becomes of each exported record, and what may surprise the user.
 
+use kafka_protocol::messages::create_topics_request::CreatableTopic;
+use kafka_protocol::messages::{CreateTopicsRequest, TopicName};
+use kelda_client::CliError;
 use kelda_client::admin::{Cluster, Resource};
+use kelda_client::client::text;
 use kelda_client::connect::Connect;
 use kelda_client::producer::{Header, Record};
 use protocol_compat::hashing::partition_for_key;
@@ -57,11 +61,30 @@ impl<'a> Replay<'a> {
             }
             let by_key = record.line.key.as_deref().and_then(|key| partition_for_key(key, count));
             self.has_misplaced_key |= by_key.is_some_and(|it| it != partition);
-            self.last_partition = self.last_partition.max(partition);
         }
+        self.last_partition = self.last_partition.max(partition.unwrap_or_default());
         let timestamp = record.timestamp.filter(|_| !options.new_timestamps);
         self.oldest_ms = timestamp.filter(|it| *it >= 0).into_iter().chain(self.oldest_ms).min();
         Ok(Some(record.line.at(partition, timestamp)))
+    }
+
+    /// Fails if the brokers would create the missing topic with too few partitions for the records
+    /// that were parsed so far.
+    pub(super) fn check_new_topic(&self, cluster: &mut Cluster) -> Result<(), CliError> {
+        let (topic, needed) = (&self.options.topic, self.last_partition.saturating_add(1));
+        let new = CreatableTopic::default().with_name(TopicName(text(topic)));
+        let new = new.with_num_partitions(-1).with_replication_factor(-1);
+        let request = CreateTopicsRequest::default().with_topics(vec![new]);
+        // After an error, the sender reports why the topic cannot be created.
+        let response = cluster.call_any(&request.with_validate_only(true)).unwrap_or_default();
+        match response.topics.first().map(|it| it.num_partitions) {
+            Some(count) if (1..needed).contains(&count) => Err(CliError::Failed(format!(
+                "topic {topic} does not exist, and would get no partition {}; run `kelda topic \
+                 create {topic} -p {needed}`, or pass --repartition",
+                self.last_partition
+            ))),
+            _ => Ok(()),
+        }
     }
 
     /// Prints the warnings about the records that were parsed so far, once.

@@ -53,6 +53,7 @@ fn an_export_is_replayed_byte_for_byte() -> Result<()> {
     assert_eq!(dump("copy")?, dump("source")?);
     assert_eq!(shell.ok("consume copy -e -J"), export.replace("source", "copy"));
 
+    shell.says("produce small -J export", "", 1, "`kelda topic create small -p ");
     shell.ok("topic create small -p 1");
     shell.says("produce small -J export", "", 1, "no partition 2");
     assert_eq!(shell.ok("consume small -e"), "", "a file is checked first");
