@@ -33,6 +33,7 @@ const PUBLIC_MODULES: &[(&str, &str)] = &[
     ("std::sync::once_lock::", "std::sync"),
     ("bytes::", "bytes"),
     ("clap_builder::", "clap"),
+    ("http::header::", "hyper::header"),
     ("imbl::", "imbl"),
     ("regex::", "regex"),
     ("serde_core::ser::", "serde::ser"),

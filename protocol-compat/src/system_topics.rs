@@ -4,7 +4,7 @@
 //! column of [`rules`] instead of comparing a topic's name.
 
 /// The client id with which Kafka lets a client write to an internal topic.
-pub const ADMIN_CLIENT_ID: &str = "__admin_client";
+const ADMIN_CLIENT_ID: &str = "__admin_client";
 
 /// The feature that keeps its state in a topic.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -28,7 +28,7 @@ pub enum Owner {
 pub enum Allow {
     /// Every client.
     Anyone,
-    /// A client with [`ADMIN_CLIENT_ID`]. This prevents accidents: any client can choose that id.
+    /// A client with the id `__admin_client`. This prevents accidents: any client can choose that id.
     AdminClient,
     /// Every client of a broker on which the topic's owner is disabled.
     WhileDisabled,
