@@ -280,6 +280,8 @@ fn produce_checks_its_files_before_it_creates_or_sends_anything() -> Result<()> 
         )
     };
     assert!(warns("", export(|key| key % 2))?);
+    // librdkafka places this key here, and Java does not.
+    assert!(!warns("", json!({"key": "0", "payload": "", "partition": 1}).to_string())?);
     // Another partitioner on the same number of partitions.
     assert!(!warns("", export(|key| key % 4))?);
     assert!(!warns(" --repartition", export(|key| key % 2))?);
@@ -425,4 +427,17 @@ fn one_request_finds_the_coordinators_of_many_groups() -> Result<()> {
         ensure!(found.iter().filter(|it| it.error_code == 0).count() == GROUPS, "no coordinator");
         Ok(())
     })
+}
+
+#[test]
+fn a_replay_into_a_missing_topic_counts_on_the_brokers_own_default() -> Result<()> {
+    let mut cluster = Cluster::unstarted(3, &[]);
+    (1..=3).for_each(|id| cluster.node(id).set("num.partitions", &(2 * id).to_string()));
+    cluster.start_all();
+    let shell = Shell::of(&cluster.node(3).address())?;
+    let export = |partition: i32| json!({"payload": "", "partition": partition}).to_string();
+    shell.write("export", export(6))?;
+    eventually(|| shell.says(1, "produce t --json export", "kelda topic create t -p 7"))?;
+    shell.write("export", export(5))?;
+    shell.says(0, "produce t --json export", "produced 1 record")
 }

@@ -21,8 +21,8 @@ pub(super) struct Replay<'a> {
     oldest_ms: Option<i64>,
     /// The highest partition that a record keeps.
     last_partition: i32,
-    /// Whether a record keeps another partition than the one that its key selects.
-    has_misplaced_key: bool,
+    /// Whether a record keeps another partition than its key selects in Java, and in librdkafka.
+    has_misplaced_key: [bool; 2],
     has_warned: bool,
 }
 
@@ -39,7 +39,7 @@ impl<'a> Replay<'a> {
             partition_count: None,
             oldest_ms: None,
             last_partition: 0,
-            has_misplaced_key: false,
+            has_misplaced_key: [false; 2],
             has_warned: false,
         }
     }
@@ -59,8 +59,11 @@ impl<'a> Replay<'a> {
                     options.topic
                 ));
             }
-            let by_key = record.line.key.as_deref().and_then(|key| partition_for_key(key, count));
-            self.has_misplaced_key |= by_key.is_some_and(|it| it != partition);
+            if let Some(key) = &record.line.key {
+                self.has_misplaced_key[0] |= partition_for_key(key, count) != Some(partition);
+                self.has_misplaced_key[1] |=
+                    librdkafka_partition(key, count) != i64::from(partition);
+            }
         }
         self.last_partition = self.last_partition.max(partition.unwrap_or_default());
         let timestamp = record.timestamp.filter(|_| !options.new_timestamps);
@@ -72,13 +75,8 @@ impl<'a> Replay<'a> {
     /// that were parsed so far.
     pub(super) fn check_new_topic(&self, cluster: &mut Cluster) -> Result<(), CliError> {
         let (topic, needed) = (&self.options.topic, self.last_partition.saturating_add(1));
-        let new = CreatableTopic::default().with_name(TopicName(text(topic)));
-        let new = new.with_num_partitions(-1).with_replication_factor(-1);
-        let request = CreateTopicsRequest::default().with_topics(vec![new]);
-        // After an error, the sender reports why the topic cannot be created.
-        let response = cluster.call_any(&request.with_validate_only(true)).unwrap_or_default();
-        match response.topics.first().map(|it| it.num_partitions) {
-            Some(count) if (1..needed).contains(&count) => Err(CliError::Failed(format!(
+        match (needed > 1).then(|| default_partitions_max(cluster, topic)).flatten() {
+            Some(count) if count < needed => Err(CliError::Failed(format!(
                 "topic {topic} does not exist, and would get no partition {}; run `kelda topic \
                  create {topic} -p {needed}`, or pass --repartition",
                 self.last_partition
@@ -94,18 +92,40 @@ impl<'a> Replay<'a> {
         }
         let (topic, used) = (&self.options.topic, self.last_partition + 1);
         // With the same count, a misplaced key only shows that its producer hashes in another way.
-        if let Some(count) = self.partition_count.filter(|it| self.has_misplaced_key && *it > used)
-        {
+        let is_misplaced = self.has_misplaced_key == [true; 2];
+        if let Some(count) = self.partition_count.filter(|it| is_misplaced && *it > used) {
             eprintln!(
                 "kelda: topic {topic} has {count} partitions, but the records keep their places in \
                  {used}. Producers will send their keys to other partitions, which breaks their order \
-                 and compaction; --repartition places them by key"
+                 and compaction; --repartition places them by key, as Java does"
             );
         }
         if let Some(warning) = self.oldest_ms.and_then(|it| timestamp_warning(connect, topic, it)) {
             eprintln!("kelda: topic {topic} {warning}");
         }
     }
+}
+
+/// The partition that librdkafka's default partitioner selects. `count` is positive.
+fn librdkafka_partition(key: &[u8], count: i32) -> i64 {
+    let mut crc = flate2::Crc::new();
+    crc.update(key);
+    i64::from(crc.sum()) % i64::from(count)
+}
+
+/// The most partitions that an auto-created topic can get, if the user may know. A broker's own
+/// `num.partitions` overrides the controller's.
+fn default_partitions_max(cluster: &mut Cluster, topic: &str) -> Option<i32> {
+    let new = CreatableTopic::default().with_name(TopicName(text(topic)));
+    let new = new.with_num_partitions(-1).with_replication_factor(-1);
+    let request = CreateTopicsRequest::default().with_topics(vec![new]).with_validate_only(true);
+    let response = cluster.call_any(&request).ok()?;
+    let mut max = response.topics.first().map(|it| it.num_partitions).filter(|it| *it > 0)?;
+    for broker in cluster.brokers().ok()?.iter().filter(|it| !it.is_fenced) {
+        let configs = cluster.configs(Resource::Broker(broker.id)).ok()?;
+        max = max.max(configs.get("num.partitions")?.value.as_deref()?.parse().ok()?);
+    }
+    Some(max)
 }
 
 /// How the topic's configs, if the user may read them, defeat a replay with its timestamps.
