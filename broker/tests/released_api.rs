@@ -17,3 +17,8 @@ mod generated_26cfba5;
 #[allow(warnings, unused_qualifications, clippy::all, reason = "generated, and never called")]
 #[path = "generated/released_api_504feda.rs"]
 mod generated_504feda;
+
+#[rustfmt::skip]
+#[allow(warnings, unused_qualifications, clippy::all, reason = "generated, and never called")]
+#[path = "generated/released_api_fba3144.rs"]
+mod generated_fba3144;

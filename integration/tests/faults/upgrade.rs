@@ -92,3 +92,13 @@ fn a_directory_of_504feda_opens_after_a_clean_stop() -> Result<()> {
 fn a_directory_of_504feda_opens_after_a_crash() -> Result<()> {
     opens_whole(Release("504feda"), Stop::Crash)
 }
+
+#[test]
+fn a_directory_of_fba3144_opens_after_a_clean_stop() -> Result<()> {
+    opens_whole(Release("fba3144"), Stop::Clean)
+}
+
+#[test]
+fn a_directory_of_fba3144_opens_after_a_crash() -> Result<()> {
+    opens_whole(Release("fba3144"), Stop::Crash)
+}

@@ -8,6 +8,7 @@ mod features;
 mod kafka;
 mod life;
 mod managed;
+mod released;
 
 use std::fs;
 use std::process::{Command, Output};
@@ -45,6 +46,10 @@ fn succeed(address: &str, line: &str) -> String {
 
 impl Site {
     fn start(settings: &[(&str, &str)]) -> Self {
+        Self::new(Broker::start_kind, settings)
+    }
+
+    fn new(make: fn(Kind, &[(&str, &str)]) -> Broker, settings: &[(&str, &str)]) -> Self {
         let (files, admin) =
             (TempDir::new().expect("a directory"), format!("127.0.0.1:{}", free_port_pair()));
         let id = protocol_compat::ids::TopicId(protocol_compat::ids::Uuid::new_v4())
@@ -56,7 +61,7 @@ impl Site {
             ("kelda.cluster.id", &id),
             ("auto.create.topics.enable", "false"),
         ];
-        Self { broker: Broker::start_kind(Kind::Kelda, &[&own, settings].concat()), files, admin }
+        Self { broker: make(Kind::Kelda, &[&own, settings].concat()), files, admin }
     }
 
     /// Writes the mirror's file.

@@ -131,3 +131,8 @@ fn responds_as(release: Release) -> Result<()> {
 fn the_schemas_and_routes_of_504feda_respond_as_they_did() -> Result<()> {
     responds_as(Release("504feda"))
 }
+
+#[test]
+fn the_schemas_and_routes_of_fba3144_respond_as_they_did() -> Result<()> {
+    responds_as(Release("fba3144"))
+}

@@ -45,3 +45,8 @@ fn logs_in(release: Release) -> Result<()> {
 fn a_profile_of_504feda_logs_in() -> Result<()> {
     logs_in(Release("504feda"))
 }
+
+#[test]
+fn a_profile_of_fba3144_logs_in() -> Result<()> {
+    logs_in(Release("fba3144"))
+}

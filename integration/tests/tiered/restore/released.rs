@@ -112,3 +112,8 @@ fn opens_whole(release: Release) -> Result<()> {
 fn a_bucket_of_504feda_serves_its_node_and_a_restore() -> Result<()> {
     opens_whole(Release("504feda"))
 }
+
+#[test]
+fn a_bucket_of_fba3144_serves_its_node_and_a_restore() -> Result<()> {
+    opens_whole(Release("fba3144"))
+}
