@@ -1,10 +1,13 @@
 //! Ports for brokers: below the range that the kernel gives to outgoing connections, so that none is taken by chance.
 
 use std::collections::VecDeque;
-use std::net::TcpListener;
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::os::fd::OwnedFd;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::{Mutex, PoisonError};
+
+use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, socket_with, sockopt};
 
 const FIRST: u16 = 26_000;
 const PAIRS: u16 = 1_500;
@@ -42,5 +45,30 @@ fn reserve(port: u16) -> Option<UnixDatagram> {
 }
 
 fn is_free(port: u16) -> bool {
-    TcpListener::bind(("127.0.0.1", port)).is_ok()
+    probe(port).is_ok()
+}
+
+/// Binds without listening. A child that another thread is starting holds a copy of the socket until
+/// its `exec`, and a listening copy would keep the caller from binding the port.
+fn probe(port: u16) -> rustix::io::Result<OwnedFd> {
+    let socket = socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
+    sockopt::set_socket_reuseaddr(&socket, true)?;
+    bind(&socket, &SocketAddrV4::new(Ipv4Addr::LOCALHOST, port))?;
+    Ok(socket)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use super::{free_port_pair, is_free, probe};
+
+    #[test]
+    fn a_lingering_probe_leaves_its_port_to_a_listener() -> anyhow::Result<()> {
+        let port = free_port_pair();
+        let _inherited = probe(port)?;
+        let _listener = TcpListener::bind(("127.0.0.1", port))?;
+        assert!(!is_free(port));
+        Ok(())
+    }
 }
