@@ -437,7 +437,8 @@ fn a_replay_into_a_missing_topic_counts_on_the_brokers_own_default() -> Result<(
     let shell = Shell::of(&cluster.node(3).address())?;
     let export = |partition: i32| json!({"payload": "", "partition": partition}).to_string();
     shell.write("export", export(6))?;
-    eventually(|| shell.says(1, "produce t --json export", "kelda topic create t -p 7"))?;
+    cluster.await_healthy()?;
+    shell.says(1, "produce t --json export", "kelda topic create t -p 7")?;
     shell.write("export", export(5))?;
     shell.says(0, "produce t --json export", "produced 1 record")
 }
