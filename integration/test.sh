@@ -37,6 +37,8 @@ clean_up() {
   [ -s "$work/failed" ] || rm -rf --one-file-system "$work"
 }
 trap clean_up EXIT
+# make forwards a SIGTERM that its whole process group received, and the second one would skip clean_up.
+trap 'trap "" TERM; exit 143' TERM
 
 # Runs a command, and records its start, wall time and CPU time: phase NAME COMMAND...
 phase() (
