@@ -94,6 +94,12 @@ impl DirectoryFailed {
         matches!(code, Some(rustix::io::Errno::MFILE | rustix::io::Errno::NFILE))
     }
 
+    /// Whether the disk or the user's quota had no space left.
+    #[must_use]
+    pub fn is_disk_full(&self) -> bool {
+        matches!(self.cause.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+    }
+
     /// `KAFKA_STORAGE_ERROR`.
     #[must_use]
     pub fn code(&self) -> ErrorCode {

@@ -123,7 +123,11 @@ fn replicated(
                     // The topic was recreated or the log was truncated in the meantime.
                     return Err(ErrorCode::NotLeaderOrFollower);
                 }
-                (replica.log().durable_log_start(), is_replicated)
+                let own = replica.log().durable_log_start();
+                if own < start && replica.log().is_log_start_deferred() {
+                    return Err(ErrorCode::KafkaStorageError);
+                }
+                (own, is_replicated)
             };
             if is_replicated && own >= start {
                 return Ok(start);

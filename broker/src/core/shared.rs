@@ -392,6 +392,16 @@ impl Shared {
         self.take_directory_offline(directory, error);
     }
 
+    /// As [`Self::directory_failed`], for a checkpoint write that the caller retries. A full
+    /// directory stays online, because only then can retention free it.
+    pub(crate) fn checkpoint_failed(&self, directory: DirectoryId, error: &DirectoryFailed) {
+        if error.is_disk_full() {
+            tracing::warn!(%directory, %error, "no disk space for a checkpoint: retrying");
+        } else {
+            self.directory_failed(directory, error);
+        }
+    }
+
     pub(crate) fn take_directory_offline(&self, directory: DirectoryId, error: &DirectoryFailed) {
         if !self.directories.fail(directory, error) {
             return;

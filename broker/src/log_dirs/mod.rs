@@ -686,7 +686,7 @@ pub async fn discard(
             });
         }
         // Where they still stand under their names, no new topic may open them.
-        Ok(Err(failure)) => core.shared.directory_failed(directory, &failure),
+        Ok(Err(failure)) => core.shared.checkpoint_failed(directory, &failure),
         Err(stopped) => {
             tracing::debug!(%directory, %stopped, "deferred partition deletion to the next startup");
         }

@@ -14,6 +14,8 @@ const BUFFERING_MIN: u64 = 256 << 20;
 const PREALLOCATION_DIVISOR: u64 = 16;
 /// A log's first record brings six small files, each of which takes a block.
 const NEW_FILES_BYTES: u16 = 6 * 4096;
+/// The files of a roll or of a log's checkpoint, with a margin for long indexes and large blocks.
+const SMALL_FILES_BYTES: u64 = 96 << 10;
 
 /// What is left in one log directory, as far as appends are concerned. Looked at by all cores, without a lock.
 #[derive(Debug)]
@@ -25,6 +27,8 @@ pub struct Space {
     promised: AtomicU64,
     /// The number of [`NewFiles`].
     new_logs: AtomicU64,
+    /// Recent rolls by retention, whose files `usable` may not count yet.
+    rolls: AtomicU64,
     usable: AtomicU64,
     /// The largest append that was refused since the last look; smaller ones may still fit.
     refused: AtomicI64,
@@ -72,6 +76,7 @@ impl Default for Space {
             mark: AtomicI64::new(0),
             promised: AtomicU64::new(0),
             new_logs: AtomicU64::new(0),
+            rolls: AtomicU64::new(0),
             usable: AtomicU64::new(u64::MAX),
             refused: AtomicI64::new(0),
             is_low: AtomicBool::new(false),
@@ -158,6 +163,7 @@ impl Space {
         self.left.store(if mark == 0 { i64::MAX } else { left }, Ordering::Relaxed);
         self.mark.store(i64::try_from(mark).unwrap_or(i64::MAX), Ordering::Relaxed);
         self.usable.store(space.usable, Ordering::Relaxed);
+        let _ = self.rolls.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |it| Some(it / 2));
         let refused = self.refused.swap(0, Ordering::Relaxed);
         let is_low = mark > 0 && left < refused.max(1);
         (self.is_low.swap(is_low, Ordering::Relaxed) != is_low).then_some(is_low)
@@ -172,6 +178,18 @@ impl Space {
     /// Buffered records have no disk space yet, and replay would need it after a crash.
     pub(crate) fn has_room_for_write_buffers(&self) -> bool {
         self.usable_bytes() >= BUFFERING_MIN && !self.is_low()
+    }
+
+    /// A log's checkpoint writes small files, and fails the log directory if they do not fit.
+    pub(crate) fn has_room_for_small_files(&self) -> bool {
+        self.usable_bytes() >= SMALL_FILES_BYTES
+    }
+
+    /// Reserves space for a roll by retention, which may use all that is left because it frees more.
+    pub(crate) fn take_roll(&self) -> bool {
+        let limit = self.usable_bytes() / SMALL_FILES_BYTES;
+        let add = |rolls: u64| (rolls < limit).then(|| rolls + 1);
+        self.rolls.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
     }
 
     /// Whether producers are refused.
@@ -219,6 +237,16 @@ mod tests {
         assert!(space.take_reserve(500) && !space.take_reserve(1));
         space.refresh(disk(GIB, 3_000), Some(0));
         assert!(!space.take_spare(3_001) && space.take_spare(3_000), "without a mark");
+    }
+
+    #[test]
+    fn the_rolls_of_a_retention_pass_share_the_free_space() {
+        let space = Space::default();
+        let rolls = |usable| {
+            space.refresh(disk(GIB, usable), None);
+            (0..1000).filter(|_| space.take_roll()).count()
+        };
+        assert_eq!([0, 1 << 20, 1 << 20, GIB].map(rolls), [0, 10, 5, 1000]);
     }
 
     #[test]

@@ -44,7 +44,7 @@ pub async fn checkpoint_regularly(core: Rc<Core>) {
             let directories = Arc::clone(&core.shared.directories);
             let written = core.shared.pool.call(move || directories.write_checkpoints()).await;
             for (directory, error) in written.unwrap_or_default() {
-                core.shared.directory_failed(directory, &error);
+                core.shared.checkpoint_failed(directory, &error);
             }
         }
     }
@@ -60,7 +60,7 @@ fn request_checkpoints(core: &Rc<Core>, call: u32, before: Load) -> Load {
     }
     let mut unscanned = core.partitions.unscanned();
     // The files of many checkpoints could take the last free blocks.
-    unscanned.retain(|partition| !partition.space.is_low());
+    unscanned.retain(|it| !it.space.is_low() && it.space.has_room_for_small_files());
     let bytes_of = |it: &Rc<Partition>| it.replica.borrow().log().checkpoint_bytes();
     let due = pace.select(call, load, unscanned.iter().map(|it| (bytes_of(it), Rc::downgrade(it))));
     start_in_steps(core, due, Log::request_checkpoint);

@@ -692,7 +692,8 @@ impl<T> Replica<T> {
     pub fn is_settled(&self) -> bool {
         self.own_end() >= self.log.staged()
             && !self.log.is_cutting()
-            && self.log.durable_log_start() >= self.log.log_start_offset()
+            // One full disk must not stall a fetcher, which serves other directories too.
+            && (self.log.durable_log_start() >= self.log.log_start_offset() || self.log.is_log_start_deferred())
     }
 }
 

@@ -111,7 +111,8 @@ async fn run_periodic(core: Rc<Core>) {
             retention = now;
             for partition in core.partitions.all() {
                 partition.check_clock(&core);
-                partition.replica.borrow_mut().log_mut().start_retention(core.wall_clock());
+                let (now, may_roll) = (core.wall_clock(), || partition.space.take_roll());
+                partition.replica.borrow_mut().log_mut().start_retention_with(now, may_roll);
                 core.partitions.poll_log(&core, &partition);
             }
         }

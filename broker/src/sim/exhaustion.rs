@@ -10,12 +10,12 @@ use storage::log::CleaningOrder;
 use tokio::time::{sleep, timeout};
 
 use super::checks::{self, eventually};
-use super::client::{Outcome, ensure};
+use super::client::{Client, Outcome, ensure};
 use super::cluster::Cluster;
 use super::model::LogModel;
 use super::node::{DiskFault, Node, Stop};
 use super::scenario::{await_health, start_workload};
-use super::workload::{BULK, COMPACTED, QUIET, Workload};
+use super::workload::{BULK, COMPACTED, QUIET, Workload, delete_records};
 use crate::core::Core;
 
 /// Stops all nodes while they cannot open the files that their deferred appends need.
@@ -114,6 +114,34 @@ pub(super) async fn checkpoints_with_low_space() -> usize {
     node.suffer(DiskFault::Full(512 << 20), 2 * interval).await;
     assert!(is_checkpointed(node, &log).is_err(), "{log} was checkpointed with low space");
     eventually("checkpoints do not resume", async || is_checkpointed(node, &log)).await;
+    log.committed_count()
+}
+
+/// Fills a leader's disk completely, and trims its partition meanwhile.
+pub(super) async fn trim_on_a_full_disk() -> usize {
+    let (workload, log) = start(QUIET, &["kelda.journal.bytes=0"]).await;
+    // The members of the groups expire, which appends records.
+    sleep(Duration::from_secs(20)).await;
+    workload.produce(&log, 40).await;
+    let (cluster, node) = (&workload.cluster, leader(&workload.cluster, &log));
+    let (process, trim) = (node.process().expect("a running node"), async || {
+        delete_records(&mut Client::new(cluster), &log).await
+    });
+    let (rejected, ()) = tokio::join!(
+        async {
+            sleep(Duration::from_millis(10)).await;
+            trim().await
+        },
+        node.suffer(DiskFault::Full(0), Duration::from_secs(40))
+    );
+    assert!(rejected.is_err(), "a log start was acknowledged that is not durable");
+    assert!(node.process().is_some_and(|it| Rc::ptr_eq(&it, &process)), "the node exited");
+    let core = Rc::clone(&process.cores.borrow()[0]);
+    assert!(core.shared.directories.all().all(|it| !it.is_offline()), "a log directory failed");
+    await_health(cluster).await;
+    eventually("the trim does not succeed", trim).await;
+    workload.share(Rc::clone(&log));
+    eventually("replicas are wrong", async || checks::replicas_are_equal(&workload).await).await;
     log.committed_count()
 }
 

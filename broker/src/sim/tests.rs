@@ -8,6 +8,7 @@ use super::cluster::Durability;
 use super::coverage::Case;
 use super::exhaustion::{
     checkpoints_with_low_space, cleaning_stopped_between_jobs, shutdown_without_descriptors,
+    trim_on_a_full_disk,
 };
 use super::isolation::bystander_beside_parties;
 use super::mirror::coordinator::replaced_coordinator;
@@ -305,6 +306,11 @@ fn a_cleaning_that_is_stopped_between_its_jobs_lets_its_log_close() {
 #[test]
 fn background_checkpoints_pause_while_space_is_low() {
     Runner::new(checkpoints_with_low_space).run(0, None).expect("no violation");
+}
+
+#[test]
+fn a_trim_on_a_full_disk_fails_no_log_directory() {
+    Runner::new(trim_on_a_full_disk).run(0, None).expect("no violation");
 }
 
 #[test]

@@ -170,8 +170,13 @@ impl LoopDisk {
     /// # Panics
     /// When that cannot be.
     pub fn fill(&self) {
-        let file = fs::File::create(self.mount.join("filler")).expect("a file");
-        let mut end = 0;
+        // A second call takes what has become free, and releases nothing.
+        let file = fs::File::options()
+            .create(true)
+            .append(true)
+            .open(self.mount.join("filler"))
+            .expect("a file");
+        let mut end = file.metadata().expect("a size").len();
         // Others write meanwhile: as much as there is, and then less.
         for step in [1 << 30, 1 << 25, 1 << 20, 1 << 12] {
             while fallocate(&file, FallocateFlags::empty(), end, step).is_ok() {

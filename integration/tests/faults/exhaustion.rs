@@ -1,13 +1,16 @@
 //! Nodes that run short of file descriptors or disk space.
 
+use std::process::Command;
+
 use anyhow::Result;
-use integration::harness::{FileSystem, LoopDisk};
+use integration::harness::{FileSystem, LoopDisk, build_kelda};
 use integration::wire::requests::produce_request;
 use integration::wire::router::Router;
 use integration::wire::set_topic_config;
 
 use super::support::{
-    ALL, batch, find, lead, metadata_files, start, unstarted, until, values, write,
+    ALL, await_removal, batch, execute, find, lead, metadata_files, start, unstarted, until,
+    values, write,
 };
 
 #[test]
@@ -109,6 +112,82 @@ fn a_broker_with_a_full_metadata_disk_gives_up_leadership_until_it_has_space() -
     cluster.node(3).await_logged("broker recovered from a stall");
     assert_eq!(values(&lead(&mut cluster, 3)?, "t", 0)?, written);
     Ok(())
+}
+
+#[test]
+fn a_trim_frees_a_full_disk_while_topics_expire_and_are_deleted() -> Result<()> {
+    let Some(disk) = LoopDisk::of(FileSystem::Tmpfs, 32) else { return Ok(()) };
+    let settings =
+        [("log.retention.check.interval.ms", "200"), ("log.segment.delete.delay.ms", "0")];
+    let mut cluster = unstarted(1, &settings);
+    let node = cluster.node(1);
+    node.set("metadata.log.dir", &node.data().display().to_string());
+    node.set("log.dirs", &disk.path().join("data").display().to_string());
+    cluster.start_all();
+    let router = cluster.router();
+    router.create("t", &[&[1]], &[("segment.bytes", "1048576")])?;
+    let written = write(&router, "t", 0, &"x".repeat(300_000), 8)?;
+    for topic in ["expiring", "deleted"] {
+        router.create(topic, &[&[1]], &[])?;
+        write(&router, topic, 0, "record", 1)?;
+    }
+    let address = cluster.node(1).address();
+    let kelda = |line: &str| {
+        execute(Command::new(build_kelda()).args(line.split(' ')).args(["-b", &address]))
+    };
+
+    // After a restart, no roll is in progress and no preallocated space is released later.
+    cluster.node(1).stop();
+    cluster.start_nodes(&[1]);
+    for topic in ["t", "expiring", "deleted"] {
+        values(&router, topic, 0)?;
+    }
+    until("no space", || {
+        disk.fill();
+        Ok(cluster.metric(1, "kelda_log_dir_usable_bytes")? == 0.0)
+    })?;
+    set_topic_config(&mut cluster.node(1).connect(), "expiring", "retention.ms", "1");
+    kelda("topic delete deleted")?;
+    cluster.node(1).await_logged("no disk space for a checkpoint");
+    kelda("topic trim t --before-offset 7 --execute")?;
+    assert_eq!(router.leader("t", 0)?.try_offset("t", 0, -2)?, 7);
+    until("the record expires", || {
+        Ok(router.leader("expiring", 0)?.try_offset("expiring", 0, -2)? == 1)
+    })?;
+    await_removal(&[disk.path().join("data")], "deleted")?;
+    assert!(!cluster.node(1).has_logged("log directory failed"));
+
+    cluster.node(1).kill();
+    disk.make_room();
+    cluster.start_nodes(&[1]);
+    assert_eq!(values(&router, "t", 0)?, written[7..]);
+    Ok(())
+}
+
+#[test]
+fn a_follower_that_cannot_store_a_trim_keeps_replicating_its_other_directory() -> Result<()> {
+    let Some(disk) = LoopDisk::of(FileSystem::Tmpfs, 32) else { return Ok(()) };
+    let mut cluster = unstarted(3, &[("kelda.journal.bytes", "0"), ("kelda.cores", "1")]);
+    let (healthy, full) = (cluster.node(3).data(), disk.path().join("data"));
+    cluster.node(3).set("log.dirs", &format!("{},{}", healthy.display(), full.display()));
+    cluster.start_all();
+    let router = cluster.router();
+    router.create("t", &[&[1, 3], &[1, 3]], &[("min.insync.replicas", "2")])?;
+    (0..2).try_for_each(|index| write(&router, "t", index, "before", 3).map(drop))?;
+    let trimmed = i32::from(full.join("t-1").exists());
+    assert!(healthy.join(format!("t-{}", 1 - trimmed)).exists());
+    until("no space", || {
+        disk.fill();
+        Ok(rustix::fs::statvfs(&full)?.f_bavail == 0)
+    })?;
+
+    let mut trim = Command::new(build_kelda());
+    trim.args(["topic", "trim", "t", "--all", "--execute", "--timeout", "3"]);
+    trim.args(["-p", &trimmed.to_string(), "-b", &cluster.node(1).address()]);
+    assert_eq!(trim.output()?.status.code(), Some(5));
+    write(&router, "t", 1 - trimmed, "during", 3)?;
+    disk.make_room();
+    until("the trim succeeds", || Ok(trim.output()?.status.success()))
 }
 
 #[test]

@@ -11,7 +11,7 @@ use super::DirectoryFailed;
 use super::clean::Cleaner;
 use super::jobs::SavedUpTo;
 use super::load::Loaded;
-use super::start_offsets::Starts;
+use super::types::Starts;
 use super::write::Opened;
 use crate::disk::FileRef;
 use crate::syncs::{self, Job, Syncs};
@@ -74,8 +74,8 @@ pub(super) enum Outcome {
     BufferWritten,
     /// The active segment could not be reopened for lack of a descriptor.
     NoDescriptor,
-    /// These start offsets are durable.
-    LogStart(Starts),
+    /// These start offsets are durable. Higher ones are deferred if the disk is full.
+    LogStart { saved: Starts, is_deferred: bool },
     /// Files were renamed or removed.
     Deleted,
     /// The log was cut and read anew.

@@ -463,6 +463,7 @@ impl Log {
         self.now = now;
         // A wall clock that was set back must not postpone an expiry.
         self.expired_at = self.expired_at.min(now);
+        self.starts.retry();
         self.writer.tick(self.writing.0);
         self.read_ahead.iter_mut().for_each(|it| it.tick());
         if self.sync.tick(now, self.config.flush_ms) {
@@ -495,7 +496,8 @@ impl Log {
         let has_failed = self.flushed < self.written && self.writing.1.has_failed();
         let has_memory =
             self.writer.needs_tick() || self.read_ahead.as_ref().is_some_and(|it| !it.is_empty());
-        self.dead.is_none() && (has_memory || self.sync.is_wanted() || awaits_flush || has_failed)
+        let has_retry = self.sync.is_wanted() || self.starts.is_deferred();
+        self.dead.is_none() && (has_memory || has_retry || awaits_flush || has_failed)
     }
 
     /// Bytes that a restart after a crash would have to scan now.

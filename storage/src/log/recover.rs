@@ -248,7 +248,7 @@ impl Loader<'_> {
             cut_bytes,
             segments_dropped = behind.len(),
             reason,
-            "truncated log after an unclean shutdown"
+            "truncated log at an unfinished write"
         );
         jobs::cut(&segment.files, u64::from(segment.size))?;
         segment.written = segment.size;

@@ -30,12 +30,20 @@ impl Log {
 
     /// Starts a retention pass (time, size, log start), to be done by the next jobs. Call every `log.retention.check.interval.ms`.
     pub fn start_retention(&mut self, now: Timestamp) {
+        self.start_retention_with(now, || true);
+    }
+
+    /// As [`Log::start_retention`]. The active segment stays unless `may_roll` finds space for a roll.
+    pub fn start_retention_with(&mut self, now: Timestamp, may_roll: impl FnOnce() -> bool) {
         self.now = now;
         self.graveyard.start_pass(now, self.config.file_delete_delay_ms);
         if self.is_cutting() || self.dead.is_some() || self.defer_retention() {
             return;
         }
-        let count = self.deletable(now);
+        let mut count = self.deletable(now);
+        if count == self.segments.len() && !may_roll() {
+            count -= 1;
+        }
         if self.is_tiered() && !Protection::UploadBeforeDeletion.is_disabled() {
             let sealed = &self.segments[..count.min(self.segments.len() - 1)];
             let uploaded = sealed.partition_point(|segment| segment.end <= self.remote_end());
@@ -58,7 +66,7 @@ impl Log {
     /// Goes on once the segment that a pass needed to roll is sealed.
     pub(super) fn retention_after_seal(&mut self) {
         if std::mem::take(&mut self.graveyard.rolling) {
-            self.start_retention(self.now);
+            self.start_retention_with(self.now, || false);
         }
     }
 
@@ -146,9 +154,20 @@ impl Log {
     pub(super) fn log_start_job(&self) -> Option<LogJob> {
         let (starts, tracker) = (self.starts.unsaved()?, self.tracker()?.clone());
         let first_segment = self.first_segment_offset();
+        let durable = self.starts.durable();
+        // Segments that have left the log since the attempt need another one.
+        if self.starts.is_deferred() && durable.local >= first_segment {
+            return None;
+        }
         Some(LogJob::new("log start", Slot::Back, move || {
-            tracker.save_log_start(starts.local, starts.remote, first_segment)?;
-            Ok(Outcome::LogStart(starts))
+            let saved = tracker.save_log_start((durable, starts), first_segment)?;
+            Ok(Outcome::LogStart { saved, is_deferred: saved != starts })
         }))
+    }
+
+    /// Whether the disk was too full to make the log start durable. Each tick retries.
+    #[must_use]
+    pub fn is_log_start_deferred(&self) -> bool {
+        self.starts.is_deferred()
     }
 }

@@ -3,6 +3,7 @@
 use protocol_compat::ids::Offset;
 
 use super::RemotePart;
+use super::types::Starts;
 
 /// The retention of a log whose segments are uploaded. It replaces `retention.ms` and
 /// `retention.bytes`, and never moves the log start.
@@ -35,30 +36,16 @@ struct Tiering {
 pub(super) struct StartOffsets {
     current: Starts,
     durable: Starts,
+    /// The last attempt to make `current` durable found the disk full.
+    is_deferred: bool,
     tiering: Option<Tiering>,
     /// What precedes the log after the pending truncation.
     restart: Option<Box<RemotePart>>,
 }
 
-/// The two start offsets, as the manifest records them.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Starts {
-    /// The local log start.
-    pub(super) local: Offset,
-    /// The log start, if it is below the local log start.
-    pub(super) remote: Option<Offset>,
-}
-
-impl Starts {
-    #[inline]
-    pub(super) fn log_start(self) -> Offset {
-        self.remote.unwrap_or(self.local)
-    }
-}
-
 impl StartOffsets {
     pub(super) fn new(durable: Starts) -> Self {
-        Self { current: durable, durable, tiering: None, restart: None }
+        Self { current: durable, durable, is_deferred: false, tiering: None, restart: None }
     }
 
     #[inline]
@@ -99,8 +86,17 @@ impl StartOffsets {
         (self.durable != self.current).then_some(self.current)
     }
 
-    pub(super) fn saved(&mut self, starts: Starts) {
-        self.durable = starts;
+    pub(super) fn saved(&mut self, starts: Starts, is_deferred: bool) {
+        (self.durable, self.is_deferred) = (starts, is_deferred);
+    }
+
+    #[inline]
+    pub(super) fn is_deferred(&self) -> bool {
+        self.is_deferred
+    }
+
+    pub(super) fn retry(&mut self) {
+        self.is_deferred = false;
     }
 
     pub(super) fn local_retention(&self) -> Option<LocalRetention> {

@@ -15,8 +15,9 @@ use protocol_compat::ids::{Offset, Timestamp};
 
 use super::log::Log;
 use super::remote_part::{RemotePart, UnreadRemotePart};
-use super::start_offsets::{LocalRetention, Starts};
+use super::start_offsets::LocalRetention;
 use super::truncation_state::Cut;
+use super::types::Starts;
 use crate::format::epoch_checkpoint::EpochEntry;
 use crate::format::names::{self, SNAPSHOT_SUFFIX};
 

@@ -15,6 +15,7 @@ use protocol_compat::ids::{Offset, TopicId, TopicPartition, Uuid};
 
 use super::DirectoryFailed;
 use super::evidence::{self, Evidence};
+use super::types::Starts;
 use crate::checkpointer::Checkpoints;
 use crate::disk::{FileRef, FileSystem, OpenMode};
 use crate::durable_offsets::{Recorded, SharedOffsets, lock};
@@ -255,30 +256,34 @@ impl Tracker {
     }
 
     /// Makes a new log start durable. `first_segment` is the oldest segment that stays.
+    ///
+    /// Returns the durable offsets, which on a full disk can be lower than `new`. In either case,
+    /// the segments below `first_segment` may then be deleted.
     pub(super) fn save_log_start(
         &self,
-        log_start: Offset,
-        remote_start: Option<Offset>,
+        (durable, new): (Starts, Starts),
         first_segment: Offset,
-    ) -> Result<(), DirectoryFailed> {
+    ) -> Result<Starts, DirectoryFailed> {
         let mut locked = self.lock()?;
         let written = locked.update(|manifest| {
-            manifest.offsets.log_start = log_start;
-            manifest.remote_start = remote_start;
+            manifest.offsets.log_start = new.local;
+            manifest.remote_start = new.remote;
             manifest.segments.retain(|base, _| *base >= first_segment);
         });
         match written {
+            Ok(_) => Ok(new),
+            Err(error) if !error.is_disk_full() => Err(error),
+            Err(_) if durable.local >= first_segment => Ok(durable),
             // Retention must be able to free a full disk. The next update restores the manifest.
-            Err(error)
-                if error.cause.kind() == io::ErrorKind::StorageFull
-                    && log_start == first_segment =>
-            {
+            Err(error) => {
                 let Home { fs, dir, .. } = &self.home;
                 small_files::remove_if_present(&**fs, &dir.join(MANIFEST))
                     .and_then(|()| fs.sync_dir(dir))
-                    .map_err(|_| error)
+                    .map_err(|_| error)?;
+                // Only the deletion proves the new start, and it leaves remote segments alone.
+                let remote = new.remote.or(durable.remote).map(|_| durable.log_start());
+                Ok(Starts { local: first_segment, remote })
             }
-            written => written.map(drop),
         }
     }
 

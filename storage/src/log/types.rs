@@ -122,3 +122,19 @@ pub struct ProducerView {
     /// First offset of its open transaction, if one is open.
     pub transaction_start: Option<Offset>,
 }
+
+/// The two start offsets, as the manifest records them.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Starts {
+    /// The local log start.
+    pub(super) local: Offset,
+    /// The log start, if it is below the local log start.
+    pub(super) remote: Option<Offset>,
+}
+
+impl Starts {
+    #[inline]
+    pub(super) fn log_start(self) -> Offset {
+        self.remote.unwrap_or(self.local)
+    }
+}

@@ -242,7 +242,7 @@ impl Log {
                 }
             }
             Outcome::Saved(saved) => self.saved(saved),
-            Outcome::LogStart(starts) => self.starts.saved(starts),
+            Outcome::LogStart { saved, is_deferred } => self.starts.saved(saved, is_deferred),
             Outcome::Deleted => self.graveyard.job_done(),
             Outcome::Settled => {}
             Outcome::BufferWritten => self.writer.buffer_written(self.writing.0),
@@ -310,7 +310,7 @@ impl Log {
             || (self.writer.is_direct() && self.writer.unwritten().is_some())
             || self.sync.is_wanted()
             || self.recovery.has_saves()
-            || self.durable_log_start() < self.log_start_offset()
+            || (self.durable_log_start() < self.log_start_offset() && !self.starts.is_deferred())
             || self.graveyard.has_work()
             || self.segments.last().is_some_and(|segment| !segment.created);
         !in_flight && (self.dead.is_some() || !asked)

@@ -68,7 +68,10 @@ impl Workload {
             32 => {
                 node.log.advance_log_start(self.offset(start, end));
             }
-            33 => node.log.start_retention(NOW),
+            33 => {
+                node.log.tick(NOW);
+                node.log.start_retention(NOW);
+            }
             34..=35 => {
                 node.log.start_cleaning(order(NOW.0, 1 << 14));
             }
@@ -198,4 +201,34 @@ fn run(seed: u64) {
 fn no_crash_or_shortage_looks_like_damage_or_loses_anything() {
     let failed = seeds(100).filter(|seed| std::panic::catch_unwind(|| run(*seed)).is_err());
     assert_eq!(failed.take(8).collect::<Vec<_>>(), [0; 0], "failed seeds; run one with KELDA_SEED");
+}
+
+#[test]
+fn a_log_start_that_finds_the_disk_full_frees_segments_and_is_saved_later() {
+    for is_freed in [false, true] {
+        let mut node = Node::filled();
+        let (disk, segments) = (node.disk.clone(), node.log.segment_count());
+        let start = Offset(node.log.high_watermark().0 - 1);
+        let (path_part, errno) = (String::new(), libc::ENOSPC);
+        disk.inject(Fault { call: Call::Write, path_part, after: 0, times: u32::MAX, errno });
+        node.log.advance_log_start(start);
+        node.log.run_blocking().expect("the log stays online");
+        assert!(node.log.is_log_start_deferred() && node.log.needs_tick() && node.log.is_idle());
+        assert_eq!(node.log.durable_log_start(), Offset(4));
+        node.log.start_retention_with(NOW, || false);
+        node.log.run_blocking().expect("the log stays online");
+        assert!(node.log.segment_count() < segments);
+        disk.heal();
+        if is_freed {
+            node.log.tick(NOW);
+            node.log.run_blocking().expect("saved");
+        }
+        let durable = node.log.durable_log_start();
+        assert_eq!(durable == start, is_freed, "{durable}");
+        let disk = disk.power_loss(PowerLoss::DropUnsynced);
+        assert_eq!(
+            Node::start(&disk, config()).expect("no damage").log.log_start_offset(),
+            durable
+        );
+    }
 }
