@@ -65,7 +65,7 @@ impl PropertyArgs {
         let default = if is_selected { None } else { profiles::default()? };
         let Some(name) = default else { return self.load() };
         if io::stderr().is_terminal() {
-            TOLD.call_once(|| eprintln!("kelda: using the default profile {name}"));
+            TOLD.call_once(|| errln!("kelda: using the default profile {name}"));
         }
         self.load_over(Some(&name))
     }
@@ -294,7 +294,7 @@ pub fn retry<T>(
             return Err(CliError::TimedOut(format!("{reason}; timed out after {timeout:?}")));
         }
         if waited >= SILENCE && !is_told {
-            eprintln!("kelda: {}; retrying", escape::line(&reason));
+            errln!("kelda: {}; retrying", escape::line(&reason));
             is_told = true;
         }
         std::thread::sleep(RETRY);

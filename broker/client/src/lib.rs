@@ -1,5 +1,11 @@
 //! A Kafka client: connections, a producer, a consumer and an admin client.
 
+// The print macros panic if the write fails.
+#![deny(clippy::print_stdout, clippy::print_stderr)]
+
+#[macro_use]
+mod stderr;
+
 pub mod admin;
 pub mod client;
 pub mod clock;

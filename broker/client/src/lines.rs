@@ -151,7 +151,7 @@ fn infer_encoding(sample: &[u8]) -> Encoding {
     let scores = [false, true].map(|big_endian| (utf16_score(sample, big_endian), big_endian));
     let Some((Some(_), big_endian)) = scores.into_iter().max() else { return Encoding::Utf8 };
     let order = if big_endian { "BE" } else { "LE" };
-    eprintln!("kelda: reading the input as UTF-16{order}, although it has no byte order mark");
+    errln!("kelda: reading the input as UTF-16{order}, although it has no byte order mark");
     Encoding::Utf16 { big_endian }
 }
 

@@ -77,7 +77,7 @@ pub fn read(name: &str) -> Result<Properties, CliError> {
     let metadata = fs::metadata(&path).map_err(|error| inaccessible(name, &path, &error))?;
     if metadata.mode() & 0o077 != 0 {
         WARNED.call_once(|| {
-            eprintln!("kelda: other users can access {}; set its mode to 600", path.display());
+            errln!("kelda: other users can access {}; set its mode to 600", path.display());
         });
     }
     properties::read(&path)

@@ -111,7 +111,7 @@ pub(crate) fn load_over(
     static WARNED: Once = Once::new();
     WARNED.call_once(|| {
         for warning in properties.keys().filter_map(|name| warning(name)) {
-            eprintln!("kelda: {warning}");
+            errln!("kelda: {warning}");
         }
     });
     Ok(properties)
@@ -254,5 +254,5 @@ fn ignored_credentials(properties: &Properties) -> impl Iterator<Item = String> 
 /// The command then runs as another principal than its user may expect.
 pub(crate) fn warn_of_ignored_credentials(properties: &Properties) {
     static WARNED: Once = Once::new();
-    WARNED.call_once(|| ignored_credentials(properties).for_each(|it| eprintln!("kelda: {it}")));
+    WARNED.call_once(|| ignored_credentials(properties).for_each(|it| errln!("kelda: {it}")));
 }

@@ -1,5 +1,8 @@
 //! The command tree of `kelda`. Every command except `serve` is in `kelda_tools`.
 
+// The print macros panic if the write fails.
+#![deny(clippy::print_stdout, clippy::print_stderr)]
+
 mod man;
 mod serve;
 mod server_start;
@@ -80,7 +83,7 @@ pub fn main() -> ExitCode {
         }
         Command::Man { directory } => man::write(Cli::command(), &directory),
         Command::Version => {
-            println!("kelda {}", env!("CARGO_PKG_VERSION"));
+            say!("kelda {}", env!("CARGO_PKG_VERSION"));
             Ok(())
         }
     };
@@ -92,7 +95,7 @@ fn exit(program: &str, result: Result<(), CliError>) -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             if !matches!(error, CliError::Said) {
-                eprintln!("{program}: {}", escape::lines(&error.to_string()));
+                kelda_client::errln!("{program}: {}", escape::lines(&error.to_string()));
             }
             ExitCode::from(error.code())
         }

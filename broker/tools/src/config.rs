@@ -128,7 +128,7 @@ pub(crate) fn pairs(given: &[String]) -> Result<Vec<(String, String)>, CliError>
         let (name, value) = split(item)?;
         let plain = units::plain(name, value)?.into_owned();
         if let Err(doubt) = units::deliberate(name, value) {
-            eprintln!("warning: {}", escape::line(&doubt));
+            errln!("warning: {}", escape::line(&doubt));
         }
         Ok((name.to_owned(), plain))
     };
@@ -224,7 +224,7 @@ fn list(
             (_, Some(_)) => "",
         };
         let which = if text.is_some() { "no such config" } else { "no config" };
-        eprintln!("kelda: {which} is set for {}{hint}", escape::line(&owner.to_string()));
+        errln!("kelda: {which} is set for {}{hint}", escape::line(&owner.to_string()));
     } else if text.is_some() {
         for (name, entry) in &entries {
             say!("{name}={}  [{}]", shown(name, entry), entry.config.source_name());
@@ -280,7 +280,7 @@ fn change(
             None => say!("{name} is not set for {owner}"),
         }
         if let Some(reason) = old.and_then(|it| it.help.strip_prefix("No effect. ")) {
-            eprintln!("kelda: {} has no effect. {}", escape::line(name), escape::line(reason));
+            errln!("kelda: {} has no effect. {}", escape::line(name), escape::line(reason));
         }
     }
     Ok(())

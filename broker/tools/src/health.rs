@@ -68,7 +68,7 @@ impl Health {
 /// Prints the fixes on standard error, so that standard output stays the node's response.
 fn advise(report: &Report) {
     for line in Diagnosis::of_report(report).paragraphs().flatten() {
-        eprintln!("{}", escape::line(&line));
+        errln!("{}", escape::line(&line));
     }
 }
 

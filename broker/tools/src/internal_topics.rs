@@ -36,12 +36,12 @@ pub(crate) fn confirm_deletion(
     internal.retain(|topic| is_internal(topic) && topic.error_code == 0);
     for topic in internal.iter().map(name) {
         let (topic, content) = (escape::line(topic), content(topic));
-        eprintln!("warning: {topic} is an internal topic: deleting it loses {content}");
+        errln!("warning: {topic} is an internal topic: deleting it loses {content}");
     }
     if internal.is_empty() || !may_ask || !stdin().is_terminal() {
         return Ok(());
     }
-    eprint!("Delete anyway? [y/N] ");
+    let _ = std::io::Write::write_all(&mut std::io::stderr(), b"Delete anyway? [y/N] ");
     let answer = stdin().lines().next().and_then(Result::ok).unwrap_or_default();
     match &*answer.trim().to_ascii_lowercase() {
         "y" | "yes" => Ok(()),

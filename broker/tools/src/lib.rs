@@ -2,6 +2,12 @@
 //!
 //! Results go to stdout and errors to stderr. [`CliError`] has the exit codes.
 
+// The print macros panic if the write fails.
+#![deny(clippy::print_stdout, clippy::print_stderr)]
+
+#[macro_use(errln)]
+extern crate kelda_client;
+
 mod acl;
 mod admin;
 mod balance;

@@ -110,7 +110,7 @@ impl Quotas {
                 }
                 quotas::alter(&mut connect()?, &entity, &changes, *dry_run)?;
                 if entity.names().contains(&Some("default")) {
-                    eprintln!(
+                    errln!(
                         "kelda: `default` is an ordinary name; see --default-user and --default-client"
                     );
                 }

@@ -325,7 +325,7 @@ fn describe(
     let usage = long.then(|| Usage::of(connect, &found)).transpose()?;
     if !long && let Err(error) = leader_sizes(connect, &Vec::from_iter(tiered.cloned()), &mut sizes)
     {
-        eprintln!("kelda: some sizes are missing: {}", escape::line(&error.to_string()));
+        errln!("kelda: some sizes are missing: {}", escape::line(&error.to_string()));
     }
     let (usage, sizes) = (usage.as_ref(), usage.as_ref().map_or(&sizes, |it| &it.sizes));
     if json {
@@ -476,7 +476,7 @@ fn overrides(
     let results = describe_configs(client, topics)?;
     for result in results.iter().filter(|result| is_denied(result.error_code)) {
         let name = escape::line(&result.resource_name);
-        eprintln!("kelda: the configs of topic {name} are hidden: no ACL allows DESCRIBE_CONFIGS");
+        errln!("kelda: the configs of topic {name} are hidden: no ACL allows DESCRIBE_CONFIGS");
     }
     Ok(results.iter().map(|result| (result.resource_name.to_string(), own(result))).collect())
 }

@@ -68,6 +68,9 @@ enum Action {
         /// Minimum time since the last record of a transaction that no coordinator knows.
         #[arg(long, default_value = "15m", value_parser = time::parse_duration)]
         older_than: Duration,
+        /// Print a JSON array.
+        #[arg(long)]
+        json: bool,
     },
     /// Abort the open transaction of a transactional id and fence its producer.
     Terminate {
@@ -93,7 +96,9 @@ impl Txn {
         match self.action {
             Action::List { state, longer_than, json } => list(connect, &state, longer_than, json),
             Action::Describe { ids, json } => describe(connect, &ids, json),
-            Action::Hanging { topics, older_than } => hanging(connect, &topics, older_than),
+            Action::Hanging { topics, older_than, json } => {
+                hanging(connect, &topics, older_than, json)
+            }
             Action::Terminate { id } => terminate(connect, &id),
             Action::Abort { topic, partition, start_offset } => {
                 abort(connect, &topic, partition, start_offset)
@@ -246,7 +251,12 @@ fn open_transactions(
     Ok(open)
 }
 
-fn hanging(connect: &Connect, wanted: &[String], older_than: Duration) -> Result<(), CliError> {
+fn hanging(
+    connect: &Connect,
+    wanted: &[String],
+    older_than: Duration,
+    json: bool,
+) -> Result<(), CliError> {
     let mut suspects = open_transactions(connect, wanted)?;
     let mut known = BTreeMap::new();
     let states = ["Ongoing", "PrepareCommit", "PrepareAbort"].map(text).to_vec();
@@ -268,8 +278,24 @@ fn hanging(connect: &Connect, wanted: &[String], older_than: Duration) -> Result
         let still_open = open_transactions(connect, &Vec::from_iter(topics))?;
         suspects.retain(|open, _| still_open.contains_key(open));
     }
+    if json {
+        let rows = suspects.iter().map(|((topic, partition, start, producer), last)| {
+            let listed = known.get(producer);
+            json!({
+                "topic": topic,
+                "partition": partition,
+                "start_offset": start,
+                "producer_id": producer,
+                "last_timestamp_ms": last,
+                "state": listed.map(|it| &*it.transaction_state),
+                "transactional_id": listed.map(|it| &**it.transactional_id),
+            })
+        });
+        say!("{}", rows.collect::<Value>());
+        return Ok(());
+    }
     if suspects.is_empty() {
-        eprintln!("no hanging transactions; `kelda txn list` shows open transactions");
+        errln!("no hanging transactions; `kelda txn list` shows open transactions");
         return Ok(());
     }
     let rows = suspects.iter().map(|((topic, partition, start, producer), last)| {
@@ -287,7 +313,7 @@ fn hanging(connect: &Connect, wanted: &[String], older_than: Duration) -> Result
     let head = "TOPIC PARTITION START-OFFSET PRODUCER-ID LAST-RECORD STATE TRANSACTIONAL-ID";
     table(&head.split(' ').collect::<Vec<_>>(), &rows.collect::<Vec<_>>());
     if suspects.keys().any(|(.., producer)| known.contains_key(producer)) {
-        eprintln!(
+        errln!(
             "a transaction in PrepareCommit or PrepareAbort is decided, but its coordinator has not \
              written the marker: see the coordinator's log, and do not abort a PrepareCommit"
         );

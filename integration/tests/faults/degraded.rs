@@ -1,15 +1,21 @@
 //! A node that cannot do all of its work says so to clients and to its operator.
 
 use std::fs;
+use std::process::Command;
 use std::time::Duration;
 
-use integration::harness::{Broker, Cluster, Kind, LoopDisk, free_port_pair, http, wait_for};
+use anyhow::Result;
+use integration::harness::{
+    Broker, Cluster, Kind, LoopDisk, build_kelda, free_port_pair, http, wait_for,
+};
 use integration::wire::batch::Batch;
 use integration::wire::create_topic;
 use integration::wire::requests::text;
 use kafka_protocol::ResponseError::{NotEnoughReplicas, OutOfOrderSequenceNumber, PolicyViolation};
 use kafka_protocol::messages::{FindCoordinatorRequest, InitProducerIdRequest, TransactionalId};
 use rustix::process::{Pid, Signal, kill_process};
+
+use super::support::{start, until, write};
 
 const LIMIT: Duration = Duration::from_secs(60);
 
@@ -105,4 +111,23 @@ fn the_last_broker_of_an_outage_lists_itself() {
     let metadata =
         wait_for(LIMIT, || node.connect().try_metadata(9, &[]).ok()).expect("a response");
     assert!(!metadata.brokers.is_empty());
+}
+
+#[test]
+fn a_trim_below_min_isr_names_its_partition_and_trims_the_others() -> Result<()> {
+    let (mut cluster, router) = start(3, &[]);
+    router.create("t", &[&[1, 3], &[2, 1]], &[("min.insync.replicas", "2")])?;
+    (0..2).try_for_each(|index| write(&router, "t", index, "record", 2).map(drop))?;
+    cluster.node(3).stop();
+    until("the ISR shrinks", || Ok(router.partition("t", 0)?.isr_nodes.len() == 1))?;
+    let mut trim = Command::new(build_kelda());
+    trim.args(["topic", "trim", "t", "--all", "--execute", "--timeout", "5", "-b"]);
+    let output = trim.arg(cluster.node(1).address()).output()?;
+    let error = String::from_utf8(output.stderr)?;
+    assert_eq!(output.status.code(), Some(5), "{error}");
+    for part in ["min.insync.replicas", "the records of t-0 may already be deleted (1 of 2"] {
+        assert!(error.contains(part), "{error}");
+    }
+    assert_eq!(trim.output()?.status.code(), Some(5), "a retry confirms nothing");
+    Ok(())
 }

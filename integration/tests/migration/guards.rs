@@ -48,6 +48,10 @@ fn a_commit_whose_marker_cannot_be_written_is_logged_counted_and_listed() -> Res
     assert_eq!(producer.end_at(&mut coordinator, 4, true).0, 0);
     let hanging = eventually(|| kelda(&address, &["txn", "hanging"]))?;
     assert!(hanging.contains("PrepareCommit") && hanging.contains("payments"), "{hanging}");
+    let listed: serde_json::Value =
+        serde_json::from_str(&kelda(&address, &["txn", "hanging", "--json"])?)?;
+    assert_eq!(listed[0]["state"], "PrepareCommit", "{listed}");
+    assert_eq!(listed[0]["topic"], topic, "{listed}");
     eventually(|| {
         let line = "NOT_ENOUGH_REPLICAS; transaction payments cannot complete";
         ensure!(cluster.node(own).has_logged(line));

@@ -3,7 +3,7 @@
 use std::fs;
 use std::io::{Seek, Write};
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::{Command, Output, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use integration::harness::{
@@ -189,6 +189,29 @@ fn a_trim_shows_its_effect_first_and_listings_show_the_rest() -> Result<()> {
     let compacted = shell.topic("-c cleanup.policy=compact")?;
     shell.run(&format!("produce {compacted} -k key"), "value\n")?;
     shell.says(2, &format!("topic trim {compacted} --all"), "cleanup.policy")
+}
+
+#[test]
+fn output_that_cannot_be_written_causes_no_panic_and_skips_no_change() -> Result<()> {
+    let shell = Shell::of(Broker::shared())?;
+    let closed = || std::io::pipe().map(|(_, writer)| Stdio::from(writer));
+    let full = || fs::File::create("/dev/full").map(Stdio::from);
+    let topic = shell.topic("-p 1")?;
+    shell.run(&format!("produce {topic}"), "record\n")?;
+    for (line, stdout, stderr, code) in [
+        (&*format!("topic trim {topic} --all --execute"), closed()?, closed()?, 0),
+        ("bench produce -a all -d 1", closed()?, closed()?, 0),
+        ("version", closed()?, closed()?, 0),
+        ("txn hanging missing", closed()?, closed()?, 3),
+        ("topic describe missing", closed()?, full()?, 3),
+        ("version", full()?, closed()?, 1),
+    ] {
+        let mut command = shell.command(&build_kelda());
+        let status = command.args(line.split(' ')).stdout(stdout).stderr(stderr).status()?;
+        assert_eq!(status.code(), Some(code), "{line}");
+    }
+    assert_eq!(shell.run(&format!("consume {topic} -e"), "")?, "", "the trim was skipped");
+    Ok(())
 }
 
 /// Kafka reports an unreadable batch with an error code that is not retriable.

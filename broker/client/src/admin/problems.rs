@@ -106,7 +106,7 @@ impl Status {
                     "check its host for a hung disk, with `kelda health` and the kernel log",
                 ));
             }
-            problems.extend(it.log_dirs.iter().filter_map(|dir| log_dir(it.broker.id, dir)));
+            problems.extend(it.log_dirs.iter().filter_map(|dir| log_dir(it.broker.id, dir, self)));
         }
         let mut add = |places: &[Place], is_outage, what: &str, fix: &str| {
             if !places.is_empty() {
@@ -244,7 +244,8 @@ fn broker(status: &BrokerStatus, cluster: &Status) -> Option<Problem> {
             return Some(Area::Brokers.outage(format!("{broker} is unusable: {error}"), fix));
         }
         let text = format!("{broker} is unreachable at its advertised address: {error}");
-        return Some(Area::Brokers.outage(text, format!("if the broker is running, {advertise}")));
+        let fix = format!("start broker {id} if it is down; if it is running, {advertise}");
+        return Some(Area::Brokers.outage(text, fix));
     }
     let mut others =
         cluster.brokers.iter().map(|it| &it.broker).filter(|it| !it.is_fenced && it.id < id);
@@ -253,7 +254,7 @@ fn broker(status: &BrokerStatus, cluster: &Status) -> Option<Problem> {
     Some(Area::Brokers.outage(text, advertise))
 }
 
-fn log_dir(id: i32, dir: &LogDir) -> Option<Problem> {
+fn log_dir(id: i32, dir: &LogDir, cluster: &Status) -> Option<Problem> {
     let subject = format!("log directory {} of broker {id}", dir.path);
     if dir.error_code != 0 {
         return Some(Area::Disks.degraded(
@@ -262,8 +263,19 @@ fn log_dir(id: i32, dir: &LogDir) -> Option<Problem> {
         ));
     }
     dir.is_full().then(|| {
+        let mut text =
+            format!("{subject} has only {} MiB free", dir.usable_bytes.unwrap_or(0) >> 20);
+        let current = dir.replicas.iter().filter(|it| !it.is_future).map(|it| &it.place);
+        let led = current.filter(|place| {
+            system_topics::rules(&place.0).owner.is_none()
+                && cluster.partitions.get(*place).is_some_and(|it| it.leader == Some(id))
+        });
+        let led = examples(led.map(partition_name));
+        if !led.is_empty() {
+            text = format!("{text}, so by default Kelda rejects producers to {led}");
+        }
         Area::Disks.degraded(
-            format!("{subject} has only {} MiB free", dir.usable_bytes.unwrap_or(0) >> 20),
+            text,
             "free space, lower retention.ms or retention.bytes, or move replicas to other disks",
         )
     })
@@ -272,7 +284,7 @@ fn log_dir(id: i32, dir: &LogDir) -> Option<Problem> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::{Broker, Partition};
+    use crate::admin::{Broker, Partition, Replica};
 
     fn with_voters(silences: &[Option<i64>]) -> Status {
         let voters = (1..).zip(silences).map(|(id, silence)| QuorumMember {
@@ -318,6 +330,27 @@ mod tests {
                 "log directory /c of broker 1 is offline (KAFKA_STORAGE_ERROR)",
             ]
         );
+    }
+
+    #[test]
+    fn a_full_directory_names_the_partitions_that_reject_producers() {
+        let mut dir =
+            LogDir { total_bytes: Some(1 << 40), usable_bytes: Some(0), ..LogDir::default() };
+        let mut status = Status::default();
+        for (topic, leader) in [("led", 1), ("followed", 2), ("__consumer_offsets", 1)] {
+            let place = (topic.to_owned(), 0);
+            dir.replicas.push(Replica {
+                place: place.clone(),
+                size: 0,
+                offset_lag: 0,
+                is_future: false,
+            });
+            status
+                .partitions
+                .insert(place, Partition { leader: Some(leader), ..Partition::default() });
+        }
+        let text = log_dir(1, &dir, &status).expect("a problem").text;
+        assert!(text.ends_with("rejects producers to led-0"), "{text}");
     }
 
     #[test]

@@ -1,6 +1,8 @@
 //! Deletes the records of partitions before an offset.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::thread;
+use std::time::{Duration, Instant};
 
 use kafka_protocol::messages::DeleteRecordsRequest;
 use kafka_protocol::messages::delete_records_request::{
@@ -8,14 +10,14 @@ use kafka_protocol::messages::delete_records_request::{
 };
 use protocol_compat::{ErrorCode, system_topics};
 
-use super::{Cluster, Move, Place, Way, by_topic, partition_name};
+use super::{Cluster, Move, Place, Way, by_topic, examples, partition_name};
 use crate::client::name_of;
 use crate::connect::{Failure, name, topics};
 use crate::error::CliError;
 
 const POLICY: &str = "cleanup.policy";
 /// How long a leader waits for its followers to delete the records too.
-const REPLICATION_TIMEOUT_MS: i32 = 30_000;
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The new log start offset of each finished partition, or its error code.
 pub type TrimResults = BTreeMap<Place, Result<i64, i16>>;
@@ -59,7 +61,10 @@ impl Cluster {
         offsets: &BTreeMap<Place, i64>,
         results: &mut TrimResults,
     ) -> Result<(), CliError> {
-        self.persist(|cluster| delete(cluster, offsets, results))
+        let (start, patience) = (Instant::now(), self.connect.patience());
+        self.persist(|cluster| {
+            delete(cluster, offsets, patience.saturating_sub(start.elapsed()), results)
+        })
     }
 
     /// As [`Cluster::delete_records`], and fails unless every partition succeeds.
@@ -67,20 +72,30 @@ impl Cluster {
         let mut results = TrimResults::new();
         let failure = self.delete_records(offsets, &mut results).err();
         let rejected = results.iter().find_map(|(place, it)| Some((place, it.err()?)));
-        let reason = match (rejected, failure) {
-            (Some((place, code)), _) if code == ErrorCode::PolicyViolation.code() => format!(
-                "{}: POLICY_VIOLATION: the topic needs `delete` in its cleanup.policy, and must not \
-                 belong to a mirror",
-                partition_name(place)
-            ),
-            (Some((place, code)), _) => format!("{}: {}", partition_name(place), name_of(code)),
+        let (done, all) = (results.values().flatten().count(), offsets.len());
+        let count = format!("{done} of {all} partitions are confirmed as trimmed");
+        Err(match (rejected, failure) {
+            (Some((place, code)), _) => {
+                let (place, error) = (partition_name(place), name_of(code));
+                let advice = if code == ErrorCode::PolicyViolation.code() {
+                    ": the topic needs `delete` in its cleanup.policy, and must not belong to a mirror"
+                } else {
+                    ""
+                };
+                CliError::Failed(format!("{place}: {error}{advice} ({count})"))
+            }
             (None, Some(error)) => {
-                format!("{error}; the remaining partitions may still be trimmed")
+                let pending = offsets.keys().filter(|place| !results.contains_key(*place));
+                let pending = examples(pending.map(partition_name));
+                let text =
+                    format!("{error}; the records of {pending} may already be deleted ({count})");
+                match error {
+                    CliError::TimedOut(_) => CliError::TimedOut(text),
+                    _ => CliError::Failed(text),
+                }
             }
             (None, None) => return Ok(()),
-        };
-        let (done, all) = (results.values().flatten().count(), offsets.len());
-        Err(CliError::Failed(format!("{reason} ({done} of {all} partitions are trimmed)")))
+        })
     }
 }
 
@@ -88,6 +103,7 @@ impl Cluster {
 fn delete(
     cluster: &mut Cluster,
     offsets: &BTreeMap<Place, i64>,
+    time_left: Duration,
     results: &mut TrimResults,
 ) -> Result<(), Failure> {
     let pending: Vec<_> =
@@ -116,26 +132,50 @@ fn delete(
     }
     let mut failure = Failure::Passing("the partition has no leader".to_owned());
     // The broker must respond before the socket times out.
-    let timeout_ms = REPLICATION_TIMEOUT_MS.min(cluster.connect.timeout_ms() / 5 * 4);
-    for (leader, partitions) in by_leader {
-        let topics = by_topic(partitions)
-            .map(|(name, all)| DeleteRecordsTopic::default().with_name(name).with_partitions(all));
-        let request = DeleteRecordsRequest::default()
-            .with_timeout_ms(timeout_ms)
-            .with_topics(topics.collect());
-        let response = cluster.call(leader, &request).map_err(|error| failure = error.into());
+    let connect = &cluster.connect;
+    let timeout = REPLICATION_TIMEOUT.min(connect.timeout() / 5 * 4).min(time_left);
+    let timeout_ms = i32::try_from(timeout.as_millis()).unwrap_or(i32::MAX);
+    // A leader that waits for its followers must not delay the other leaders.
+    let responses: Vec<_> = thread::scope(|scope| {
+        let calls = Vec::from_iter(by_leader.into_iter().map(|(leader, partitions)| {
+            let topics = by_topic(partitions).map(|(name, all)| {
+                DeleteRecordsTopic::default().with_name(name).with_partitions(all)
+            });
+            let request = DeleteRecordsRequest::default()
+                .with_timeout_ms(timeout_ms)
+                .with_topics(topics.collect());
+            thread::Builder::new()
+                .spawn_scoped(scope, move || connect.client_of(leader)?.call(&request))
+        }));
+        calls.into_iter().map(|call| call.ok()?.join().ok()).collect()
+    });
+    for response in responses {
+        let response = response.ok_or_else(|| Failure::Passing("cannot start a thread".to_owned()));
+        let response = response.and_then(|it| Ok(it?)).map_err(|error| failure = error);
         for topic in response.iter().flat_map(|response| &response.topics) {
             for it in &topic.partitions {
                 let place = (topic.name.to_string(), it.partition_index);
                 match it.error_code {
                     0 => _ = results.insert(place, Ok(it.low_watermark)),
-                    code if is_transient(code) => failure = Failure::Passing(name_of(code)),
+                    code if is_transient(code) => failure = Failure::Passing(explain(code)),
                     code => _ = results.insert(place, Err(code)),
                 }
             }
         }
     }
     if offsets.keys().all(|place| results.contains_key(place)) { Ok(()) } else { Err(failure) }
+}
+
+/// A retriable error with its usual cause.
+fn explain(code: i16) -> String {
+    let cause = match ErrorCode::from_code(code) {
+        Some(ErrorCode::RequestTimedOut) => {
+            ": the ISR is below min.insync.replicas, or a follower has not stored the new start offset"
+        }
+        Some(ErrorCode::KafkaStorageError) => ": the leader's disk is full or has failed",
+        _ => "",
+    };
+    name_of(code) + cause
 }
 
 /// Kafka's tool also retries an unknown partition, for a minute.

@@ -214,11 +214,11 @@ impl Explain {
         let answers: Vec<_> = questions.into_iter().map(judge).collect();
         print(&answers, json);
         if self.host.is_none() && depends_on_host {
-            eprintln!("kelda: the principal has ACLs for particular hosts; --host applies them");
+            errln!("kelda: the principal has ACLs for particular hosts; --host applies them");
         }
         let is_allowed = answers.iter().all(|(.., verdict)| verdict.is_allowed == Some(true));
         if !is_allowed && settings.super_users.is_none() {
-            eprintln!(
+            errln!(
                 "kelda: a principal in {SUPER_USERS} is allowed everything; --server-config FILE \
                  applies that setting and {ALLOW_EVERYONE}"
             );

@@ -124,7 +124,7 @@ struct Rule {
 /// Prints each doubt about these ACLs once, to standard error.
 pub(crate) fn warn<'a>(acls: impl IntoIterator<Item = &'a AccessControlEntry>) {
     for doubt in BTreeSet::from_iter(acls.into_iter().flat_map(lint::doubts)) {
-        eprintln!("kelda: {}", escape::line(&doubt));
+        errln!("kelda: {}", escape::line(&doubt));
     }
 }
 
@@ -333,7 +333,7 @@ impl Acl {
 
 fn warn_of_names(resources: &[Resource]) {
     for doubt in resources.iter().filter_map(|it| lint::doubtful(it.kind, &it.name, it.pattern)) {
-        eprintln!("kelda: {}", escape::line(&doubt));
+        errln!("kelda: {}", escape::line(&doubt));
     }
 }
 

@@ -46,7 +46,7 @@ impl Bars {
             });
             let (done, total) = state(&self.count);
             let (name, copied) = (self.count.prefix(), copied.unwrap_or_default());
-            eprintln!(
+            errln!(
                 "{}",
                 format!("{name}: {done} of {total}{copied} {}", self.count.message()).trim_end()
             );

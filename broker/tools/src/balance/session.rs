@@ -74,7 +74,7 @@ impl Session {
         for _ in 0..FAILOVERS_MAX {
             match self.admin.persist(&mut attempt) {
                 Err(CliError::TimedOut(reason)) => match self.fail_over() {
-                    Some(server) => eprintln!("kelda: {}; trying {server}", escape::line(&reason)),
+                    Some(server) => errln!("kelda: {}; trying {server}", escape::line(&reason)),
                     None => return Err(CliError::TimedOut(reason)),
                 },
                 outcome => return outcome,

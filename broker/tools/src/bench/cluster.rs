@@ -133,7 +133,7 @@ impl Drop for Topic {
     /// A load that has failed must not leave its temporary topic behind.
     fn drop(&mut self) {
         if let Err(error) = self.delete_own() {
-            eprintln!("warning: failed to delete topic {}: {error}", self.name);
+            errln!("warning: failed to delete topic {}: {error}", self.name);
         }
     }
 }

@@ -65,7 +65,7 @@ impl Commits {
             plan.connections = plan.sets.len();
             plan.limit = plan.sets.iter().map(|(_, set)| set.count() as u64).max();
             run::run_to_limit(&plan)?;
-            println!("{} groups have committed {} partitions each", self.groups, self.partitions);
+            result!("{} groups have committed {} partitions each", self.groups, self.partitions);
             return Ok(());
         }
         let measured = run::run(&plan, &self.common)?;

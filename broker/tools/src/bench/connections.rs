@@ -31,7 +31,7 @@ impl Connections {
             ask(&mut stream, request).map_err(failed)?;
             open.push(stream);
             if !self.common.quiet && (number + 1).is_multiple_of(1000) {
-                eprintln!("connections: {} open", number + 1);
+                errln!("connections: {} open", number + 1);
             }
         }
         let opened = start.elapsed();
@@ -63,7 +63,7 @@ impl Connections {
         let opening_cpu = (cpu_open - cpu_before).as_secs_f64();
         let idle_cpu = (cpu() - cpu_open).as_secs_f64();
         if self.common.json {
-            println!(
+            result!(
                 "{}",
                 json!({
                     "load": "connections",
@@ -80,7 +80,7 @@ impl Connections {
                 })
             );
         } else {
-            println!(
+            result!(
                 "connections: {} open, {:.0} opened/s\n  latency ms  p50 {:.3}  p99 {:.3}  p99.9 {:.3}  max {:.3}",
                 self.connections,
                 count / opened.as_secs_f64(),
@@ -90,7 +90,7 @@ impl Connections {
                 ms(1.0),
             );
             if !self.common.pid.is_empty() {
-                println!(
+                result!(
                     "  broker: {opening_cpu:.2} CPU s for opening, {idle_cpu:.2} in {seconds:.0} s after  {:.0} bytes per connection",
                     grown / count,
                 );

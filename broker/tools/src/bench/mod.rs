@@ -12,6 +12,13 @@
 //! The generator must cost far less than what it measures: no record is encoded while it runs, answers are checked at
 //! fixed places, and what a Fetch brings is copied once, into one buffer. It reports its own CPU time beside the broker's.
 
+/// Prints a result, which may have several lines.
+macro_rules! result {
+    ($($words:tt)*) => {
+        crate::output::print_raw(format!($($words)*).as_bytes())
+    };
+}
+
 mod cluster;
 mod commits;
 mod connections;

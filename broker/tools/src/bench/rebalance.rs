@@ -214,10 +214,10 @@ impl Rebalance {
                 "cpu_seconds": storm.cpu + churn_cpu,
                 "generator_cpu_seconds": own,
             });
-            println!("{all}");
+            result!("{all}");
             return;
         }
-        println!(
+        result!(
             "rebalance: {members} members in {groups} groups\n  all join: stable after {:.3} s, {:.2} CPU s of the broker\n  {} rounds of {} % that leave and join: stable after {median:.3} s (median), {churn_cpu:.2} CPU s of the broker\n  generator: {own:.2} CPU s",
             storm.seconds,
             storm.cpu,
@@ -317,7 +317,7 @@ impl Member {
             None => self.try_live().await,
         };
         if let Err(error) = lived {
-            eprintln!("member {} of {}: {error}", self.number, self.name);
+            errln!("member {} of {}: {error}", self.number, self.name);
         }
     }
 

@@ -8,10 +8,10 @@ use super::run::Measured;
 /// Prints it to stdout.
 pub(super) fn print(name: &str, measured: &Measured, common: &Common) {
     if common.json {
-        println!("{}", to_json(name, measured));
+        result!("{}", to_json(name, measured));
         return;
     }
-    print!("{}", to_text(name, measured));
+    result!("{}", to_text(name, measured).trim_end_matches('\n'));
 }
 
 fn milliseconds(measured: &Measured, quantile: f64) -> f64 {

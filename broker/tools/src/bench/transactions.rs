@@ -199,11 +199,11 @@ impl Transactions {
         let per_second = transactions / self.common.duration().as_secs_f64();
         let per_cpu_s = if cpu > 0.0 { transactions / cpu } else { 0.0 };
         if self.common.json {
-            println!("{}", json!({ "per_second": per_second, "per_cpu_s": per_cpu_s }));
+            result!("{}", json!({ "per_second": per_second, "per_cpu_s": per_cpu_s }));
         } else if self.common.pid.is_empty() {
-            println!("{per_second:.0} transactions/s");
+            result!("{per_second:.0} transactions/s");
         } else {
-            println!("{per_second:.0} transactions/s; {per_cpu_s:.0} per broker CPU second");
+            result!("{per_second:.0} transactions/s; {per_cpu_s:.0} per broker CPU second");
         }
         Ok(())
     }

@@ -102,7 +102,7 @@ impl Inventory {
                     Ok(record) => self.apply(&record),
                     // A segment that this record describes then shows as an orphan or a gap.
                     Err(error) => {
-                        eprintln!("warning: skipped offset {offset} of {TOPIC}-{index}: {error}")
+                        errln!("warning: skipped offset {offset} of {TOPIC}-{index}: {error}")
                     }
                 }
                 Ok(ControlFlow::Continue(()))

@@ -65,7 +65,7 @@ impl Command {
         let (connected, diagnosis) =
             Diagnosis::of_cluster(&connect, self.probe.within(), admin.as_ref());
         let (_, status) = connected.inspect_err(|_| {
-            diagnosis.paragraphs().flatten().for_each(|line| eprintln!("{}", escape::line(&line)));
+            diagnosis.paragraphs().flatten().for_each(|line| errln!("{}", escape::line(&line)));
         })?;
         let problems = diagnosis.problems.len();
         // The absence of problems proves nothing about what could not be checked.

@@ -120,7 +120,7 @@ fn resume(reader: &mut Reader, partition: i32, offset: i64) -> Result<Start, Cli
         return Ok(Start::At(offset));
     }
     let name = format!("{}-{partition}", reader.topic());
-    eprintln!(
+    errln!(
         "kelda: the group's offset {offset} is beyond the end of {name}; reading from the start"
     );
     Ok(Start::Beginning)
@@ -176,10 +176,11 @@ impl Consume {
                 }
                 if must_warn && has_binary(found.record, &shown) {
                     must_warn = false;
-                    eprintln!(
+                    errln!(
                         "warning: the record at offset {} of partition {} is not UTF-8: for such \
                          records, only key_base64, payload_base64 and headers_base64 are exact",
-                        found.record.offset, found.partition
+                        found.record.offset,
+                        found.partition
                     );
                 }
                 format.write(out, topic, found, &shown).map(|()| true).map_err(write_failed)
@@ -231,7 +232,7 @@ impl Consume {
             None if self.exit => {
                 return Err(CliError::NotFound(format!("no topic matches {topic}")));
             }
-            None => eprintln!("kelda: no topic matches {topic} yet"),
+            None => errln!("kelda: no topic matches {topic} yet"),
             Some(count) => {
                 if let Some(index) = reading.partitions.iter().find(|it| !(0..count).contains(it)) {
                     let text = format!("topic {topic} has no partition {index}: it has {count}");

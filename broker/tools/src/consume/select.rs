@@ -20,14 +20,14 @@ pub(super) struct Selector {
 impl Selector {
     pub(super) fn new(text: &str, conditions: &str) -> Result<Self, CliError> {
         let filter = Filter::new(text, conditions).map_err(CliError::Usage)?;
-        filter.doubt().iter().for_each(|it| eprintln!("warning: {}", escape::line(it)));
+        filter.doubt().iter().for_each(|it| errln!("warning: {}", escape::line(it)));
         Ok(Self { filter, has_warned: false, skipped: Some(0) })
     }
 
     /// Says so if the output is empty because of the filter.
     pub(super) fn finish(&self) {
         if let Some(count @ 1..) = self.skipped {
-            eprintln!("kelda: the filter matched none of {}", counted(count, "record"));
+            errln!("kelda: the filter matched none of {}", counted(count, "record"));
         }
     }
 
@@ -46,9 +46,7 @@ impl Selector {
         if let Some(side) = encoded.filter(|_| !self.has_warned) {
             self.has_warned = true;
             without_line(|| {
-                eprintln!(
-                    "warning: the filter sees binary {side}s; pass --decode or --{side}-format"
-                );
+                errln!("warning: the filter sees binary {side}s; pass --decode or --{side}-format");
             });
         }
         self.skipped = self.skipped.filter(|_| !is_selected).map(|count| count + 1);

@@ -132,9 +132,13 @@ fn directory(config: &BrokerConfig, path: &Path, file_system: &str) -> Vec<Findi
         Ok(times) => times,
         Err(error) => {
             let text = format!("user {} cannot write to {}: {error}", geteuid(), probe.display());
-            let fix = format!(
-                "make {name} a directory that the node's user can write to, and run this command as that user"
-            );
+            let fix = if error.kind() == io::ErrorKind::StorageFull {
+                format!("free space on the disk of {name}")
+            } else {
+                format!(
+                    "make {name} a directory that the node's user can write to, and run this command as that user"
+                )
+            };
             return vec![DIRECTORY.fail(text, fix)];
         }
     };

@@ -158,9 +158,7 @@ impl Membership {
         let committer = Committer { member: self.id.clone(), generation: self.generation };
         let rejected = self.cluster.commit(&self.group, &committer, offsets)?;
         if let Some((_, reason)) = rejected.first() {
-            eprintln!(
-                "kelda: the offset commit failed with {reason}; the group may repeat records"
-            );
+            errln!("kelda: the offset commit failed with {reason}; the group may repeat records");
         }
         Ok(rejected.is_empty())
     }

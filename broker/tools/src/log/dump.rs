@@ -15,7 +15,7 @@ use protocol_compat::batch::{BATCH_OVERHEAD_BYTES, BatchHeader, Record, Timestam
 use protocol_compat::compression::Codec;
 use storage::format::{marker, offset_index, producer_snapshot, time_index, txn_index};
 
-use crate::output::{payload, print_raw};
+use crate::output::{exit_at_closed_pipe, payload, print_raw};
 use crate::say;
 
 /// The largest batch that is read, and the most that it may decompress to.
@@ -42,6 +42,7 @@ pub(crate) struct DumpLog {
 
 impl DumpLog {
     pub(crate) fn run(self) -> Result<(), CliError> {
+        exit_at_closed_pipe();
         self.files.iter().try_for_each(|file| self.options.dump(file))
     }
 }
@@ -93,7 +94,7 @@ impl DumpOptions {
             Some("txnindex") => transaction_index(path),
             Some("snapshot") => producers(path),
             _ => {
-                eprintln!("Ignoring unknown file {}", path.display());
+                errln!("Ignoring unknown file {}", path.display());
                 Ok(())
             }
         };

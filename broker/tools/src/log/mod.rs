@@ -211,7 +211,7 @@ fn dump(path: &Path, options: &DumpOptions) -> Result<(), CliError> {
     }
     let target = Target::open(path, false)?;
     if target.needed_replay {
-        eprintln!("warning: {REPLAY_ADVICE}");
+        errln!("warning: {REPLAY_ADVICE}");
     }
     for dir in target.partitions {
         segments(&dir)?.iter().try_for_each(|segment| options.dump(segment))?;

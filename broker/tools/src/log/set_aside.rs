@@ -75,7 +75,7 @@ pub(super) fn unreplayed(log_dir: &Path) -> Vec<Entry> {
 
 pub(super) fn warn_of_unreplayed(entries: &[Entry]) {
     for entry in entries.iter().filter(|entry| entry.reason == Reason::Unreplayed) {
-        eprintln!(
+        errln!(
             "warning: {} holds acknowledged records that their log lacks. They are not lost: put \
              the missing files back, and start the broker before you repair or purge anything",
             escape::line(&entry.name)

@@ -303,7 +303,7 @@ impl Mirror {
                 let held = session.status()?.groups_at("source").join(", ");
                 session.change(&json!({"op": "delete"}))?;
                 if !held.is_empty() {
-                    eprintln!(
+                    errln!(
                         "kelda: the offsets of these groups no longer follow the source: {}",
                         kelda_client::escape::line(&held)
                     );

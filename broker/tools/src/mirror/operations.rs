@@ -56,7 +56,7 @@ impl Session {
             );
             if bar.is_hidden() && next_line <= asked {
                 next_line = asked + LINE_INTERVAL;
-                eprintln!("{line}");
+                errln!("{line}");
             }
             bar.set_message(line);
             bar.tick();
@@ -155,10 +155,7 @@ impl Session {
             let topics = topics.map(|_| &names);
             self.change(&json!({"op": "promote", "topics": topics, "quiet_ms": ms(quiet), "timeout_ms": ms(timeout)}))?;
         }
-        eprintln!(
-            "Promoting. Ctrl-C does not cancel this; `kelda mirror pause {}` does.",
-            self.name
-        );
+        errln!("Promoting. Ctrl-C does not cancel this; `kelda mirror pause {}` does.", self.name);
         let status = self.follow("Promoting", |it| it.is_promoting.then(|| it.lag()))?;
         if let Some(reason) = &status.promotion_failure {
             return Err(CliError::Failed(format!("nothing was promoted: {reason}")));
@@ -279,7 +276,7 @@ impl Session {
         let names = BTreeSet::from_iter(rows.iter().map(|row| row[0].as_str()));
         self.check_idle_groups(&names)?;
         self.change(&json!({"op": "resync", "topics": names}))?;
-        eprintln!(
+        errln!(
             "Resyncing. Ctrl-C does not cancel this; `kelda mirror failover {} --apply` does.",
             self.name
         );

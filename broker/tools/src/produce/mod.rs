@@ -145,7 +145,7 @@ impl Produce {
         };
         if !self.quiet && !is_unopened.get() {
             let sent = sender.map_or(0, |it| it.sent);
-            eprintln!("produced {} to {}", counted(sent, "record"), self.topic);
+            errln!("produced {} to {}", counted(sent, "record"), self.topic);
         }
         result
     }
@@ -183,7 +183,7 @@ impl Produce {
         let sender = sender.insert(open()?);
         input.send(sender, total, &mut parse)?;
         if self.key_delimiter.is_some() && sender.sent > 0 && !has_key {
-            eprintln!("kelda: no line contains the -K delimiter, so every key is null");
+            errln!("kelda: no line contains the -K delimiter, so every key is null");
         }
         Ok(())
     }
@@ -209,9 +209,9 @@ impl Produce {
             limits.check(&line).map(|()| line).map_err(failed)
         };
         if self.key_delimiter.is_some() {
-            eprintln!("kelda: -K is ignored because each file is one record; {ADVICE}");
+            errln!("kelda: -K is ignored because each file is one record; {ADVICE}");
         } else if self.files.iter().any(|it| is_named_for_lines(it)) {
-            eprintln!("kelda: each file is one record; {ADVICE}");
+            errln!("kelda: each file is one record; {ADVICE}");
         }
         self.files
             .iter()

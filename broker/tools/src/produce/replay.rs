@@ -94,14 +94,14 @@ impl<'a> Replay<'a> {
         // With the same count, a misplaced key only shows that its producer hashes in another way.
         let is_misplaced = self.has_misplaced_key == [true; 2];
         if let Some(count) = self.partition_count.filter(|it| is_misplaced && *it > used) {
-            eprintln!(
+            errln!(
                 "kelda: topic {topic} has {count} partitions, but the records keep their places in \
                  {used}. Producers will send their keys to other partitions, which breaks their order \
                  and compaction; --repartition places them by key, as Java does"
             );
         }
         if let Some(warning) = self.oldest_ms.and_then(|it| timestamp_warning(connect, topic, it)) {
-            eprintln!("kelda: topic {topic} {warning}");
+            errln!("kelda: topic {topic} {warning}");
         }
     }
 }

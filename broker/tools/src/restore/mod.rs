@@ -179,12 +179,12 @@ impl Restore {
 /// The plan goes to stdout, and progress to stderr.
 fn print(event: Event<'_>, printed: &Cell<Instant>) {
     match event {
-        Event::Step(step) => eprintln!("{step}"),
+        Event::Step(step) => errln!("{step}"),
         Event::Progress(what, done, all)
             if done == all || printed.get().elapsed() >= PROGRESS_INTERVAL =>
         {
             printed.set(Instant::now());
-            eprintln!("{what} {done} of {all} partitions");
+            errln!("{what} {done} of {all} partitions");
         }
         Event::Plan(cluster, brokers, backup) => {
             let brokers = Vec::from_iter(brokers.iter().map(ToString::to_string)).join(", ");

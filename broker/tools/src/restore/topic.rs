@@ -42,7 +42,7 @@ pub(super) fn restore(mut plan: TopicPlan, name: &str, connect: &Connect) -> Res
             let id = configs.get(PLAN_CONFIG).and_then(|it| it.value.clone()).ok_or_else(|| {
                 CliError::Failed(format!("topic {name} exists: pass --as with another name"))
             })?;
-            eprintln!(
+            errln!(
                 "continuing the restore in progress with its first plan: for another plan, such as \
                  one with --accept-damage, delete topic {name} and start again"
             );
@@ -83,9 +83,7 @@ fn create(
         CreatableTopicConfig::default().with_name(text(name)).with_value(Some(text(value)))
     });
     if brokers < plan.replication_factor {
-        eprintln!(
-            "kelda: only {brokers} brokers are running, so the topic gets that many replicas"
-        );
+        errln!("kelda: only {brokers} brokers are running, so the topic gets that many replicas");
     }
     let topic = CreatableTopic::default()
         .with_name(TopicName(text(name)))
@@ -156,14 +154,14 @@ async fn await_records(
                 )));
             }
             match plan.find_missing().await {
-                Ok(Some(key)) => eprintln!(
+                Ok(Some(key)) => errln!(
                     "kelda: {} has left the bucket meanwhile. If the brokers log that they lack it, \
                      delete topic {name} and start again",
                     escape::line(&key)
                 ),
-                _ => eprintln!(
-                    "the brokers are downloading topic {name}: their logs name any failure"
-                ),
+                _ => {
+                    errln!("the brokers are downloading topic {name}: their logs name any failure")
+                }
             }
         }
         sleep(POLL_INTERVAL).await;
@@ -181,7 +179,7 @@ fn commit_offsets(cluster: &mut Cluster, plan: &TopicPlan, name: &str) -> Result
         };
         if let Some(reason) = failure {
             let offsets = Vec::from_iter(offsets.iter().map(|(at, it)| format!("{}:{it}", at.1)));
-            eprintln!(
+            errln!(
                 "kelda: group {} did not get its offsets ({}): {}",
                 escape::line(group),
                 offsets.join(", "),

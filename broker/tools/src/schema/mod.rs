@@ -250,10 +250,10 @@ impl Show {
             say!("{object}");
             return Ok(());
         }
-        eprintln!("{}", escape::line(&headline));
+        errln!("{}", escape::line(&headline));
         for it in definition.references() {
             let line = format!("reference {}={}:{}", it.name, it.subject, it.version);
-            eprintln!("{}", escape::line(&line));
+            errln!("{}", escape::line(&line));
         }
         let pretty = registry.parse(&definition, subject).map(|schema| schema.pretty());
         let text = pretty.unwrap_or_else(|_| definition.text().to_owned());
@@ -274,7 +274,7 @@ fn register(
     if let Ok(latest) = registry.version(&source.subject, None, false)
         && latest.version > registered.version
     {
-        eprintln!(
+        errln!(
             "kelda: the subject has this schema already; its latest version is {}",
             latest.version
         );
@@ -299,7 +299,7 @@ fn check(
         Ok(_) => registry.check(subject, version, &definition, normalize)?,
         // Registries differ in what they report for a first version.
         Err(CliError::NotFound(notice)) if version.is_none() => {
-            eprintln!("kelda: checking only that the schema is valid: {notice}");
+            errln!("kelda: checking only that the schema is valid: {notice}");
             let schema = registry.parse(&definition, Some(subject))?;
             let lenient = schema.validate_leniently().err();
             let strict = schema.validate().err().filter(|_| lenient.is_none());
@@ -312,7 +312,7 @@ fn check(
     };
     let is_compatible = reasons.is_empty();
     for warning in &warnings {
-        eprintln!("warning: a reader may fail: {}", escape::line(warning));
+        errln!("warning: a reader may fail: {}", escape::line(warning));
     }
     if json {
         say!(

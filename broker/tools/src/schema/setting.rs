@@ -84,7 +84,7 @@ impl Change {
                 }
             })?;
         } else if let Some(value) = subject.filter(|it| is_value(&it.to_ascii_uppercase())) {
-            eprintln!("kelda: {value} is read as a subject; --set {value} changes the {name}");
+            errln!("kelda: {value} is read as a subject; --set {value} changes the {name}");
         }
         let response: Value = registry.get(&format!("{path}?defaultToGlobal=true"))?;
         let notice = match (config.get("alias").and_then(Value::as_str), &wanted, subject) {
@@ -104,7 +104,7 @@ impl Change {
             }
             _ => None,
         };
-        notice.iter().for_each(|it| eprintln!("kelda: {}", escape::line(it)));
+        notice.iter().for_each(|it| errln!("kelda: {}", escape::line(it)));
         if json {
             say!("{}", json!({"subject": subject, name: response[stored]}));
         } else {

@@ -153,7 +153,7 @@ impl ConsumerGroups {
             Err(Refusal::Told(class, why)) => {
                 say!("");
                 say!("Error: Executing consumer group command failed due to {why}");
-                eprintln!("{class}: {}", escape::line(&why));
+                errln!("{class}: {}", escape::line(&why));
                 Ok(())
             }
         }
@@ -210,7 +210,7 @@ impl ConsumerGroups {
         }
         for (id, group) in found {
             if group.members.is_empty() {
-                eprintln!("\nConsumer group '{}' has no active members.", escape::line(&id));
+                errln!("\nConsumer group '{}' has no active members.", escape::line(&id));
             }
             if self.state.is_some() {
                 self.describe_state(cluster, &group)?;

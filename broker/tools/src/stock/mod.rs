@@ -115,7 +115,7 @@ pub fn run(
     // Theirs know no other code, and do not say who they are.
     Some(result.map_err(|error| {
         if !matches!(error, CliError::Said) {
-            eprintln!("{}", escape::lines(&error.to_string()));
+            errln!("{}", escape::lines(&error.to_string()));
         }
         CliError::Said
     }))
@@ -212,7 +212,7 @@ fn failed(what: impl Into<String>) -> CliError {
 
 /// Prints a line on standard error as Kafka's tools log.
 fn log(line: &str) {
-    eprintln!("[{}] {}", time::format(wall_clock().0).replace('.', ","), escape::lines(line));
+    errln!("[{}] {}", time::format(wall_clock().0).replace('.', ","), escape::lines(line));
 }
 
 /// The hash code of Java's `TopicPartition`.

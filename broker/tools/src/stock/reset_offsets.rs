@@ -87,7 +87,7 @@ impl Reset {
             return Err(failed(what).into());
         }
         if !self.execute && !self.dry_run {
-            eprintln!(
+            errln!(
                 "WARN: no offsets are changed without --execute. Pass --dry-run to suppress this warning."
             );
         }

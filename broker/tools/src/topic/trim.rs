@@ -45,7 +45,8 @@ impl Trim {
         let id = topic_ids(cluster.bootstrap()?, [&*self.name])?;
         let way = self.before_offset.map(Way::Offset).or_else(|| self.before.map(Way::Time));
         let moves = cluster.plan_trim(&places, way.unwrap_or(Way::Latest))?;
-        let moved = moves.iter().filter(|(_, it)| it.to > it.start);
+        // After a trim that timed out, the leader's start offset has moved, but may not be replicated.
+        let moved = moves.iter().filter(|(_, it)| it.to > 0);
         let offsets: BTreeMap<_, _> = moved.map(|(place, it)| (place.clone(), it.to)).collect();
         let deleted: i64 = moves.values().map(|it| it.to - it.start).sum();
         if !self.json {
@@ -61,7 +62,7 @@ impl Trim {
             });
             if let count @ 1.. = unread.sum::<i64>() {
                 let (group, records) = (escape::line(&group), counted(count, "record"));
-                eprintln!("warning: group {group} has not consumed {records} of these");
+                errln!("warning: group {group} has not consumed {records} of these");
             }
         }
         if self.execute {

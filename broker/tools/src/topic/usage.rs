@@ -34,7 +34,7 @@ pub(super) struct Usage {
 
 fn or_warn<T: Default>(what: &str, result: Result<T, CliError>) -> T {
     result.unwrap_or_else(|error| {
-        eprintln!("kelda: some {what} are missing: {}", escape::line(&error.to_string()));
+        errln!("kelda: some {what} are missing: {}", escape::line(&error.to_string()));
         T::default()
     })
 }

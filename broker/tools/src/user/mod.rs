@@ -146,7 +146,7 @@ impl Credential {
         }
         warn(warning);
         if self.generate {
-            eprintln!("{done} {}", escape::line(&self.name));
+            errln!("{done} {}", escape::line(&self.name));
             say!("{password}");
         } else {
             say!("{done} {}", self.name);
@@ -172,7 +172,7 @@ impl Credential {
 /// Prints a broker's warning about a changed credential to standard error.
 pub(crate) fn warn(warning: Option<String>) {
     if let Some(warning) = warning {
-        eprintln!("kelda: {}", escape::line(&warning));
+        errln!("kelda: {}", escape::line(&warning));
     }
 }
 
@@ -207,7 +207,7 @@ fn warn_of_node_acls(client: &mut Client, name: &str) {
     let acls = acl::requests::describe(client, &filter).unwrap_or_default();
     if acls.iter().any(|acl| of_nodes.contains(&acl.operation)) {
         let name = escape::line(name);
-        eprintln!(
+        errln!(
             "kelda: User:{name} has a broker's permissions, and this password now grants them; see \
              `kelda acl list {name}`"
         );
@@ -225,7 +225,7 @@ fn delete(client: &mut Client, user: &User) -> Result<(), CliError> {
         AclFilter { principal: Some(&principal), permission: Permission::Allow, ..AclFilter::ANY };
     if let Ok(count @ 1..) = acl::requests::describe(client, &filter).map(|acls| acls.len()) {
         let (acls, name) = (counted(count, "ACL"), escape::line(&user.name));
-        eprintln!("kelda: {name} still has {acls}; see `kelda acl remove {name} --all`");
+        errln!("kelda: {name} still has {acls}; see `kelda acl remove {name} --all`");
     }
     Ok(())
 }

@@ -1,0 +1,11 @@
+//! Standard error of commands.
+
+/// As `eprintln!`, but a closed pipe or a full disk drops the line instead of causing a panic.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! errln {
+    ($($words:tt)*) => {{
+        let line = format!($($words)*) + "\n";
+        let _ = ::std::io::Write::write_all(&mut ::std::io::stderr(), line.as_bytes());
+    }};
+}
