@@ -349,9 +349,8 @@ impl DurableOffsets {
         };
         write().or_else(|cause| {
             self.changes.any.store(true, SeqCst);
-            let is_full = cause.kind() == io::ErrorKind::StorageFull;
             let error = failed("writing of", &path, cause);
-            if is_full || error.is_shortage() { Ok(()) } else { Err(error) }
+            if error.is_disk_full() || error.is_shortage() { Ok(()) } else { Err(error) }
         })
     }
 }

@@ -8,6 +8,11 @@ use std::sync::Arc;
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::Offset;
 
+/// See [`DirectoryFailed::is_disk_full`].
+pub(crate) fn is_disk_full(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
+
 /// The log directory that holds this log failed: it goes offline and nothing on it is retried.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("{attempt} failed: {cause}")]
@@ -97,7 +102,7 @@ impl DirectoryFailed {
     /// Whether the disk or the user's quota had no space left.
     #[must_use]
     pub fn is_disk_full(&self) -> bool {
-        matches!(self.cause.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+        is_disk_full(&self.cause)
     }
 
     /// `KAFKA_STORAGE_ERROR`.

@@ -638,8 +638,7 @@ pub fn progress(core: &Rc<Core>, partition: &Rc<Partition>) {
     if is_worthwhile && !Protection::EarlyRelease.is_disabled() {
         replica.newly_written().for_each(|(target, _)| target.written(core));
     }
-    let log = replica.log();
-    if log.durable_log_start() < log.log_start_offset() && !log.is_log_start_deferred() {
+    if replica.log().is_saving_log_start() {
         core.partitions.mark_dirty(core, partition);
     }
     drop(replica);

@@ -8,7 +8,6 @@
 //!
 //! Otherwise the replica stays offline until there is room.
 
-use std::io::ErrorKind;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -156,7 +155,7 @@ impl Repair<'_> {
         match self.attempt.run(self.core, true, run).await?? {
             Ok(result) => return Some(result),
             // The log is offline and still marked as damaged, so nothing depends on this write.
-            Err(error) if error.cause.kind() == ErrorKind::StorageFull => {
+            Err(error) if error.is_disk_full() => {
                 tracing::debug!(%error, "no disk space for a repair: retrying");
             }
             Err(error) => self.core.shared.directory_failed(id, &error),

@@ -693,7 +693,7 @@ impl<T> Replica<T> {
         self.own_end() >= self.log.staged()
             && !self.log.is_cutting()
             // One full disk must not stall a fetcher, which serves other directories too.
-            && (self.log.durable_log_start() >= self.log.log_start_offset() || self.log.is_log_start_deferred())
+            && !self.log.is_saving_log_start()
     }
 }
 

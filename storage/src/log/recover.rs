@@ -14,6 +14,7 @@ use super::scan::{Scanner, Step, find_batch};
 use super::segment::{Index, MemoryIndex, Segment};
 use super::verify::{self, Extent, Verifier};
 use super::{Damage, Durability, LogError};
+use crate::failure::is_disk_full;
 use crate::format::names::{self, INDEX_SUFFIX, LOG_SUFFIX, SNAPSHOT_SUFFIX};
 use crate::format::{marker, offset_index, producer_snapshot};
 use crate::mutation::{Protection, Safeguard};
@@ -510,7 +511,7 @@ impl Loader<'_> {
         match small_files::replace(&*self.fs, &path, producer_snapshot::encode(&entries)) {
             Ok(()) => self.note_snapshot(base),
             // The log must open, so that retention can free space.
-            Err(cause) if cause.kind() == io::ErrorKind::StorageFull => {}
+            Err(cause) if is_disk_full(&cause) => {}
             Err(cause) => return Err(self.failed("writing of", &path, cause)),
         }
         Ok(())

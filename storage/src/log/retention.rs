@@ -7,6 +7,7 @@ use protocol_compat::ids::{Offset, Timestamp};
 
 use super::LogJob;
 use super::io::{Outcome, Slot};
+use super::jobs;
 use super::log::Log;
 use super::sealed::Sealed;
 use super::segment::{Index, Segment};
@@ -37,36 +38,38 @@ impl Log {
     pub fn start_retention_with(&mut self, now: Timestamp, may_roll: impl FnOnce() -> bool) {
         self.now = now;
         self.graveyard.start_pass(now, self.config.file_delete_delay_ms);
-        if self.is_cutting() || self.dead.is_some() || self.defer_retention() {
+        if self.is_cutting() || self.dead.is_some() {
             return;
         }
-        let mut count = self.deletable(now);
-        if count == self.segments.len() && !may_roll() {
-            count -= 1;
-        }
-        if self.is_tiered() && !Protection::UploadBeforeDeletion.is_disabled() {
-            let sealed = &self.segments[..count.min(self.segments.len() - 1)];
-            let uploaded = sealed.partition_point(|segment| segment.end <= self.remote_end());
-            if count == self.segments.len() {
-                // Only a sealed segment can be uploaded.
-                self.graveyard.rolling = true;
-                self.roll(self.staged, now);
-            }
-            return self.drop_first(uploaded);
-        }
-        if count == self.segments.len() {
-            // The log keeps an active segment: a new one takes over, and this one goes when that exists.
+        let count = self.deletable(now);
+        let sealed = count.min(self.segments.len() - 1);
+        // The active segment can be uploaded or deleted only after a roll. That does not wait for
+        // a cleaning, which may use up the space that `may_roll` has found.
+        let rolls = count > sealed && may_roll();
+        if rolls {
             self.graveyard.rolling = true;
             self.roll(self.staged, now);
+        }
+        if self.defer_retention() {
             return;
         }
-        self.drop_first(count);
+        if self.is_tiered() && !Protection::UploadBeforeDeletion.is_disabled() {
+            let is_uploaded = |segment: &Segment| segment.end <= self.remote_end();
+            self.drop_first(self.segments[..sealed].partition_point(is_uploaded));
+        } else if !rolls {
+            self.drop_first(sealed);
+        }
+    }
+
+    /// Continues a pass that has waited for a roll or a cleaning.
+    pub(super) fn resume_retention(&mut self) {
+        self.start_retention_with(self.now, || false);
     }
 
     /// Goes on once the segment that a pass needed to roll is sealed.
     pub(super) fn retention_after_seal(&mut self) {
         if std::mem::take(&mut self.graveyard.rolling) {
-            self.start_retention_with(self.now, || false);
+            self.resume_retention();
         }
     }
 
@@ -159,10 +162,19 @@ impl Log {
         if self.starts.is_deferred() && durable.local >= first_segment {
             return None;
         }
+        let deleted = self.graveyard.fresh.clone();
         Some(LogJob::new("log start", Slot::Back, move || {
-            let saved = tracker.save_log_start((durable, starts), first_segment)?;
+            let delete = || jobs::mark_deleted(&*tracker.home.fs, &tracker.home.dir, &deleted);
+            let saved = tracker.save_log_start((durable, starts), first_segment, delete)?;
             Ok(Outcome::LogStart { saved, is_deferred: saved != starts })
         }))
+    }
+
+    /// Whether the log start is about to become durable. It is not while the disk is full.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_saving_log_start(&self) -> bool {
+        self.durable_log_start() < self.log_start_offset() && !self.starts.is_deferred()
     }
 
     /// Whether the disk was too full to make the log start durable. Each tick retries.

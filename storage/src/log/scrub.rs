@@ -10,7 +10,7 @@ use super::epochs::Epochs;
 use super::files::{IndexKind, SegmentFiles};
 use super::log::Log;
 use super::verify::{Extent, Verifier};
-use crate::failure::failed;
+use crate::failure::{failed, is_disk_full};
 use crate::format::manifest::Manifest;
 use crate::format::names::{
     EPOCH_CHECKPOINT, LOG_SUFFIX, MANIFEST, PARTITION_METADATA, SNAPSHOT_SUFFIX,
@@ -186,7 +186,7 @@ impl ScrubJob {
 /// On a full disk, a rebuild waits for the next pass.
 fn unless_full(rebuilt: io::Result<u32>) -> io::Result<u32> {
     match rebuilt {
-        Err(error) if error.kind() == io::ErrorKind::StorageFull => Ok(0),
+        Err(error) if is_disk_full(&error) => Ok(0),
         rebuilt => rebuilt,
     }
 }

@@ -258,11 +258,13 @@ impl Tracker {
     /// Makes a new log start durable. `first_segment` is the oldest segment that stays.
     ///
     /// Returns the durable offsets, which on a full disk can be lower than `new`. In either case,
-    /// the segments below `first_segment` may then be deleted.
+    /// the segments below `first_segment` may then be deleted. If the start cannot be recorded
+    /// without that, this function calls `delete` itself.
     pub(super) fn save_log_start(
         &self,
         (durable, new): (Starts, Starts),
         first_segment: Offset,
+        delete: impl FnOnce() -> Result<(), DirectoryFailed>,
     ) -> Result<Starts, DirectoryFailed> {
         let mut locked = self.lock()?;
         let written = locked.update(|manifest| {
@@ -281,6 +283,7 @@ impl Tracker {
                     .and_then(|()| fs.sync_dir(dir))
                     .map_err(|_| error)?;
                 // Only the deletion proves the new start, and it leaves remote segments alone.
+                delete()?;
                 let remote = new.remote.or(durable.remote).map(|_| durable.log_start());
                 Ok(Starts { local: first_segment, remote })
             }

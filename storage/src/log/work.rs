@@ -310,7 +310,7 @@ impl Log {
             || (self.writer.is_direct() && self.writer.unwritten().is_some())
             || self.sync.is_wanted()
             || self.recovery.has_saves()
-            || (self.durable_log_start() < self.log_start_offset() && !self.starts.is_deferred())
+            || self.is_saving_log_start()
             || self.graveyard.has_work()
             || self.segments.last().is_some_and(|segment| !segment.created);
         !in_flight && (self.dead.is_some() || !asked)

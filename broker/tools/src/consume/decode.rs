@@ -1,7 +1,6 @@
 //! Turns keys and values into the text that `kelda consume` prints.
 
 use std::collections::BTreeSet;
-use std::io::{self, Write};
 use std::time::{Duration, Instant};
 
 use clap::Args;
@@ -92,8 +91,7 @@ impl Decoder {
             if let Shown::Undecodable(reason) = &shown[index] {
                 has_failed = true;
                 let (partition, offset) = (found.partition, found.record.offset);
-                let _ = writeln!(
-                    io::stderr(),
+                errln!(
                     "kelda: cannot decode the {part} at offset {offset} of {topic}-{partition}: {}",
                     escape::line(reason)
                 );
@@ -105,7 +103,7 @@ impl Decoder {
 
     fn warn(&mut self, text: String) {
         if !self.warned.contains(&text) {
-            let _ = writeln!(io::stderr(), "warning: {}", escape::line(&text));
+            errln!("warning: {}", escape::line(&text));
             self.warned.insert(text);
         }
     }

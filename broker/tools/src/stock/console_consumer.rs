@@ -1,6 +1,5 @@
 //! `kafka-console-consumer`: prints the records of topics, by itself or as a member of a group.
 
-use std::io::{self, Write};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -172,7 +171,7 @@ impl ConsoleConsumer {
             ended => ended,
         };
         // Nobody may read this any more either.
-        let _ = writeln!(io::stderr(), "Processed a total of {} messages", printing.printed);
+        errln!("Processed a total of {} messages", printing.printed);
         printing.exit_if_signalled();
         ended
     }

@@ -323,7 +323,7 @@ impl Log {
         self.compaction.is_uncleanable |= matches!(outcome, CleaningOutcome::Uncleanable(_));
         self.compaction.outcome = Some(outcome);
         if std::mem::take(&mut self.compaction.retention_waits) {
-            self.start_retention(self.now);
+            self.resume_retention();
         }
     }
 

@@ -500,6 +500,26 @@ fn retention_waits_for_a_cleaning_and_is_made_up_for() {
 }
 
 #[test]
+fn retention_during_a_cleaning_rolls_only_if_it_has_space() {
+    for has_space in [false, true] {
+        let cleanup_policy = CleanupPolicy { delete: true, compact: true };
+        let mut t = T::new(LogConfig { cleanup_policy, retention_ms: Some(5000), ..config() });
+        (0..30).for_each(|n| _ = t.put(&format!("k{n}"), Some("old")));
+        t.roll();
+        t.put("k", Some("old"));
+        let (active, end) = (t.log.active_segment_offset(), t.log.written());
+        t.now = 100_000;
+        assert!(t.log.start_cleaning(order(t.now, MAP_BYTES)));
+        t.log.start_retention_with(Timestamp(t.now), || has_space);
+        assert_eq!(t.log.log_start_offset(), Offset(0));
+        t.run();
+        assert!(matches!(t.log.take_cleaning(), Some(CleaningOutcome::Done(_))));
+        let expected = if has_space { end } else { active };
+        assert_eq!((t.log.log_start_offset(), t.log.active_segment_offset()), (expected, expected));
+    }
+}
+
+#[test]
 fn a_stop_leaves_the_log_as_it_was() {
     let mut t = T::new(config());
     for n in 0..40 {

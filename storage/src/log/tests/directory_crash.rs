@@ -16,7 +16,7 @@ use super::power_loss::{Dice, seeds};
 use super::testkit::{DIR, marker};
 use crate::disk::FileSystem;
 use crate::disk::sim::{Call, Fault, PowerLoss, SimDisk};
-use crate::log::{CleanupPolicy, Durability, LogConfig, OfflineDir};
+use crate::log::{CleanupPolicy, Durability, LogConfig, LogIo, OfflineDir};
 
 struct Workload {
     dice: Dice,
@@ -230,5 +230,28 @@ fn a_log_start_that_finds_the_disk_full_frees_segments_and_is_saved_later() {
             Node::start(&disk, config()).expect("no damage").log.log_start_offset(),
             durable
         );
+    }
+}
+
+#[test]
+fn a_log_start_that_counts_as_durable_on_a_full_disk_survives_a_power_loss() {
+    for (jobs, errno) in (1..4).flat_map(|jobs| [(jobs, libc::ENOSPC), (jobs, libc::EDQUOT)]) {
+        let mut node = Node::filled();
+        let (disk, before) = (node.disk.clone(), node.log.durable_log_start());
+        let path_part = String::new();
+        disk.inject(Fault { call: Call::Write, path_part, after: 0, times: u32::MAX, errno });
+        node.log.advance_log_start(Offset(node.log.high_watermark().0 - 1));
+        node.log.start_retention_with(NOW, || false);
+        for _ in 0..jobs {
+            if let Some(LogIo::Job(job)) = node.log.next_io() {
+                node.log.job_done(job.run()).expect("the log stays online");
+            }
+        }
+        node.dir.write_durable_offsets().expect("the log directory stays online");
+        let (durable, disk) =
+            (node.log.durable_log_start(), disk.power_loss(PowerLoss::DropUnsynced));
+        assert!(durable > before);
+        let node = Node::start(&disk, config()).expect("no damage");
+        assert_eq!(node.log.log_start_offset(), durable, "after {jobs} jobs");
     }
 }
