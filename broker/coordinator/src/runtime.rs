@@ -3,7 +3,7 @@
 mod batches;
 mod load;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -137,6 +137,8 @@ pub struct Runtime<S: Shard> {
     new_shard: Box<dyn Fn(PartitionIndex, u128) -> S>,
     /// Those that serve.
     shards: BTreeMap<PartitionIndex, Slot<S>>,
+    /// The shards that may have records to append, or an earlier deadline than the shell knows.
+    changed: BTreeSet<PartitionIndex>,
     loading: BTreeMap<PartitionIndex, Load>,
     loads: u64,
     image: Arc<MetadataImage>,
@@ -207,6 +209,7 @@ impl<S: Shard> Runtime<S> {
             config,
             new_shard: Box::new(new_shard),
             shards: BTreeMap::new(),
+            changed: BTreeSet::new(),
             loading: BTreeMap::new(),
             loads: 0,
             image: Arc::default(),
@@ -221,6 +224,7 @@ impl<S: Shard> Runtime<S> {
         event: Event<S::Request, S::Job>,
         out: &mut Out<S>,
     ) {
+        self.changed.insert(partition);
         match event {
             Event::Unload => {
                 self.loading.remove(&partition);
@@ -333,6 +337,7 @@ impl<S: Shard> Runtime<S> {
         out: &mut Out<S>,
     ) {
         self.image = Arc::clone(image);
+        self.changed.extend(self.shards.keys());
         let config = self.config;
         for (partition, slot) in &mut self.shards {
             let mut fx = Effects::default();
@@ -349,9 +354,21 @@ impl<S: Shard> Runtime<S> {
     /// `TurnEnd` for every shard that has something to append.
     pub fn end_turn(&mut self, now: Now, out: &mut Out<S>) {
         let config = self.config;
-        for (partition, slot) in &mut self.shards {
-            slot.flush(now, *partition, &config, out);
+        for partition in &self.changed {
+            if let Some(slot) = self.shards.get_mut(partition) {
+                slot.flush(now, *partition, &config, out);
+            }
         }
+    }
+
+    /// As [`Self::next_deadline`], but only of the shards that have changed since the last call.
+    #[doc(hidden)]
+    pub fn take_changed_deadline(&mut self) -> Option<Instant> {
+        let slots = self.changed.iter().filter_map(|partition| self.shards.get(partition));
+        let deadline = slots.filter_map(Slot::next_deadline).min();
+        let has_records = |slot: &Slot<S>| slot.gathering.is_some();
+        self.changed.retain(|partition| self.shards.get(partition).is_some_and(has_records));
+        deadline
     }
 
     /// `Tick` for every shard that has something due.
@@ -359,6 +376,7 @@ impl<S: Shard> Runtime<S> {
         let config = self.config;
         for (partition, slot) in &mut self.shards {
             if slot.next_deadline().is_some_and(|deadline| deadline <= now.clock) {
+                self.changed.insert(*partition);
                 slot.tick(now, *partition, &config, out);
             }
         }
@@ -388,6 +406,7 @@ impl<S: Shard> Runtime<S> {
 
     /// The shards that serve, to tell them what changes no records.
     pub fn shards_mut(&mut self) -> impl Iterator<Item = &mut S> {
+        self.changed.extend(self.shards.keys());
         self.shards.values_mut().map(|slot| &mut slot.shard)
     }
 

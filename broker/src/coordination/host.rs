@@ -385,7 +385,7 @@ impl<S: Kind> Host for Coordinators<S> {
         self.runtime.borrow_mut().end_turn(now(core), &mut actions);
         let any = !actions.is_empty();
         self.carry_out(core, actions);
-        core.alarms.set(Alarm::Coordinators, self.runtime.borrow().next_deadline());
+        core.alarms.set(Alarm::Coordinators, self.runtime.borrow_mut().take_changed_deadline());
         any
     }
 

@@ -83,6 +83,7 @@ impl<S: Shard> Runtime<S> {
         let mut fx = Effects::default();
         slot.shard.loaded(now, &self.image, &mut fx);
         slot.absorb(now, load.id.0, &self.config, fx, out);
+        self.changed.insert(load.id.0);
         self.shards.insert(load.id.0, slot);
     }
 

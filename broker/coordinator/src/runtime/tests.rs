@@ -193,6 +193,20 @@ fn reply(token: u64, response: Answer) -> Action<Answer> {
 }
 
 #[test]
+fn the_end_of_a_turn_visits_a_shard_until_its_records_are_appended() {
+    let mut story = Story::new();
+    story.load(&[]);
+    story.ask(b'a');
+    assert_eq!(story.runtime.take_changed_deadline(), None);
+    story.runtime.end_turn(story.now, &mut story.out);
+    assert!(matches!(story.out[..], [Action::Append { .. }]));
+    let deadline = story.now.clock + RuntimeConfig::default().commit_timeout;
+    assert_eq!(story.runtime.take_changed_deadline(), Some(deadline));
+    assert!(story.runtime.changed.is_empty());
+    assert_eq!(story.runtime.next_deadline(), Some(deadline));
+}
+
+#[test]
 fn requests_before_the_load_is_done_are_refused() {
     let mut story = Story::new();
     assert_eq!(story.ask(b'a'), [reply(1, Answer::Failed(ErrorCode::NotCoordinator))]);
