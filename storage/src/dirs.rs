@@ -25,7 +25,7 @@ use protocol_compat::ids::{
 };
 
 use self::queue::Queue;
-pub use self::queue::QueuedJob;
+pub use self::queue::{CloseBudget, QueuedJob};
 pub use self::removal::Provenance;
 use crate::checkpointer::{Checkpoints, LogPositions};
 use crate::disk::{FileSystem, OpenMode};

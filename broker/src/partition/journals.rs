@@ -95,7 +95,11 @@ impl Journals {
                         core.submit(Ticket(((index as u64 + 1) << ID_BITS) | id), op);
                     }
                     JournalIo::Release(partition) => {
-                        let Some(partition) = partition.upgrade() else { continue };
+                        // An offline log is synced by its last job.
+                        let is_online = |it: &Rc<Partition>| !it.replica.borrow().is_offline();
+                        let Some(partition) = partition.upgrade().filter(is_online) else {
+                            continue;
+                        };
                         partition.replica.borrow_mut().log_mut().release_journal();
                         core.partitions.mark_dirty(core, &partition);
                     }

@@ -1,6 +1,6 @@
 //! The partitions of one core: where each topic's partitions are, and the shell around the logs that live here.
 //!
-//! The shell carries out what a [`Log`](storage::log::Log) asks for: writes and syncs through the core's disk engine, jobs on
+//! The shell carries out what a [`Log`] asks for: writes and syncs through the core's disk engine, jobs on
 //! the pool. Rules are in [`crate::replica`].
 
 pub(crate) mod abandoned;
@@ -52,7 +52,7 @@ use protocol_compat::ids::{
     DirectoryId, Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicId,
 };
 use storage::checkpointer::LogPositions;
-use storage::log::{Appended, CleaningOutcome, DirectoryFailed};
+use storage::log::{Appended, CleaningOutcome, DirectoryFailed, Log};
 use storage::mutation::Protection;
 
 pub use self::append::{append, refuse_queue, trusted_batch};
@@ -566,7 +566,18 @@ impl Partitions {
         core: &Rc<Core>,
         partition: Rc<Partition>,
         place_after: Place,
-    ) -> Option<storage::log::Log> {
+    ) -> Option<Log> {
+        self.close_after(core, partition, place_after, Log::release_journal).await
+    }
+
+    /// As [`Self::close`], and calls `prepare` until the log is idle.
+    pub(crate) async fn close_after(
+        &self,
+        core: &Rc<Core>,
+        partition: Rc<Partition>,
+        place_after: Place,
+        prepare: fn(&mut Log),
+    ) -> Option<Log> {
         partition.topic.keep_leadership(&partition);
         partition.topic.set_place(partition.index, place_after);
         core.partition_event(&partition, PartitionEvent::Closed);
@@ -580,7 +591,7 @@ impl Partitions {
                 if replica.is_offline() {
                     return None;
                 }
-                replica.log_mut().release_journal();
+                prepare(replica.log_mut());
                 if replica.log().is_idle() {
                     break;
                 }

@@ -96,7 +96,7 @@ pub struct Replica<T> {
     /// How often records were dropped that the leader does not have.
     cuts: u64,
     /// How this broker led the partition when it last closed the log.
-    former: Option<Leadership>,
+    former: Option<Box<Leadership>>,
     copies: Copies,
 }
 
@@ -174,12 +174,12 @@ impl<T> Replica<T> {
     /// What the next replica of this log needs if it leads in the same epoch.
     pub(crate) fn leadership(&mut self) -> Option<Leadership> {
         let own = self.isr().map(|isr| Leadership { epoch: self.leader_epoch, isr: isr.clone() });
-        own.or_else(|| self.former.take())
+        own.or_else(|| self.former.take().map(|former| *former))
     }
 
     /// Takes the result of [`Self::leadership`] from before the log was reopened.
     pub(crate) fn inheriting(self, former: Option<Leadership>) -> Self {
-        Self { former, ..self }
+        Self { former: former.map(Box::new), ..self }
     }
 
     /// Follows from now on, or in a later epoch. Whoever waits for an append asks the next leader.
@@ -203,7 +203,7 @@ impl<T> Replica<T> {
         to: Result<Offset, Offset>,
         released: &mut Vec<Released<T>>,
     ) {
-        self.former = self.leadership();
+        self.former = self.leadership().map(Box::new);
         self.follow(self.leader_epoch, released);
         match to {
             Ok(offset) => self.cut_at(offset),

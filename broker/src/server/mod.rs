@@ -26,6 +26,8 @@ use controller::{ControllerConfig, ControllerError, MetadataImage, QuorumConfig,
 use kelda_config::bootstrap::{bootstrap_config, controller_endpoints};
 use kelda_config::{BrokerConfig, dynamic};
 use protocol_compat::ids::TopicPartition;
+use storage::dirs::CloseBudget;
+use storage::log::Log;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::AbortHandle;
 
@@ -489,8 +491,16 @@ async fn close_core(core: Rc<Core>, shutdown: Shutdown) {
     }
     // Side by side: syncs of several files share a commit of the journal.
     let mut closing = tokio::task::JoinSet::new();
+    let mut budget = CloseBudget::default();
     for partition in core.partitions.all() {
-        closing.spawn_local(close_partition(Rc::clone(&core), partition, shutdown.clone()));
+        let shares_sync = budget.take(partition.replica.borrow().log());
+        let prepare = if shares_sync { Log::prepare_close } else { Log::release_journal };
+        closing.spawn_local(close_partition(
+            Rc::clone(&core),
+            partition,
+            prepare,
+            shutdown.clone(),
+        ));
     }
     while let Some(closed) = closing.join_next().await {
         if let Err(error) = closed {
@@ -500,11 +510,17 @@ async fn close_core(core: Rc<Core>, shutdown: Shutdown) {
     }
 }
 
-async fn close_partition(core: Rc<Core>, partition: Rc<Partition>, shutdown: Shutdown) {
+async fn close_partition(
+    core: Rc<Core>,
+    partition: Rc<Partition>,
+    prepare: fn(&mut Log),
+    shutdown: Shutdown,
+) {
     let (directory, key) = (partition.directory, (partition.topic.id, partition.index));
     let name =
         TopicPartition { topic: Arc::clone(&partition.topic.name), partition: partition.index };
-    let Some(log) = core.partitions.close(&core, partition, Place::NotLeader).await else {
+    let Some(log) = core.partitions.close_after(&core, partition, Place::NotLeader, prepare).await
+    else {
         return core.partitions.await_last_sync(&core, key).await;
     };
     let directories = Arc::clone(&core.shared.directories);

@@ -9,9 +9,10 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use crate::disk::{FileSystem, Volume};
+use crate::disk::{DIRTY_KIB_PER_JOB, FileSystem, Volume};
 use crate::durable_offsets::lock;
-use crate::log::{LogJob, LogJobDone};
+use crate::format::journal::BLOCK;
+use crate::log::{Log, LogJob, LogJobDone};
 use crate::syncs::{Job, Syncs};
 
 /// The largest group. Its first log waits as long as its last.
@@ -25,6 +26,26 @@ type Group<Owner> = (Box<dyn Volume>, Vec<Entry<Owner>>);
 #[derive(Debug)]
 #[must_use]
 pub struct QueuedJob(u64);
+
+/// Chooses the logs that leave the sync of their segment to the close. Their data stays dirty
+/// meanwhile, and too much of it would keep all closes from forming groups.
+#[doc(hidden)]
+#[derive(Debug, Default)]
+pub struct CloseBudget {
+    taken_bytes: u64,
+}
+
+impl CloseBudget {
+    /// Whether to call [`Log::prepare_close`] instead of [`Log::release_journal`].
+    pub fn take(&mut self, log: &Log) -> bool {
+        const JOB_BYTES: u64 = DIRTY_KIB_PER_JOB << 10;
+        let bytes = log.unsynced_bytes().next_multiple_of(BLOCK as u64);
+        let fits = bytes <= JOB_BYTES / 2
+            && self.taken_bytes + bytes <= GROUP_JOBS_MAX as u64 * JOB_BYTES / 4 * 3;
+        self.taken_bytes += if fits { bytes } else { 0 };
+        fits
+    }
+}
 
 pub(super) struct Queue<Owner> {
     fs: Arc<dyn FileSystem>,
@@ -67,12 +88,12 @@ impl<Owner> Queue<Owner> {
         let group = (size >= group_min).then(|| self.find_group(&job, size, group_min)).flatten();
         let Some((volume, mut group)) = group else { return report(owner, job.run()) };
         group.push((job, report));
-        let syncs = Syncs::of_group();
+        let syncs = Syncs::of_group(volume);
         let jobs = group.into_iter().map(|(job, report)| -> Job<'_, ()> {
             let done = job.run_with(syncs.clone());
             Box::pin(async move { report(owner, done.await) })
         });
-        syncs.run_group(jobs.collect(), || volume.sync(), progress);
+        syncs.run_group(jobs.collect(), progress);
     }
 
     /// Takes the jobs that complete a group of at most `size` with `own`. Jobs that are not taken

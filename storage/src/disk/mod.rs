@@ -42,7 +42,7 @@ pub use lent::FilePermits;
 pub use open_files::OpenFiles;
 pub use overlay::parts;
 pub use probe::{EngineReport, EngineSetting, open_engine};
-pub(crate) use volume::Volume;
+pub(crate) use volume::{DIRTY_KIB_PER_JOB, Volume};
 
 /// An open file. Positioned reads and writes only; there is no cursor.
 pub trait File: Any + Send + Sync + Debug {
@@ -79,6 +79,16 @@ pub trait File: Any + Send + Sync + Debug {
     /// # Errors
     /// What the disk reports.
     fn sync_data(&self) -> io::Result<()>;
+
+    /// Call after a [`Volume::sync`] that has covered the file. It replaces [`File::sync_data`], but
+    /// need not flush the disk's cache again.
+    ///
+    /// # Errors
+    /// A writeback of this file has failed since its last sync.
+    #[doc(hidden)]
+    fn check_writeback(&self) -> io::Result<()> {
+        self.sync_data()
+    }
 
     /// Cuts or extends (with zeros) to `len` bytes.
     ///

@@ -20,7 +20,7 @@ use rustix::fs::{Advice, AtFlags, FallocateFlags, FlockOperation, StatxFlags, fa
 use rustix::io::{Errno, ReadWriteFlags};
 
 use super::cachestat::{cached_pages, resident_pages};
-use super::volume::{PlainVolume, Volume};
+use super::volume::{PlainVolume, Volume, await_writeback};
 use super::{DirEntry, File, FileRef, FileSystem, OpenFiles, OpenMode, aligned};
 use crate::format::journal::{BLOCK, aligned_start};
 
@@ -366,6 +366,10 @@ impl File for PlainFile {
     fn sync_data(&self) -> io::Result<()> {
         // Not `File::sync_data`, which repeats the call when interrupted.
         Ok(rustix::fs::fdatasync(&self.file)?)
+    }
+
+    fn check_writeback(&self) -> io::Result<()> {
+        await_writeback(self.file.as_fd()).unwrap_or_else(|| self.sync_data())
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {

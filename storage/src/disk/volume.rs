@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::os::fd::{AsRawFd, BorrowedFd};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 
@@ -14,12 +15,12 @@ pub(super) const LOCAL_FILE_SYSTEMS: [i128; 2] = [EXT4, 0x5846_5342];
 const KERNEL_MIN: (u32, u32) = (5, 17);
 /// The sync also writes what the jobs did not touch, which delays them and other writers. This much
 /// costs less than the syncs of one job.
-const DIRTY_KIB_PER_JOB: u64 = 256;
+pub(crate) const DIRTY_KIB_PER_JOB: u64 = 256;
 
 /// A file system that can be synced as a whole.
 pub trait Volume {
-    /// Whether the directory is on this file system.
-    fn contains(&self, dir: &Path) -> bool;
+    /// Whether the file or directory is on this file system.
+    fn contains(&self, path: &Path) -> bool;
 
     /// Makes all completed writes and all names durable.
     ///
@@ -63,8 +64,8 @@ fn is_worthwhile(release: &str, meminfo: &str, jobs: usize) -> Option<bool> {
 }
 
 impl Volume for PlainVolume {
-    fn contains(&self, dir: &Path) -> bool {
-        fs::metadata(dir).is_ok_and(|it| it.dev() == self.device)
+    fn contains(&self, path: &Path) -> bool {
+        fs::metadata(path).is_ok_and(|it| it.dev() == self.device)
     }
 
     fn sync(&self) -> io::Result<()> {
@@ -82,9 +83,34 @@ impl Volume for PlainVolume {
     }
 }
 
+/// Waits for a file's writeback, and returns the error that `fdatasync` would report for it.
+/// `None` if a sandbox refuses the system call.
+#[allow(unsafe_code, reason = "rustix lacks this system call")]
+pub(super) fn await_writeback(file: BorrowedFd<'_>) -> Option<io::Result<()>> {
+    // SAFETY: the call takes only numbers, and the descriptor is open.
+    if unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, libc::SYNC_FILE_RANGE_WAIT_BEFORE) }
+        == 0
+    {
+        return Some(Ok(()));
+    }
+    let error = io::Error::last_os_error();
+    (!matches!(error.raw_os_error(), Some(libc::ENOSYS | libc::EPERM))).then_some(Err(error))
+}
+
 #[cfg(test)]
 mod tests {
+    use std::os::fd::AsFd;
+
     use super::*;
+
+    #[test]
+    fn a_check_of_the_writeback_passes_on_the_kernels_result() {
+        let file = tempfile::tempfile().expect("a file");
+        file.write_all_at(b"records", 0).expect("written");
+        assert!(matches!(await_writeback(file.as_fd()), Some(Ok(()))));
+        let (pipe, _) = io::pipe().expect("a pipe");
+        assert!(matches!(await_writeback(pipe.as_fd()), Some(Err(_))));
+    }
 
     #[test]
     fn an_old_kernel_or_much_dirty_data_rules_out_a_sync_of_everything() {

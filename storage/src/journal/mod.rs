@@ -44,6 +44,8 @@ const BUFFERS_BYTES: usize = 64 << 20;
 const BUFFER_BYTES_MAX: usize = 32 << 10;
 /// Logs buffer their writes while a tick fills this fraction of the journal's maximum size.
 const BUSY_DIVISOR: u64 = 1024;
+/// A burst that also exceeds this size does not wait for the end of the tick.
+const BURST_BYTES_MIN: u64 = 1 << 20;
 /// The write id of a mark. Frames use their sequence.
 const MARK: u64 = 0;
 
@@ -267,6 +269,7 @@ impl<O> Journal<O> {
         self.mean_frame_bytes = (self.mean_frame_bytes * 7 + size) / 8;
         self.stats.frames += 1;
         self.stats.written_bytes += size as u64;
+        self.is_busy |= self.stats.written_bytes > self.busy_bytes.max(BURST_BYTES_MIN);
         let write = Op::Write { file, pos: position, chunks: vec![bytes] };
         Some(JournalIo::Write(header.sequence, write))
     }

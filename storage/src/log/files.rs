@@ -18,6 +18,7 @@ use crate::durable_offsets::lock;
 use crate::format::names::{self, INDEX_SUFFIX, LOG_SUFFIX, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX};
 use crate::format::txn_index::{self, AbortedTxn};
 use crate::format::{FormatError, offset_index, time_index};
+use crate::syncs::Syncs;
 
 /// The files of a segment. Pool threads open them for a log that stays with its core.
 #[derive(Debug)]
@@ -256,12 +257,21 @@ impl SegmentFiles {
     /// with them. Blocks.
     pub(super) fn sync(&self) -> io::Result<()> {
         self.tracker.as_deref().map_or(Ok(()), Tracker::sync_epochs)?;
-        let is_dirty = {
-            let _gate = lock(&self.gate);
-            let open = lock(&self.open);
-            open.check().map(|()| open.is_dirty)?
-        };
-        if is_dirty { self.open_log()?.sync_data() } else { Ok(()) }
+        if self.is_dirty()? { self.open_log()?.sync_data() } else { Ok(()) }
+    }
+
+    /// As [`Self::sync`], for a log whose leader epochs are durable and that takes no more writes.
+    pub(super) async fn sync_with(&self, syncs: &Syncs) -> io::Result<()> {
+        // An eviction may sync and close the file while the group works on other jobs.
+        let dirty_file = || self.is_dirty()?.then(|| self.open_log()).transpose();
+        syncs.earlier_writes(&self.path(LOG_SUFFIX), dirty_file).await
+    }
+
+    /// Waits for an eviction, and fails if its sync has failed.
+    fn is_dirty(&self) -> io::Result<bool> {
+        let _gate = lock(&self.gate);
+        let open = lock(&self.open);
+        open.check().map(|()| open.is_dirty)
     }
 
     /// The offset index, if open, and its number of entries, which is `points` unless it was rebuilt.

@@ -65,8 +65,8 @@ impl Graveyard {
         dir: &Arc<Path>,
         now: Timestamp,
     ) -> Option<LogJob> {
-        let (fs, dir) = (fs.clone(), dir.clone());
         if !self.fresh.is_empty() {
+            let (fs, dir) = (fs.clone(), dir.clone());
             let bases = std::mem::take(&mut self.fresh);
             self.in_job.clone_from(&bases);
             self.renaming = true;
@@ -75,6 +75,7 @@ impl Graveyard {
             }));
         }
         if self.renamed.first().is_some_and(|(due, _)| *due <= now) {
+            let (fs, dir) = (fs.clone(), dir.clone());
             let due = self.renamed.partition_point(|(due, _)| *due <= now);
             let bases: Vec<Offset> = self.renamed.drain(..due).map(|(_, base)| base).collect();
             self.in_job.clone_from(&bases);

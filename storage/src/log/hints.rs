@@ -17,7 +17,8 @@ pub(super) struct Boundary {
 /// The ends of the last slices given.
 #[derive(Debug, Default)]
 pub(super) struct Hints {
-    pub(super) list: [Option<Boundary>; HINTS],
+    /// At most [`HINTS`]. They are on the heap, because an append prefetches all of its `Log`.
+    pub(super) list: Vec<Boundary>,
     next: usize,
     /// Base of the segment of the last slice.
     pub(super) last_segment: Offset,
@@ -25,19 +26,19 @@ pub(super) struct Hints {
 
 impl Hints {
     pub(super) fn get(&self, offset: Offset) -> Option<Boundary> {
-        self.list.iter().flatten().find(|hint| hint.offset == offset).copied()
+        self.list.iter().find(|hint| hint.offset == offset).copied()
     }
 
     /// Puts `new` in the place of the hint that was used, if any.
     pub(super) fn put(&mut self, used: Offset, new: Boundary) {
-        let place = self
-            .list
-            .iter()
-            .position(|hint| hint.is_some_and(|h| h.offset == used || h.offset == new.offset));
-        let place = place.unwrap_or_else(|| {
-            self.next = (self.next + 1) % HINTS;
-            self.next
-        });
-        self.list[place] = Some(new);
+        let is_replaced = |hint: &Boundary| hint.offset == used || hint.offset == new.offset;
+        match self.list.iter().position(is_replaced) {
+            Some(place) => self.list[place] = new,
+            None if self.list.len() < HINTS => self.list.push(new),
+            None => {
+                self.list[self.next] = new;
+                self.next = (self.next + 1) % HINTS;
+            }
+        }
     }
 }

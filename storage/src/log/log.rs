@@ -506,6 +506,13 @@ impl Log {
         self.recovery.unscanned_bytes(self.staged_bytes())
     }
 
+    /// An estimate of the bytes above [`Log::flushed`], from the mean size of the recent records.
+    pub(crate) fn unsynced_bytes(&self) -> u64 {
+        let [unsynced, unscanned] =
+            [self.flushed, self.recovery_point()].map(|from| self.staged.0.abs_diff(from.0));
+        self.unscanned_bytes().div_ceil(unscanned.max(1)).saturating_mul(unsynced)
+    }
+
     /// Cuts everything at and above `offset` (a follower that diverged). Staged data is dropped at once, the files
     /// follow by a job; appends are refused until it is done.
     pub fn truncate_to(&mut self, offset: Offset) {

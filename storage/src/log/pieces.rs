@@ -66,6 +66,10 @@ impl Pieces {
         self.list.is_empty()
     }
 
+    pub(super) fn last(&self) -> Option<&Bytes> {
+        self.list.back().map(|(_, bytes)| bytes)
+    }
+
     pub(super) fn push(&mut self, at: Position, bytes: Bytes) {
         debug_assert!(self.list.back().is_none_or(|last| end_of(last) <= at));
         self.bytes += bytes.len();

@@ -241,7 +241,7 @@ impl Log {
     pub fn offset_after(&self, slice: &LogSlice) -> Result<Offset, ReadError> {
         let Some(reader) = self.reader_of(slice) else { return Ok(self.written) };
         let (base, end) = (reader.segment.base, slice.pos + u64::from(slice.len));
-        let mut hints = self.hints.list.iter().flatten();
+        let mut hints = self.hints.list.iter();
         if let Some(hint) = hints.find(|it| it.segment == base && u64::from(it.position) == end) {
             return Ok(hint.offset);
         }

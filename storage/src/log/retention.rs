@@ -153,7 +153,7 @@ impl Log {
         }
     }
 
-    /// The job that makes the log start durable. It runs before segments below it are deleted.
+    /// The job that makes the log start durable. The graveyard waits for it.
     pub(super) fn log_start_job(&self) -> Option<LogJob> {
         let (starts, tracker) = (self.starts.unsaved()?, self.tracker()?.clone());
         let first_segment = self.first_segment_offset();

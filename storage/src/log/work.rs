@@ -13,8 +13,10 @@ use super::segment::Index;
 use super::truncate::Truncation;
 use super::truncation_state::Cut;
 use super::write::Front;
+use super::write::journaled::Pin;
 use super::{DirectoryFailed, LogIo, LogJob, LogJobDone, OpenArgs};
 use crate::failure::failed;
+use crate::format::names::LOG_SUFFIX;
 use crate::syncs;
 
 impl Log {
@@ -308,6 +310,7 @@ impl Log {
         let asked = self.is_cutting()
             || !self.writer.staging.is_empty()
             || (self.writer.is_direct() && self.writer.unwritten().is_some())
+            || self.writer.has_last_buffer()
             || self.sync.is_wanted()
             || self.recovery.has_saves()
             || self.is_saving_log_start()
@@ -337,7 +340,11 @@ impl Log {
                 tracker.stop_appending();
             }
             let unsynced = self.segments.iter().filter(|segment| segment.end > self.flushed);
-            jobs::sync_segments(&Vec::from_iter(unsynced.map(|it| Arc::clone(&it.files))))?;
+            for files in unsynced.map(|segment| &segment.files) {
+                let synced = files.sync_with(syncs).await;
+                synced.map_err(|cause| failed("sync of", &files.path(LOG_SUFFIX), cause))?;
+            }
+            self.writer.journaled.take_pins().for_each(Pin::release);
             let active = self.segments.last_mut().expect("a log has a segment");
             active.add_last_time();
             let save = self.recovery.capture(active, self.producers.snapshot(), true);

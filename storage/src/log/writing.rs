@@ -380,11 +380,22 @@ impl Log {
         }
     }
 
-    /// Syncs the segment if the log needs the journal. Call this before closing the log, too.
+    /// Syncs the segment if the log needs the journal. Call this or [`Log::prepare_close`] before
+    /// closing the log, too.
     pub fn release_journal(&mut self) {
         if self.writer.journaled.is_pinned() {
             self.want_sync(self.written);
         }
+    }
+
+    /// As [`Log::release_journal`] if [`Log::close`] follows. If the journal has made everything
+    /// durable, the sync is left to that job, which can share it with other logs.
+    #[doc(hidden)]
+    pub fn prepare_close(&mut self) {
+        if self.durable() < self.staged {
+            self.release_journal();
+        }
+        self.writer.end_buffer();
     }
 
     /// The job that releases the journal for a log that went offline. No work may be in flight.
@@ -401,7 +412,7 @@ impl Log {
 
     /// The entry, the batches and the size of the write that has just completed.
     pub(crate) fn completed_write(&self) -> Option<(Entry, &[Bytes], u32)> {
-        let (write, batches) = self.writer.journaled.completed(self.written)?;
+        let (write, batches) = self.writer.completed_write(self.written)?;
         Some((self.entry_at(write.position)?, batches, write.bytes))
     }
 
@@ -414,7 +425,7 @@ impl Log {
     }
 
     pub(crate) fn prefers_own_sync(&self) -> bool {
-        self.writer.journaled.completed(self.written).is_some_and(|(write, _)| write.is_large)
+        self.writer.completed_write(self.written).is_some_and(|(write, _)| write.is_large)
     }
 
     pub(crate) fn bypass_journal(&mut self) {

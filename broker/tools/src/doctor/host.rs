@@ -132,7 +132,10 @@ fn directory(config: &BrokerConfig, path: &Path, file_system: &str) -> Vec<Findi
         Ok(times) => times,
         Err(error) => {
             let text = format!("user {} cannot write to {}: {error}", geteuid(), probe.display());
-            let fix = if error.kind() == io::ErrorKind::StorageFull {
+            let fix = if matches!(
+                error.kind(),
+                io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
+            ) {
                 format!("free space on the disk of {name}")
             } else {
                 format!(

@@ -22,6 +22,8 @@ pub(super) struct FileImage {
     earlier: BTreeMap<usize, Vec<u8>>,
     /// Sectors of which a failed sync wrote nothing, with its number: later ones will not.
     stuck: BTreeMap<usize, u64>,
+    /// A background writeback has failed, and no call has reported that yet.
+    has_writeback_error: bool,
     /// Sectors that cannot be read until they are rewritten or truncated.
     pub(super) bad: BTreeSet<usize>,
     /// Syncs that began, and the last of them that ended.
@@ -157,6 +159,22 @@ impl FileImage {
         self.earlier.clear();
     }
 
+    /// As [`Self::fail_sync`], but only the next sync or check of this file gets the error.
+    #[cfg(test)]
+    pub(super) fn fail_writeback(&mut self, rng: &mut Rng) {
+        if !self.dirty.is_empty() {
+            self.fail_sync(rng);
+            self.has_writeback_error = true;
+        }
+    }
+
+    pub(super) fn take_writeback_error(&mut self) -> std::io::Result<()> {
+        match std::mem::take(&mut self.has_writeback_error) {
+            true => Err(std::io::Error::from_raw_os_error(libc::EIO)),
+            false => Ok(()),
+        }
+    }
+
     /// What is clean is read from the platter again, where it may never have arrived.
     pub(super) fn drop_cached(&mut self, pos: u64) {
         let first = usize::try_from(pos).unwrap_or(usize::MAX) / SECTOR;
@@ -174,7 +192,7 @@ impl FileImage {
 
     /// The file as the next process finds it after a kill.
     pub(super) fn without_handles(&self) -> Self {
-        Self { handles: 0, ..self.clone() }
+        Self { handles: 0, has_writeback_error: false, ..self.clone() }
     }
 
     /// The file, with one name, after a power loss.

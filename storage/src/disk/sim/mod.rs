@@ -228,6 +228,15 @@ impl SimDisk {
         self.lock().transfers.as_mut().map_or(0, |(_, bytes)| std::mem::take(bytes))
     }
 
+    /// Makes the kernel's writeback of a file's dirty pages fail now.
+    #[cfg(test)]
+    pub(crate) fn fail_writeback(&self, path: &Path) {
+        let State { tree, rng, .. } = &mut *self.lock();
+        if let Ok(file) = tree.find(path).and_then(|ino| tree.file(ino)) {
+            file.fail_writeback(rng);
+        }
+    }
+
     /// Forgets all planned errors.
     pub fn heal(&self) {
         self.lock().faults.clear();
@@ -307,7 +316,7 @@ impl SimDisk {
         if gate == Gate::Go {
             state.tree.file(file.ino)?.end_sync(point);
         }
-        gate.end()
+        gate.end().and_then(|()| state.tree.file(file.ino)?.take_writeback_error())
     }
 }
 
@@ -695,6 +704,13 @@ impl File for SimFile {
     fn sync_data(&self) -> io::Result<()> {
         let point = self.disk.begin_sync(self)?;
         self.disk.end_sync(self, point)
+    }
+
+    fn check_writeback(&self) -> io::Result<()> {
+        let mut state = self.disk.lock();
+        state.live()?;
+        state.fail(Call::Sync, &self.path)?;
+        state.tree.file(self.ino)?.take_writeback_error()
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {

@@ -6,8 +6,8 @@
 //! ```
 //!
 //! Appends and reads go on meanwhile: new segments are written beside the old ones, slices hold their files open, and offsets
-//! that were compacted away read on at the next record. Retention waits for the end of a cleaning; a truncation or a stop ends
-//! it. What can be cleaned is decided in `plan.rs`, what stays in `filter.rs`; reading and writing is in `work.rs`.
+//! that were compacted away read on at the next record. Retention deletes nothing during a cleaning; a truncation or a stop
+//! ends it. What can be cleaned is decided in `plan.rs`, what stays in `filter.rs`; reading and writing is in `work.rs`.
 
 mod filter;
 mod keys;

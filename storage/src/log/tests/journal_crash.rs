@@ -390,6 +390,27 @@ impl Process<'_> {
         self.dir.close(1)
     }
 
+    fn fail_writeback(&mut self) -> Fallible {
+        self.finish_work()?;
+        let log = &self.logs[self.world.below(LOGS)];
+        let name = crate::format::names::file_name(log.active_segment_offset(), LOG_SUFFIX);
+        self.world.disk.fail_writeback(&log.dir().join(name));
+        Ok(())
+    }
+
+    /// Stops as a broker with many partitions does.
+    fn stop_in_group(mut self) -> Fallible {
+        self.logs.iter_mut().for_each(Log::prepare_close);
+        self.finish_work()?;
+        let (sender, results) = std::sync::mpsc::channel();
+        let queued = Vec::from_iter(self.logs.into_iter().enumerate().map(|(at, log)| {
+            let sender = sender.clone();
+            self.dir.queue_close(name(at), log, move |it| sender.send(it).expect("awaited"))
+        }));
+        queued.into_iter().for_each(|job| self.dir.run_queued(job, 2, || ()));
+        results.try_iter().collect::<Fallible>().and_then(|()| self.dir.close(1))
+    }
+
     /// Appends to the first log, one frame at a time.
     fn commit(&mut self, batches: usize) {
         for _ in 0..batches {
@@ -430,7 +451,17 @@ fn run_deferring(seed: u64, percent: u64) {
             }
             process.step()
         };
-        let ended = (0..120).try_for_each(step).and_then(|()| process.stop());
+        let ended = (0..120).try_for_each(step).and_then(|()| {
+            if seed % 5 > 1 {
+                return process.stop();
+            }
+            if process.world.dice.chance(30) {
+                process.fail_writeback()?;
+            } else {
+                process.world.arm(60);
+            }
+            process.stop_in_group()
+        });
         world.crash(ended);
         while world.dice.chance(30) {
             world.arm(24);

@@ -135,7 +135,16 @@ fn a_failed_sync_of_a_group_fails_its_jobs_unless_it_precedes_their_writes() {
         check(&disk.power_loss(PowerLoss::DropUnsynced), &flushed);
         result.is_err()
     };
-    // Each group starts with a sync. Then the first appends take five, and the closes eight.
-    let expected = [&[false][..], &[true; 5], &[false], &[true; 8], &[false]].concat();
-    assert_eq!(Vec::from_iter((0..16).map(fail)), expected);
+    // Each group starts with a sync. Then the first appends take five, and the closes nine.
+    let expected = [&[false][..], &[true; 5], &[false], &[true; 9], &[false]].concat();
+    assert_eq!(Vec::from_iter((0..17).map(fail)), expected);
+}
+
+#[test]
+fn an_earlier_writeback_error_of_a_segment_fails_only_its_own_close() {
+    let (disk, mut flushed) = (formatted(1), Vec::new());
+    let path_part = "t-1/00000000000000000000.log".to_owned();
+    disk.inject(Fault { call: Call::Sync, path_part, after: 1, times: 1, errno: libc::EIO });
+    assert!(run(&disk, 2, &mut flushed).is_err());
+    assert_eq!(flushed, [2, 1, 2].map(Offset));
 }

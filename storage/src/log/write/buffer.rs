@@ -51,6 +51,8 @@ pub(super) struct Buffer {
     pub(super) start: Mark,
     appends: usize,
     bytes: usize,
+    /// The log is about to close.
+    is_last: bool,
 }
 
 /// Batches that the file of the active segment may lack.
@@ -78,7 +80,17 @@ impl Writer {
     /// Whether the buffer should be written although it has room.
     pub(in crate::log) fn is_buffer_due(&self) -> bool {
         !self.staging.is_empty()
+            || self.has_last_buffer()
             || (!self.is_deferred() && (self.is_unused() || self.is_being_read()))
+    }
+
+    /// Makes the buffer due, because the log is about to close.
+    pub(in crate::log) fn end_buffer(&mut self) {
+        self.buffer.iter_mut().for_each(|buffer| buffer.is_last = true);
+    }
+
+    pub(in crate::log) fn has_last_buffer(&self) -> bool {
+        matches!(self.buffer, Some(Buffer { is_last: true, .. }))
     }
 
     /// How much of the staged batches a buffer of `limit` bytes can still take.
@@ -97,12 +109,13 @@ impl Writer {
     pub(in crate::log) fn buffer_staged(&mut self, offset: Offset) -> Option<(Offset, u32)> {
         if self.buffer.is_none() {
             let start = Mark { offset, position: self.staging.next()?.position };
-            self.buffer = Some(Buffer { deferred: None, start, appends: 0, bytes: 0 });
+            self.buffer =
+                Some(Buffer { deferred: None, start, appends: 0, bytes: 0, is_last: false });
         }
         let (mut unit, buffer) = (self.take_staged()?, self.buffer.as_mut()?);
-        self.journaled.keep(offset, &unit, false);
         (buffer.appends, buffer.bytes) = (buffer.appends + 1, buffer.bytes + unit.bytes);
         self.tail.push((unit.segment, unit.position.into()), unit.chunks.pop()?);
+        self.journaled.keep(offset, &unit, false);
         Some((unit.end, unit.size()))
     }
 

@@ -47,7 +47,8 @@ pub(in crate::log) struct Journaled {
     end: Offset,
     /// The frames before this sequence are durable.
     durable_frames: u64,
-    /// The last write and its batches, until the journal takes or declines it.
+    /// The last write and its batches, until the journal takes or declines it. The batches of a
+    /// buffered write are in the writer's tail instead.
     write: Option<Write>,
     batches: Vec<Bytes>,
     pending: VecDeque<Pending>,
@@ -58,7 +59,6 @@ pub(in crate::log) struct Journaled {
 impl Journaled {
     #[inline]
     pub(super) fn prefetch(&self) {
-        crate::prefetch::line(self.batches.as_ptr());
         crate::prefetch::ends(&self.pending);
         crate::prefetch::ends(&self.pins);
     }
@@ -106,7 +106,7 @@ impl Journaled {
     }
 
     /// That write and its batches, once the log is `written` past its start.
-    pub(in crate::log) fn completed(&self, written: Offset) -> Option<(Write, &[Bytes])> {
+    pub(super) fn completed(&self, written: Offset) -> Option<(Write, &[Bytes])> {
         Some((self.write.filter(|write| write.start < written)?, &self.batches))
     }
 

@@ -19,7 +19,7 @@ use protocol_compat::ids::Offset;
 use self::buffer::Buffer;
 use self::direct::Direct;
 pub(super) use self::direct::{Mark, Opened};
-use self::journaled::Journaled;
+use self::journaled::{Journaled, Write};
 use self::reservation::Reservation;
 use self::staging::{Staging, Unit};
 use self::strategy::Facts;
@@ -212,6 +212,15 @@ impl Writer {
             Some((position, buffered)) => (position, [buffered, unit.chunks].concat()),
             None => (unit.position.into(), unit.chunks),
         })
+    }
+
+    /// The last write and its batches, once the log is `written` past its start and until the
+    /// journal takes or declines it.
+    pub(super) fn completed_write(&self, written: Offset) -> Option<(Write, &[Bytes])> {
+        match self.journaled.completed(written)? {
+            (write, []) => Some((write, std::slice::from_ref(self.tail.last()?))),
+            completed => Some(completed),
+        }
     }
 
     pub(super) fn is_direct(&self) -> bool {

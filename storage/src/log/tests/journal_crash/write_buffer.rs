@@ -1,6 +1,7 @@
 //! When the write buffer of a busy log reaches its segment.
 
 use super::*;
+use crate::dirs::CloseBudget;
 
 /// The first log has a busy journal, and three batches in its segment.
 fn busy(world: &mut World) -> Process<'_> {
@@ -22,6 +23,58 @@ fn buffered_batches_are_replayed_after_a_process_crash() {
         assert_eq!(tool.needs_replay().expect("read"), needs_replay);
         assert_eq!(batches_in_segment(&world.start(1, 0).expect("started")), 3 + buffered);
     }
+}
+
+#[test]
+fn a_burst_after_a_pause_is_buffered_before_the_next_tick() {
+    let mut world = World::new(1, 1 << 20);
+    let mut process = world.start(1, 16 << 20).expect("started");
+    process.commit(200);
+    assert_eq!(batches_in_segment(&process), 200);
+    process.commit(100);
+    assert!((256..300).contains(&batches_in_segment(&process)));
+}
+
+#[test]
+fn a_log_that_is_about_to_close_writes_its_buffer_and_leaves_the_sync_to_the_close() {
+    let mut world = World::new(1, 1 << 20);
+    let mut process = busy(&mut world);
+    process.commit(2);
+    let flushed = process.logs[0].flushed();
+    process.logs[0].prepare_close();
+    assert!(!process.logs[0].is_idle());
+    process.finish_work().expect("written");
+    assert_eq!((batches_in_segment(&process), process.logs[0].flushed()), (5, flushed));
+    process.stop_in_group().expect("closed");
+    world.disk = world.disk.power_loss(PowerLoss::DropUnsynced);
+    assert!(world.journals().is_empty());
+    assert_eq!(batches_in_segment(&world.start(1, 0).expect("started")), 5);
+}
+
+#[test]
+fn the_journal_outlives_a_shutdown_that_follows_a_failed_writeback() {
+    let mut world = World::new(1, 1 << 20);
+    let process = busy(&mut world);
+    let path = process.logs[0].dir().join("00000000000000000000.log");
+    process.world.disk.fail_writeback(&path);
+    assert!(process.stop_in_group().is_err());
+    world.disk = world.disk.power_loss(PowerLoss::DropUnsynced);
+    assert_eq!(batches_in_segment(&world.start(1, 0).expect("started")), 3);
+}
+
+#[test]
+fn closes_share_only_as_much_unsynced_data_as_a_group_accepts() {
+    let mut world = World::new(1, 1 << 20);
+    let mut process = world.start(1, 64 << 20).expect("started");
+    process.commit(3);
+    let mut budget = CloseBudget::default();
+    let logs = (0..30_000).filter(|_| budget.take(&process.logs[0])).count();
+    assert_eq!(logs, (48 << 20) / 4096);
+    for _ in 0..4 {
+        process.append(0, 40_000);
+        process.finish_work().expect("durable");
+    }
+    assert!(!CloseBudget::default().take(&process.logs[0]));
 }
 
 #[test]
