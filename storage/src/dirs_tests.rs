@@ -211,6 +211,28 @@ fn a_partition_costs_no_sync_until_it_is_written_to_and_is_whole_from_then_on() 
 }
 
 #[test]
+fn an_epoch_without_records_costs_a_clean_stop_nothing() {
+    let changes = [false, true].map(|is_elected_again| {
+        let disk = SimDisk::new(1);
+        let dir = formatted(&disk);
+        let (mut log, _) = open_log(&dir, 0);
+        append(&mut log, 2);
+        run(&mut log);
+        let epoch = log.latest_leader_epoch().expect("an epoch");
+        if is_elected_again {
+            log.start_leader_epoch(LeaderEpoch(epoch.0 + 1));
+            log.start_leader_epoch(LeaderEpoch(epoch.0 + 2));
+        }
+        log.close().run().into_result().expect("closed");
+        let changes = disk.changes();
+        let dir = open(&disk.power_loss(PowerLoss::DropUnsynced));
+        assert_eq!(open_log(&dir, 0).0.latest_leader_epoch(), Some(epoch));
+        changes
+    });
+    assert_eq!(changes[0], changes[1]);
+}
+
+#[test]
 fn a_partition_that_was_never_written_to_has_its_topic_id_after_a_clean_stop() {
     let disk = SimDisk::new(1);
     let dir = formatted(&disk);

@@ -33,6 +33,8 @@ pub(super) struct SideFiles {
     epochs: Epochs,
     /// Where the last epoch starts that the manifest has, or is about to get.
     recorded_epoch_start: Option<Offset>,
+    /// Where the first unsaved epoch starts, if new epochs are the only unsaved change to them.
+    new_epochs_from: Option<Offset>,
     /// See [`HeaderRules`].
     contiguous_from: Offset,
     epochs_from: Offset,
@@ -49,6 +51,7 @@ impl SideFiles {
             identity,
             epochs,
             recorded_epoch_start,
+            new_epochs_from: None,
             contiguous_from,
             epochs_from,
         }
@@ -84,7 +87,9 @@ impl SideFiles {
     }
 
     pub(super) fn start_epoch(&mut self, epoch: LeaderEpoch, start_offset: Offset) {
-        self.unsaved.epochs |= self.epochs.assign(epoch, start_offset);
+        if self.epochs.assign(epoch, start_offset) && !self.unsaved.epochs {
+            (self.unsaved.epochs, self.new_epochs_from) = (true, Some(start_offset));
+        }
     }
 
     /// Notes the epoch of a staged batch. A batch from an older epoch would look damaged, so the
@@ -113,13 +118,15 @@ impl SideFiles {
     }
 
     pub(super) fn drop_epochs_below(&mut self, log_start: Offset) {
-        self.unsaved.epochs |= self.epochs.truncate_start(log_start);
+        if self.epochs.truncate_start(log_start) {
+            (self.unsaved.epochs, self.new_epochs_from) = (true, None);
+        }
     }
 
     /// Forgets the epochs without records at the log end `end`.
     pub(super) fn drop_empty_epochs(&mut self, end: Offset) {
         if self.epochs.truncate_end(end) {
-            self.unsaved.epochs = true;
+            (self.unsaved.epochs, self.new_epochs_from) = (true, None);
             // Replay only adds epochs, so the manifest must drop this one before the next append.
             self.unsaved.manifest |=
                 self.tracker.is_some() && self.recorded_epoch_start >= Some(end);
@@ -164,10 +171,12 @@ impl SideFiles {
     }
 
     /// Leaves out what a clean stop does anyway: the last save writes the manifest, and the log
-    /// directory is synced when it is closed. Returns whether anything else is unsaved.
-    pub(super) fn begin_close(&mut self) -> bool {
+    /// directory is synced when it is closed. An epoch without records at the log end `end` is not
+    /// saved either, because loading would drop it. Returns whether anything else is unsaved.
+    pub(super) fn begin_close(&mut self, end: Offset) -> bool {
         self.unsaved.manifest = false;
         self.unsaved.names = self.unsaved.names.min(Unsynced::Files);
-        !self.is_settled()
+        let has_unsaved_epochs = self.unsaved.epochs && self.new_epochs_from != Some(end);
+        has_unsaved_epochs || !self.is_settled_but_for_epochs()
     }
 }

@@ -332,7 +332,7 @@ impl Log {
             }
             let unwritten = self.writer.take_unwritten(self.writing.0);
             unwritten.map_or(Ok(()), |it| it.write(&self.writing.1))?;
-            if self.side_files.begin_close() {
+            if self.side_files.begin_close(self.staged) {
                 Settle { rules: None, ..self.settle() }.run(syncs).await?;
             }
             if let Some(tracker) = self.tracker() {
