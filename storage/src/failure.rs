@@ -13,6 +13,11 @@ pub(crate) fn is_disk_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
+/// Whether a file cannot grow, because its disk is full or its size is at a limit.
+pub(crate) fn cannot_grow(error: &io::Error) -> bool {
+    is_disk_full(error) || error.kind() == io::ErrorKind::FileTooLarge
+}
+
 /// The log directory that holds this log failed: it goes offline and nothing on it is retried.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("{attempt} failed: {cause}")]

@@ -11,7 +11,7 @@ use protocol_compat::ids::Uuid;
 use crate::checkpointer::Checkpoints;
 use crate::dirs::LogDir;
 use crate::disk::{FileRef, FileSystem};
-use crate::failure::failed;
+use crate::failure::{cannot_grow, failed};
 use crate::format::journal::{BLOCK, Layout, REGION_BYTES_MAX, aligned_start};
 use crate::log::DirectoryFailed;
 use crate::small_files;
@@ -167,7 +167,7 @@ impl Regions {
             Ok(None) => {}
             Err(error) if error.is_shortage() => {}
             // The blocks of a failed write cannot be trusted again.
-            Err(error) if is_full(&error.cause) => {
+            Err(error) if cannot_grow(&error.cause) => {
                 tracing::warn!(%error, "the journal keeps its size until the broker restarts");
                 self.count_max = self.count();
             }
@@ -181,11 +181,6 @@ impl Regions {
             self.growth = Growth::Unwanted;
         }
     }
-}
-
-fn is_full(error: &io::Error) -> bool {
-    use io::ErrorKind::{FileTooLarge, QuotaExceeded, StorageFull};
-    matches!(error.kind(), StorageFull | QuotaExceeded | FileTooLarge)
 }
 
 /// Adds a region to a journal's file.

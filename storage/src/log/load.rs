@@ -23,7 +23,7 @@ use super::recovery_point::RecoveryPoint;
 use super::reindex::Reindexer;
 use super::scan::{Scanner, Step};
 use super::segment::{Index, IndexPoint, MemoryIndex, Segment};
-use super::side_files::{SideFiles, Unsaved};
+use super::side_files::{SideFiles, Unsaved, UnsavedEpochs};
 use super::tracker::Tracker;
 use super::types::Starts;
 use super::verify::{Extent, Verifier};
@@ -233,7 +233,8 @@ impl Loader<'_> {
             opened.map_err(|cause| self.failed("opening of", &files.path(LOG_SUFFIX), cause))?;
         }
         self.report.segments = u32::try_from(segments.len()).unwrap_or(u32::MAX);
-        let unsaved = Unsaved { names: self.names, epochs: epochs_dirty, manifest: manifest_dirty };
+        let epochs = if epochs_dirty { UnsavedEpochs::Changed } else { UnsavedEpochs::None };
+        let unsaved = Unsaved { names: self.names, epochs, manifest: manifest_dirty };
         let snapshots = self.listing.snapshots;
         Ok(Loaded {
             recovery: RecoveryPoint::new(recovery_point, unscanned_bytes, snapshots, &segments),

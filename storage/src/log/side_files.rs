@@ -18,8 +18,16 @@ use crate::format::manifest::HeaderRules;
 pub(super) struct Unsaved {
     /// The names that a power cut may still undo.
     pub(super) names: Unsynced,
-    pub(super) epochs: bool,
+    pub(super) epochs: UnsavedEpochs,
     pub(super) manifest: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum UnsavedEpochs {
+    None,
+    /// Only new epochs, of which the first starts at this offset.
+    New(Offset),
+    Changed,
 }
 
 /// Every change marks its file as unsaved, until [`SideFiles::settle`] hands it to a job.
@@ -33,8 +41,6 @@ pub(super) struct SideFiles {
     epochs: Epochs,
     /// Where the last epoch starts that the manifest has, or is about to get.
     recorded_epoch_start: Option<Offset>,
-    /// Where the first unsaved epoch starts, if new epochs are the only unsaved change to them.
-    new_epochs_from: Option<Offset>,
     /// See [`HeaderRules`].
     contiguous_from: Offset,
     epochs_from: Offset,
@@ -51,7 +57,6 @@ impl SideFiles {
             identity,
             epochs,
             recorded_epoch_start,
-            new_epochs_from: None,
             contiguous_from,
             epochs_from,
         }
@@ -87,8 +92,8 @@ impl SideFiles {
     }
 
     pub(super) fn start_epoch(&mut self, epoch: LeaderEpoch, start_offset: Offset) {
-        if self.epochs.assign(epoch, start_offset) && !self.unsaved.epochs {
-            (self.unsaved.epochs, self.new_epochs_from) = (true, Some(start_offset));
+        if self.epochs.assign(epoch, start_offset) && self.unsaved.epochs == UnsavedEpochs::None {
+            self.unsaved.epochs = UnsavedEpochs::New(start_offset);
         }
     }
 
@@ -119,14 +124,14 @@ impl SideFiles {
 
     pub(super) fn drop_epochs_below(&mut self, log_start: Offset) {
         if self.epochs.truncate_start(log_start) {
-            (self.unsaved.epochs, self.new_epochs_from) = (true, None);
+            self.unsaved.epochs = UnsavedEpochs::Changed;
         }
     }
 
     /// Forgets the epochs without records at the log end `end`.
     pub(super) fn drop_empty_epochs(&mut self, end: Offset) {
         if self.epochs.truncate_end(end) {
-            (self.unsaved.epochs, self.new_epochs_from) = (true, None);
+            self.unsaved.epochs = UnsavedEpochs::Changed;
             // Replay only adds epochs, so the manifest must drop this one before the next append.
             self.unsaved.manifest |=
                 self.tracker.is_some() && self.recorded_epoch_start >= Some(end);
@@ -136,13 +141,14 @@ impl SideFiles {
     /// The epochs, if they changed. The caller must record them before the next segment write.
     pub(super) fn take_unsaved_epochs(&mut self) -> Option<&[EpochEntry]> {
         self.recorded_epoch_start = self.epochs.latest_start();
-        std::mem::take(&mut self.unsaved.epochs).then(|| self.epochs.entries())
+        let unsaved = std::mem::replace(&mut self.unsaved.epochs, UnsavedEpochs::None);
+        (unsaved != UnsavedEpochs::None).then(|| self.epochs.entries())
     }
 
     /// Whether a batch may be written to a segment.
     #[inline]
     pub(super) fn is_settled(&self) -> bool {
-        !self.unsaved.epochs && self.is_settled_but_for_epochs()
+        self.unsaved.epochs == UnsavedEpochs::None && self.is_settled_but_for_epochs()
     }
 
     #[inline]
@@ -176,7 +182,7 @@ impl SideFiles {
     pub(super) fn begin_close(&mut self, end: Offset) -> bool {
         self.unsaved.manifest = false;
         self.unsaved.names = self.unsaved.names.min(Unsynced::Files);
-        let has_unsaved_epochs = self.unsaved.epochs && self.new_epochs_from != Some(end);
-        has_unsaved_epochs || !self.is_settled_but_for_epochs()
+        let needs_no_save = [UnsavedEpochs::None, UnsavedEpochs::New(end)];
+        !(needs_no_save.contains(&self.unsaved.epochs) && self.is_settled_but_for_epochs())
     }
 }

@@ -16,7 +16,7 @@ use super::output::{self, Cleaned, Output};
 use super::transactions::Transactions;
 use super::{CleaningOutcome, CleaningReport};
 use crate::disk::FileRef;
-use crate::failure::failed;
+use crate::failure::{cannot_grow, failed};
 use crate::format::names::LOG_SUFFIX;
 use crate::format::offset_index;
 use crate::format::txn_index::AbortedTxn;
@@ -78,10 +78,7 @@ impl Halt {
 
     pub(super) fn of(what: impl Display, path: &Path, cause: io::Error) -> Self {
         let is_bad_data = cause.kind() == io::ErrorKind::InvalidData;
-        let is_full = matches!(
-            cause.kind(),
-            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded | io::ErrorKind::FileTooLarge
-        );
+        let is_full = cannot_grow(&cause);
         let error = failed(what, path, cause);
         if is_full || error.is_shortage() {
             // A cleaning makes room in the end: to lose the directory over it would be the wrong way round.
