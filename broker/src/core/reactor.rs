@@ -19,7 +19,7 @@ use super::mailbox::{Inbox, Message};
 use super::shared::Shared;
 #[doc(hidden)]
 pub use crate::runtime::clock::monotonic;
-use crate::runtime::host::{EventLoop, Thread};
+use crate::runtime::host::{EventLoop, Thread, on_unpark};
 use crate::runtime::log_limiter::Quiet;
 use crate::runtime::placement::CoreId;
 
@@ -139,10 +139,11 @@ async fn take_turns(core: Rc<Core>) {
         // After the connections that are ready now, so that one turn serves them all.
         Later::default().await;
         core.turn.begin();
-        let before = monotonic();
-        core.run_turn();
-        let after = monotonic();
         core.read_clocks();
+        let before = core.now();
+        core.run_turn();
+        core.read_clocks();
+        let after = core.now();
         if after - before > STALL {
             core.shared.metrics.stalls.inc();
             if let Some(held_back) = lines.line(after) {
@@ -183,18 +184,27 @@ fn register_completions(engine: &dyn Engine) -> io::Result<Option<AsyncFd<OwnedF
 }
 
 async fn reap_when_ready(core: Rc<Core>, watched: AsyncFd<OwnedFd>) {
+    core.engine.borrow_mut().use_edge_trigger();
+    // io_uring interrupts `epoll` to post a completion, and only the next call reports the event.
+    let weak = Rc::downgrade(&core);
+    on_unpark(move || weak.upgrade().iter().for_each(|core| wake_to_reap(core, false)));
     loop {
         match watched.readable().await {
             Ok(mut ready) => {
                 ready.clear_ready();
-                // The engine clears its descriptor when it is reaped, in the turn.
-                core.read_clocks();
-                core.turn.wake();
+                wake_to_reap(&core, true);
             }
             Err(error) => {
                 tracing::error!(%error, "failed to poll disk engine completions");
                 return;
             }
         }
+    }
+}
+
+/// Asks for a turn if the engine has work. An engine that cannot tell has work if it `is_ready`.
+fn wake_to_reap(core: &Core, is_ready: bool) {
+    if core.engine.borrow_mut().needs_reap().unwrap_or(is_ready) {
+        core.turn.wake();
     }
 }

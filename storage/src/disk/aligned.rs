@@ -28,7 +28,8 @@ impl Buffer {
     #[must_use]
     pub fn new(len: usize) -> Self {
         let slot = Slot::take(len);
-        Self { memory: slot.map_or_else(|| Memory::Heap(vec![0; len + BLOCK]), Memory::Huge), len }
+        let heap = || Memory::Heap(Vec::with_capacity(len + BLOCK));
+        Self { memory: slot.map_or_else(heap, Memory::Huge), len }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -37,17 +38,26 @@ impl Buffer {
 
     /// All of its bytes.
     pub fn bytes(&mut self) -> &mut [u8] {
-        let all = match &mut self.memory {
-            Memory::Huge(slot) => slot.as_mut(),
-            Memory::Heap(memory) => memory,
-        };
-        let start = aligned_start(all);
-        &mut all[start..start + self.len]
+        self.prefix(self.len)
+    }
+
+    /// Its first `count` bytes. Memory on the heap is initialised only as far as it is used.
+    pub(crate) fn prefix(&mut self, count: usize) -> &mut [u8] {
+        assert!(count <= self.len, "growing the memory could change its alignment");
+        match &mut self.memory {
+            Memory::Huge(slot) => &mut slot.as_mut()[..count],
+            Memory::Heap(memory) => {
+                let start = aligned_start(memory);
+                memory.resize(memory.len().max(start + count), 0);
+                &mut memory[start..start + count]
+            }
+        }
     }
 
     /// The first `count` bytes.
     #[must_use]
-    pub fn freeze(self, count: usize) -> Bytes {
+    pub fn freeze(mut self, count: usize) -> Bytes {
+        self.prefix(count);
         let all = match self.memory {
             Memory::Huge(slot) => Bytes::from_owner(slot),
             Memory::Heap(memory) => memory.into(),

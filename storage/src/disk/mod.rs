@@ -346,6 +346,17 @@ pub trait Engine: Debug {
     /// for a few reaps longer. `None`: there is no descriptor, ask [`Engine::reap`] (the simulated disk).
     fn readiness(&self) -> Option<BorrowedFd<'_>>;
 
+    /// Declares that [`Engine::readiness`] is watched edge-triggered, so that the engine need not
+    /// clear it.
+    #[doc(hidden)]
+    fn use_edge_trigger(&mut self) {}
+
+    /// Whether [`Engine::reap`] has work, if the engine can tell without a system call.
+    #[doc(hidden)]
+    fn needs_reap(&mut self) -> Option<bool> {
+        None
+    }
+
     /// Operations submitted and not reaped. Dropping an engine waits for those that the kernel works on.
     fn in_flight(&self) -> usize;
 

@@ -40,9 +40,9 @@ impl FrameBuilder {
         let end = self.len_with(batch_bytes);
         if end > self.buffer.len() {
             let mut old = std::mem::replace(&mut self.buffer, buffer_for(end, self.limit));
-            aligned::put(&mut self.buffer.bytes(), &old.bytes()[..self.len]);
+            aligned::put(&mut self.buffer.prefix(self.len), old.prefix(self.len));
         }
-        let mut out = &mut self.buffer.bytes()[self.len..end];
+        let mut out = &mut self.buffer.prefix(end)[self.len..];
         entry.encode(batch_bytes, &mut out);
         batches.iter().for_each(|chunk| aligned::put(&mut out, chunk));
         self.len = end;
@@ -51,7 +51,7 @@ impl FrameBuilder {
     /// Returns the padded frame.
     pub(super) fn finish(mut self, salt: u64, header: FrameHeader) -> Bytes {
         let padded_len = self.padded_len();
-        let (frame, padding) = self.buffer.bytes()[..padded_len].split_at_mut(self.len);
+        let (frame, padding) = self.buffer.prefix(padded_len).split_at_mut(self.len);
         header.seal(salt, frame);
         padding.fill(0);
         self.buffer.freeze(padded_len)

@@ -130,7 +130,8 @@ pub(crate) struct EventLoop(Runtime);
 
 impl EventLoop {
     pub(crate) fn new() -> io::Result<Self> {
-        Builder::new_current_thread().enable_all().build().map(Self)
+        let mut builder = Builder::new_current_thread();
+        builder.enable_all().on_thread_unpark(super::unpark::unparked).build().map(Self)
     }
 
     /// Lets other threads spawn tasks on this loop.

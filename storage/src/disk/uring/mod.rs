@@ -61,6 +61,7 @@ pub struct RingEngine {
     queued: Vec<(Ticket, Op)>,
     ended: Vec<Completion>,
     ready: EventFd,
+    is_edge_triggered: bool,
     empty_reaps: u32,
     append: AppendPath,
     stall: StallGuard,
@@ -129,6 +130,7 @@ impl RingEngine {
             queued: Vec::new(),
             ended: Vec::new(),
             ready,
+            is_edge_triggered: false,
             empty_reaps: 0,
             append,
             stall: StallGuard::default(),
@@ -204,6 +206,15 @@ impl RingEngine {
             tracing::debug!("a write blocked: switching to io_uring writes temporarily");
         }
         result
+    }
+
+    fn has_completions(&mut self) -> bool {
+        self.in_ring > 0 && !self.ring.completion().is_empty()
+    }
+
+    /// Whether operations wait for room in the ring, or the kernel has refused them for now.
+    fn has_unsubmitted(&mut self) -> bool {
+        !self.waiting.is_empty() || (self.in_ring > 0 && !self.ring.submission().is_empty())
     }
 
     /// Moves what waits into the submission queue and submits it.
@@ -309,27 +320,18 @@ impl Engine for RingEngine {
     /// signal may come when its completion is long reaped; a core that sleeps on level-triggered readiness then
     /// finds nothing, up to [`EMPTY_REAPS`] times. Clearing at each empty reap would cost a system call each turn.
     fn reap(&mut self, out: &mut Vec<Completion>) {
-        if self.in_ring > 0 {
-            if self.ring.completion().is_empty() {
-                self.empty_reaps += 1;
-                if self.empty_reaps == EMPTY_REAPS {
-                    self.ready.drain();
-                    self.empty_reaps = 0;
-                }
-            } else {
-                self.ready.drain();
-                self.empty_reaps = 0;
-            }
-            // Also after an empty look: a completion may have come just before readiness was cleared.
-            self.take_all();
-        } else {
+        if !self.is_edge_triggered {
             self.empty_reaps += 1;
-            if self.empty_reaps == EMPTY_REAPS {
+            if self.has_completions() || self.empty_reaps == EMPTY_REAPS {
                 self.ready.drain();
                 self.empty_reaps = 0;
             }
         }
-        if !self.waiting.is_empty() {
+        // Also after an empty look: a completion may have come just before readiness was cleared.
+        if self.in_ring > 0 {
+            self.take_all();
+        }
+        if self.has_unsubmitted() {
             self.pump();
         }
         out.append(&mut self.ended);
@@ -337,6 +339,14 @@ impl Engine for RingEngine {
 
     fn readiness(&self) -> Option<BorrowedFd<'_>> {
         Some(self.ready.as_fd())
+    }
+
+    fn use_edge_trigger(&mut self) {
+        self.is_edge_triggered = true;
+    }
+
+    fn needs_reap(&mut self) -> Option<bool> {
+        Some(self.has_completions() || self.has_unsubmitted())
     }
 
     fn in_flight(&self) -> usize {
