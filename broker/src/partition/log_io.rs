@@ -35,9 +35,9 @@ pub(super) fn start_io(core: &Rc<Core>, partition: &Rc<Partition>) {
     replica.announce();
     let (written, was_cleaning) = (replica.log().written(), replica.log().is_cleaning());
     let may_defer = core.partitions.blocking_jobs.get() >= host::blocking_jobs_max();
+    let size_bytes = replica.log().size_bytes();
     core.journals.buffer(partition, replica.log_mut(), may_defer);
     let ticket = |kind: u16| Ticket(u64::from(partition.slot) << KIND_BITS | u64::from(kind));
-    let size_bytes = replica.log().size_bytes();
     let (rounds, is_small) =
         (&core.partitions.write_rounds, replica.log().has_small_direct_write());
     let may_write = !is_small || rounds.borrow_mut().admit(partition.directory, partition.slot);
@@ -57,7 +57,9 @@ pub(super) fn start_io(core: &Rc<Core>, partition: &Rc<Partition>) {
         partition.activity(core).syncs.start();
         core.submit(ticket(u16::from(id) | if is_small { IN_ROUND } else { 0 }), op);
     }
-    if let direct_bytes @ 1.. = replica.log().size_bytes() - size_bytes {
+    if replica.log().is_direct()
+        && let direct_bytes @ 1.. = replica.log().size_bytes() - size_bytes
+    {
         partition.space.refund(direct_bytes);
     }
     while let Some(io) = replica.log_mut().next_io() {

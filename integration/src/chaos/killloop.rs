@@ -118,7 +118,8 @@ pub fn run(
                 broker.set("kelda.journal.bytes", &(1_u32 << random.u8(18..=24)).to_string());
             }
         }
-        let direct_from = if random.bool() { "1" } else { "0" };
+        // With the last value, the logs buffer journaled appends for their direct writes.
+        let direct_from = ["0", "1", "600"][random.usize(..3)];
         broker.set("kelda.direct.io.min.bytes", direct_from);
         broker.clear_log();
         let begin = Instant::now();

@@ -28,7 +28,7 @@ use crate::failure::failed;
 use crate::format::journal::{
     BLOCK, ENTRY_HEADER_BYTES, Entry, FRAME_HEADER_BYTES, FrameHeader, MARKS,
 };
-use crate::log::{DeferredBytes, DirectoryFailed, Log};
+use crate::log::{BUFFER_BYTES_MAX, DeferredBytes, DirectoryFailed, Log};
 use crate::mutation::Safeguard;
 
 const FRAME_BYTES_MAX: usize = 1 << 20;
@@ -39,9 +39,8 @@ const FRAMES_IN_FLIGHT_MAX: usize = 4;
 const CONCURRENT_FRAME_BYTES_MIN: usize = 256 << 10;
 /// Below this frame size, the metadata update of a first write would dominate its latency.
 const SMALL_FRAME_BYTES: usize = 64 << 10;
-/// The write buffers of all logs together, and that of one log.
+/// The write buffers of all logs together.
 const BUFFERS_BYTES: usize = 64 << 20;
-const BUFFER_BYTES_MAX: usize = 32 << 10;
 /// Logs buffer their writes while a tick fills this fraction of the journal's maximum size.
 const BUSY_DIVISOR: u64 = 1024;
 /// A burst that also exceeds this size does not wait for the end of the tick.
@@ -154,8 +153,7 @@ impl<O> Journal<O> {
     /// worthwhile. Call before [`Log::next_io`]. Returns whether [`Log::written`] has advanced.
     pub fn buffer(&mut self, log: &mut Log, owner: impl Fn() -> O) -> bool {
         let room = self.buffers_bytes.saturating_sub(self.deferred_bytes.get());
-        let limit = (room / self.backlog.len().max(1)).min(BUFFER_BYTES_MAX);
-        let is_buffered = self.is_busy && log.buffer_staged(limit);
+        let is_buffered = log.buffer_staged(room / self.backlog.len().max(1), self.is_busy);
         if is_buffered {
             self.append(log, owner);
         }

@@ -22,6 +22,7 @@ impl Log {
     /// The size of the staged batches, if they may join a deferred buffer of at most `limit` bytes.
     pub(crate) fn deferrable_bytes(&self, limit: usize) -> Option<usize> {
         let is_allowed = self.writer.staging.next_segment() == Some(self.writing.0)
+            && !self.writer.is_direct()
             && self.may_buffer()
             && self.side_files.is_settled_but_for_epochs()
             && self.strategy(0) == Strategy::Journal

@@ -79,7 +79,7 @@ pub use types::{
     RecoveryReport, StageOutcome, TimestampOffset,
 };
 pub use upload::{SealedSegment, SegmentIndexes, SegmentReader};
-pub(crate) use write::buffer::DeferredBytes;
+pub(crate) use write::buffer::{BUFFER_BYTES_MAX, DeferredBytes};
 pub(crate) use write::journaled::Pin;
 
 pub use crate::failure::{Damage, DirectoryFailed};

@@ -40,6 +40,11 @@ impl SyncState {
         self.wanted.is_some()
     }
 
+    /// The greatest offset that is requested and not yet flushed.
+    pub(super) fn wanted_end(&self) -> Option<Offset> {
+        self.wanted.map(|(_, high)| high)
+    }
+
     /// Requests a sync up to `upto`, unless a completed or running sync covers that offset.
     #[inline]
     pub(super) fn want(&mut self, upto: Offset, flushed: Offset) {

@@ -309,7 +309,7 @@ impl Log {
             || self.is_cleaning();
         let asked = self.is_cutting()
             || !self.writer.staging.is_empty()
-            || (self.writer.is_direct() && self.writer.unwritten().is_some())
+            || self.writer.direct_target().is_some()
             || self.writer.has_last_buffer()
             || self.sync.is_wanted()
             || self.recovery.has_saves()

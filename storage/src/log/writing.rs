@@ -172,20 +172,25 @@ impl Log {
     }
 
     pub(super) fn may_buffer(&self) -> bool {
+        // A sync waits for an empty buffer, but a direct write does not wait for later appends.
         self.writer.front == Front::Idle
-            && !self.writer.is_direct()
-            && !self.sync.is_wanted()
+            && (self.writer.is_direct() || !self.sync.is_wanted())
             && self.refusal().is_none()
     }
 
-    /// Moves what is staged to the write buffer, if the buffer then holds less than `limit` bytes.
-    /// A new buffer needs an open segment: the appends to a closed one can be deferred instead.
-    pub(crate) fn buffer_staged(&mut self, limit: usize) -> bool {
-        let is_allowed = self.strategy(limit) == Strategy::Buffer
+    /// Moves what is staged to the write buffer, for which the journal has `share_bytes` of memory.
+    /// A buffer for the page cache needs a busy journal, and at first an open segment: the appends
+    /// to a closed one can be deferred instead.
+    pub(crate) fn buffer_staged(&mut self, share_bytes: usize, is_journal_busy: bool) -> bool {
+        if !self.can_write_staged() {
+            return false;
+        }
+        let limit = self.writer.buffer_limit(share_bytes, is_journal_busy);
+        let is_allowed = limit > 0
+            && self.strategy(limit) == Strategy::Buffer
             && self.may_buffer()
-            && self.can_write_staged()
-            && (self.writer.has_buffer() || self.writing.1.log().is_some());
-        let buffered = is_allowed.then(|| self.writer.buffer_staged(self.written)).flatten();
+            && (self.writer.has_buffer() || self.is_direct() || self.writing.1.log().is_some());
+        let buffered = is_allowed.then(|| self.writer.buffer_staged(self.written, limit)).flatten();
         buffered.map(|appended| self.advance_written(appended)).is_some()
     }
 
@@ -266,6 +271,13 @@ impl Log {
         }
     }
 
+    /// Whether appends go into space that was preallocated for direct writes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_direct(&self) -> bool {
+        self.writer.is_direct()
+    }
+
     fn start_direct_writes(&mut self) -> Option<LogIo> {
         if self.flushed < self.written
             || self.sync.in_flight().is_some()
@@ -313,7 +325,7 @@ impl Log {
     /// those of other logs.
     #[must_use]
     pub fn has_small_direct_write(&self) -> bool {
-        self.writer.has_small_direct_write() && self.writer.unwritten().is_none()
+        self.writer.has_small_direct_write() && self.writer.direct_target().is_none()
     }
 
     /// The next direct write and its id for [`Log::direct_write_done`]. Call until `None`, before
@@ -326,9 +338,11 @@ impl Log {
             return None;
         }
         while self.writer.front == Front::Idle
-            && self.can_write_staged()
+            && let takes_staged = self.can_write_staged()
+            && (takes_staged || self.writer.is_direct_buffer_due(self.sync.wanted_end()))
             && self.strategy(0) == Strategy::Direct
-            && let Some(appended) = self.writer.queue_direct()
+            && let Some(appended) =
+                self.writer.queue_direct((self.writing.0, self.written), takes_staged)
         {
             self.advance_written(appended);
             if Protection::DirectAcknowledgement.is_disabled() {
@@ -425,18 +439,24 @@ impl Log {
     }
 
     pub(crate) fn prefers_own_sync(&self) -> bool {
-        self.writer.completed_write(self.written).is_some_and(|(write, _)| write.is_large)
+        let completed = self.writer.journaled.completed(self.written);
+        completed.is_some_and(|(write, _)| write.strategy == Strategy::Sync)
+    }
+
+    /// The offset that `flushed` reaches with the sync or the direct writes that have started.
+    fn flush_target(&self) -> Option<Offset> {
+        self.sync.in_flight().or_else(|| self.writer.direct_target())
     }
 
     pub(crate) fn bypass_journal(&mut self) {
-        self.writer.journaled.add_pending(None, self.written, self.sync.in_flight());
+        self.writer.journaled.add_pending(None, self.written, self.flush_target());
         self.want_sync(self.written);
     }
 
     /// The completed write is in this frame. Returns whether it is the log's first entry there.
     pub(crate) fn journaled(&mut self, frame: u64, pin: impl FnOnce() -> Pin) -> bool {
-        self.writer.journaled.pin(self.written, self.sync.in_flight(), pin);
-        self.writer.journaled.add_pending(Some(frame), self.written, self.sync.in_flight())
+        self.writer.journaled.pin(self.written, self.flush_target(), pin);
+        self.writer.journaled.add_pending(Some(frame), self.written, self.flush_target())
     }
 
     pub(crate) fn frames_durable(&mut self, before: u64) {

@@ -6,10 +6,16 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 use protocol_compat::ids::Offset;
 
-use super::{Front, Mark, Writer};
+use super::{Front, Mark, Strategy, Writer};
 use crate::format::epoch_checkpoint::EpochEntry;
+use crate::format::journal::BLOCK;
 use crate::log::pieces::Pieces;
 
+/// The size of a buffer for the page cache.
+pub(crate) const BUFFER_BYTES_MAX: usize = 32 << 10;
+/// With its two partial blocks, a buffer for a direct write stays below 256 KiB. Larger writes gain
+/// no throughput, and delay the journal's frames for longer.
+const DIRECT_BUFFER_BYTES_MAX: usize = (256 << 10) - 2 * BLOCK;
 /// The most appends that a buffer takes.
 const APPENDS_MAX: usize = 128;
 /// The memory that holds the batches of one append in the tail.
@@ -53,6 +59,15 @@ pub(super) struct Buffer {
     bytes: usize,
     /// The log is about to close.
     is_last: bool,
+    /// The next append might not fit, and would then have to wait for a direct write.
+    is_full: bool,
+}
+
+impl Buffer {
+    fn room(&self, limit: usize) -> usize {
+        let used = self.bytes + self.appends * PIECE_OVERHEAD_BYTES;
+        if self.appends < APPENDS_MAX { limit.saturating_sub(used) } else { 0 }
+    }
 }
 
 /// Batches that the file of the active segment may lack.
@@ -81,7 +96,29 @@ impl Writer {
     pub(in crate::log) fn is_buffer_due(&self) -> bool {
         !self.staging.is_empty()
             || self.has_last_buffer()
-            || (!self.is_deferred() && (self.is_unused() || self.is_being_read()))
+            || (!self.is_deferred() && (self.is_unused() || self.has_page_cache_reader()))
+    }
+
+    /// As [`Self::is_buffer_due`] during direct writes, if the segment must be synced up to `wanted`.
+    pub(in crate::log) fn is_direct_buffer_due(&self, wanted: Option<Offset>) -> bool {
+        let is_due = |it: &Buffer| it.is_full || wanted > Some(it.start.offset);
+        self.buffer.as_ref().is_some_and(|it| is_due(it) || self.is_buffer_due())
+    }
+
+    pub(super) fn buffered_bytes(&self) -> usize {
+        self.buffer.as_ref().map_or(0, |it| it.bytes)
+    }
+
+    /// The size that the buffer may have, if the journal has `share_bytes` of memory for it.
+    pub(in crate::log) fn buffer_limit(&mut self, share_bytes: usize, is_busy: bool) -> usize {
+        if let Some(bytes_min) = self.direct_bytes_min() {
+            self.rate.offer(share_bytes, bytes_min);
+        }
+        match (self.is_direct(), is_busy) {
+            (true, _) => share_bytes.min(DIRECT_BUFFER_BYTES_MAX),
+            (false, true) => share_bytes.min(BUFFER_BYTES_MAX),
+            (false, false) => 0,
+        }
     }
 
     /// Makes the buffer due, because the log is about to close.
@@ -95,9 +132,9 @@ impl Writer {
 
     /// How much of the staged batches a buffer of `limit` bytes can still take.
     pub(super) fn buffer_room(&self, limit: usize) -> usize {
-        let (appends, bytes) = self.buffer.as_ref().map_or((0, 0), |it| (it.appends, it.bytes));
-        let fits = appends < APPENDS_MAX && self.staging.is_one_copy();
-        if fits { limit.saturating_sub(bytes + appends * PIECE_OVERHEAD_BYTES) } else { 0 }
+        // Before a write to the page cache, a further copy of a large batch costs more than it saves.
+        let fits = self.staging.is_one_copy() || (self.is_direct() && self.staging.is_one_write());
+        if fits { self.buffer.as_ref().map_or(limit, |it| it.room(limit)) } else { 0 }
     }
 
     pub(in crate::log) fn may_defer(&self, limit: usize) -> bool {
@@ -105,17 +142,29 @@ impl Writer {
             && self.staging.next_bytes() < self.buffer_room(limit)
     }
 
-    /// Moves the staged batches to the buffer. Returns the offset after them, and their size.
-    pub(in crate::log) fn buffer_staged(&mut self, offset: Offset) -> Option<(Offset, u32)> {
-        if self.buffer.is_none() {
-            let start = Mark { offset, position: self.staging.next()?.position };
-            self.buffer =
-                Some(Buffer { deferred: None, start, appends: 0, bytes: 0, is_last: false });
-        }
-        let (mut unit, buffer) = (self.take_staged()?, self.buffer.as_mut()?);
+    /// Moves the staged batches to a buffer of `limit` bytes. Returns the offset after them, and
+    /// their size.
+    pub(in crate::log) fn buffer_staged(
+        &mut self,
+        offset: Offset,
+        limit: usize,
+    ) -> Option<(Offset, u32)> {
+        let mut unit = self.take_staged()?;
+        let buffer = self.buffer.get_or_insert(Buffer {
+            deferred: None,
+            start: Mark { offset, position: unit.position },
+            appends: 0,
+            bytes: 0,
+            is_last: false,
+            is_full: false,
+        });
         (buffer.appends, buffer.bytes) = (buffer.appends + 1, buffer.bytes + unit.bytes);
-        self.tail.push((unit.segment, unit.position.into()), unit.chunks.pop()?);
-        self.journaled.keep(offset, &unit, false);
+        buffer.is_full = buffer.room(limit) <= 2 * self.mean_write_bytes;
+        self.journaled.keep(offset, &unit, Strategy::Buffer);
+        // A slice of a request would keep its whole network buffer in memory.
+        let piece =
+            if unit.chunks.len() == 1 { unit.chunks.pop()? } else { unit.chunks.concat().into() };
+        self.tail.push((unit.segment, unit.position.into()), piece);
         Some((unit.end, unit.size()))
     }
 
@@ -127,7 +176,7 @@ impl Writer {
         total: &DeferredBytes,
     ) -> Option<(Offset, u32)> {
         debug_assert!(self.is_deferred() || !self.has_buffer());
-        let (end, size) = self.buffer_staged(offset)?;
+        let (end, size) = self.buffer_staged(offset, BUFFER_BYTES_MAX)?;
         let deferred = self.buffer.as_mut()?.deferred.get_or_insert_with(|| {
             let total = DeferredBytes(Arc::clone(&total.0));
             Box::new(Deferred { epochs: None, total, charged: 0 })
@@ -154,7 +203,7 @@ impl Writer {
         Some(write)
     }
 
-    /// A write to the page cache has succeeded.
+    /// A write to the page cache has succeeded, or a direct write has taken the batches.
     pub(in crate::log) fn buffer_written(&mut self, segment: Offset) {
         if let Some(buffer) = self.buffer.take() {
             self.tail.drop_from((segment, buffer.start.position.into()));

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use protocol_compat::ids::Offset;
 
+use super::Strategy;
 use super::staging::Unit;
 use crate::failure::DirectoryFailed;
 
@@ -26,7 +27,7 @@ impl Pin {
 struct Pending {
     start: Offset,
     end: Offset,
-    bytes: u64,
+    bytes: usize,
     /// The sequence of their frame; `None` if they bypass the journal.
     frame: Option<u64>,
 }
@@ -36,8 +37,7 @@ pub(in crate::log) struct Write {
     start: Offset,
     pub(in crate::log) position: u32,
     pub(in crate::log) bytes: u32,
-    /// A sync of the segment is to make it durable.
-    pub(in crate::log) is_large: bool,
+    pub(in crate::log) strategy: Strategy,
 }
 
 #[derive(Debug, Default)]
@@ -91,7 +91,7 @@ impl Journaled {
         self.end = end;
     }
 
-    pub(in crate::log) fn pending_bytes(&self) -> u64 {
+    pub(in crate::log) fn pending_bytes(&self) -> usize {
         self.pending.iter().map(|it| it.bytes).sum()
     }
 
@@ -100,13 +100,15 @@ impl Journaled {
     }
 
     /// Remembers a write that starts at offset `start`.
-    pub(in crate::log) fn keep(&mut self, start: Offset, unit: &Unit, is_large: bool) {
-        self.write = Some(Write { start, position: unit.position, bytes: unit.size(), is_large });
-        self.batches.clone_from(&unit.chunks);
+    pub(in crate::log) fn keep(&mut self, start: Offset, unit: &Unit, strategy: Strategy) {
+        self.write = Some(Write { start, position: unit.position, bytes: unit.size(), strategy });
+        if strategy != Strategy::Buffer {
+            self.batches.clone_from(&unit.chunks);
+        }
     }
 
     /// That write and its batches, once the log is `written` past its start.
-    pub(super) fn completed(&self, written: Offset) -> Option<(Write, &[Bytes])> {
+    pub(in crate::log) fn completed(&self, written: Offset) -> Option<(Write, &[Bytes])> {
         Some((self.write.filter(|write| write.start < written)?, &self.batches))
     }
 
@@ -135,11 +137,11 @@ impl Journaled {
         self.batches.clear();
         match self.pending.back_mut() {
             Some(last) if last.frame == frame && last.end == start && Some(start) > syncing => {
-                (last.end, last.bytes) = (end, last.bytes + u64::from(bytes));
+                (last.end, last.bytes) = (end, last.bytes + bytes as usize);
                 false
             }
             _ => {
-                self.pending.push_back(Pending { start, end, bytes: bytes.into(), frame });
+                self.pending.push_back(Pending { start, end, bytes: bytes as usize, frame });
                 true
             }
         }

@@ -2,10 +2,12 @@
 //!
 //! Batches that count as written may still be in memory only, in the write buffer or in a direct
 //! write that is in flight. The tail holds them for readers, and keeps direct writes a little longer.
+//! A log can have both: the buffer then follows the direct writes, and becomes the next of them.
 
 pub(crate) mod buffer;
 mod direct;
 pub(super) mod journaled;
+mod rate;
 pub(super) mod reservation;
 pub(super) mod staging;
 mod strategy;
@@ -20,6 +22,7 @@ use self::buffer::Buffer;
 use self::direct::Direct;
 pub(super) use self::direct::{Mark, Opened};
 use self::journaled::{Journaled, Write};
+use self::rate::Rate;
 use self::reservation::Reservation;
 use self::staging::{Staging, Unit};
 use self::strategy::Facts;
@@ -70,6 +73,7 @@ pub(super) struct Writer {
     /// Batches before this offset are acknowledged without waiting for the disk.
     early_end: Offset,
     mean_write_bytes: usize,
+    rate: Rate,
     reader_ticks: u8,
     paused_ticks: u8,
     /// Ticks since the last append.
@@ -97,16 +101,18 @@ impl Writer {
 
     /// How the staged batches are to be written if the write buffer may hold `buffer_bytes`.
     pub(super) fn strategy(&self, log: LogState, buffer_bytes: usize) -> Strategy {
+        let has_room = buffer_bytes > 0 && !self.has_page_cache_reader();
         strategy::choose(Facts {
             is_durable: log.is_durable,
             has_journal: self.journaled.is_enabled,
             staged_bytes: self.staging.next_bytes(),
             pending_bytes: self.journaled.pending_bytes(),
             has_early_response: self.early_end > log.written,
-            buffer_room: if self.is_being_read() { 0 } else { self.buffer_room(buffer_bytes) },
+            buffer_room: if has_room { self.buffer_room(buffer_bytes) } else { 0 },
             mean_write_bytes: self.mean_write_bytes,
             direct_bytes_min: self.direct_bytes_min().filter(|_| self.paused_ticks == 0),
             is_direct: self.direct.is_some(),
+            is_fast: self.rate.is_fast(),
         })
     }
 
@@ -116,8 +122,10 @@ impl Writer {
 
     fn take_staged(&mut self) -> Option<Unit> {
         let unit = self.staging.pop()?;
+        let bytes_min = self.direct_bytes_min().unwrap_or(0);
+        self.rate.add(unit.size(), bytes_min);
         // One very large append must not decide alone.
-        let counted = unit.bytes.min(self.direct_bytes_min().unwrap_or(0).saturating_mul(2));
+        let counted = unit.bytes.min(bytes_min.saturating_mul(2));
         self.mean_write_bytes = (3 * self.mean_write_bytes + counted).div_ceil(4);
         self.idle_ticks = 0;
         Some(unit)
@@ -137,14 +145,15 @@ impl Writer {
         self.reader_ticks = READER_TICKS;
     }
 
-    fn is_being_read(&self) -> bool {
-        self.reader_ticks > READER_TICKS - UNBUFFERED_TICKS
+    fn has_page_cache_reader(&self) -> bool {
+        self.reader_ticks > READER_TICKS - UNBUFFERED_TICKS && !self.is_direct()
     }
 
     pub(super) fn tick(&mut self, segment: Offset) {
         self.reader_ticks = self.reader_ticks.saturating_sub(1);
         self.paused_ticks = self.paused_ticks.saturating_sub(1);
         self.idle_ticks = self.idle_ticks.saturating_add(1);
+        self.rate.tick(self.direct_bytes_min().unwrap_or(0));
         if self.is_unused() {
             self.mean_write_bytes = 0;
         }
@@ -167,7 +176,8 @@ impl Writer {
 
     /// Where the written batches begin that the file of the active segment may lack.
     pub(super) fn unwritten(&self) -> Option<Mark> {
-        self.buffer.as_ref().map(|it| it.start).or_else(|| self.direct.as_ref()?.unwritten())
+        let direct = self.direct.as_ref().and_then(|it| it.unwritten());
+        direct.or_else(|| Some(self.buffer.as_ref()?.start))
     }
 
     /// Those batches, and their position.
@@ -205,7 +215,7 @@ impl Writer {
     ) -> Option<(u64, Vec<Bytes>)> {
         let unit = self.take_staged()?;
         if how != Strategy::PageCache {
-            self.journaled.keep(start, &unit, how == Strategy::Sync);
+            self.journaled.keep(start, &unit, how);
         }
         self.front = Front::Write { end: unit.end, segment: unit.segment, bytes: unit.size() };
         Some(match self.unwritten_chunks(unit.segment) {
@@ -217,10 +227,9 @@ impl Writer {
     /// The last write and its batches, once the log is `written` past its start and until the
     /// journal takes or declines it.
     pub(super) fn completed_write(&self, written: Offset) -> Option<(Write, &[Bytes])> {
-        match self.journaled.completed(written)? {
-            (write, []) => Some((write, std::slice::from_ref(self.tail.last()?))),
-            completed => Some(completed),
-        }
+        let (write, batches) = self.journaled.completed(written)?;
+        let is_in_tail = write.strategy == Strategy::Buffer;
+        Some((write, if is_in_tail { std::slice::from_ref(self.tail.last()?) } else { batches }))
     }
 
     pub(super) fn is_direct(&self) -> bool {
@@ -229,7 +238,14 @@ impl Writer {
 
     pub(super) fn has_small_direct_write(&self) -> bool {
         let pipelined = self.direct_bytes_min().unwrap_or(0).saturating_mul(PIPELINED_FACTOR);
-        self.is_direct() && (1..pipelined).contains(&self.staging.next_bytes())
+        let staged_bytes = self.staging.next_bytes();
+        self.is_direct() && staged_bytes > 0 && self.buffered_bytes() + staged_bytes < pipelined
+    }
+
+    /// The offset that the queued and running direct writes reach, if there are any.
+    pub(super) fn direct_target(&self) -> Option<Offset> {
+        let direct = self.direct.as_ref()?;
+        direct.unwritten().map(|_| direct.segment.end.offset)
     }
 
     pub(super) fn has_direct_write_in_flight(&self) -> bool {
@@ -240,9 +256,10 @@ impl Writer {
         self.direct = Some(Box::new(Direct::new(segment)));
     }
 
-    /// Ends direct writes, unless one of them or an extension of the file is incomplete.
+    /// Ends direct writes, unless one of them or an extension of the file is incomplete. The write
+    /// buffer remains, and goes to the page cache.
     pub(super) fn end_direct(&mut self) -> Option<Opened> {
-        let is_busy = self.unwritten().is_some() || self.reservation.is_busy;
+        let is_busy = self.direct_target().is_some() || self.reservation.is_busy;
         self.direct.take_if(|_| !is_busy).map(|direct| direct.segment)
     }
 
@@ -258,7 +275,8 @@ impl Writer {
             Some(direct) => (direct.segment.end.position, direct.segment.size),
             None => self.staging.next().map(|unit| (unit.position, unit.position.into()))?,
         };
-        let needed = u64::from(position) + self.staging.next_bytes() as u64;
+        let needed =
+            u64::from(position) + (self.buffered_bytes() + self.staging.next_bytes()) as u64;
         let end = reservation::direct_end(needed, size, segment_bytes.into(), *bytes_min as u64)?;
         if !budget.take_space(end - size) {
             self.pause_direct_writes();
@@ -275,32 +293,46 @@ impl Writer {
         }
     }
 
-    /// Queues the direct writes of the next staged batches, if they fit into the file and need not
-    /// wait. Returns the offset after the batches, and their size.
-    pub(super) fn queue_direct(&mut self) -> Option<(Offset, u32)> {
-        let (next, direct) = (self.staging.next()?, self.direct.as_ref()?);
-        let (budget, _) = self.direct_io.clone()?;
-        let (segment, is_busy) = (next.segment, direct.unwritten().is_some());
-        if !reservation::has_room(u64::from(next.position) + next.bytes as u64, direct.segment.size)
+    /// Queues the direct writes of the write buffer, and of the next staged batches if `takes_staged`.
+    /// Does nothing unless they fit into the file and need not wait. Returns the offset after them,
+    /// and the size of the staged ones.
+    pub(super) fn queue_direct(
+        &mut self,
+        (segment, written): (Offset, Offset),
+        takes_staged: bool,
+    ) -> Option<(Offset, u32)> {
+        let staged_bytes = if takes_staged { self.staging.next_bytes() } else { 0 };
+        let bytes = Some(self.buffered_bytes() + staged_bytes).filter(|it| *it > 0)?;
+        let (direct, (budget, _)) = (self.direct.as_ref()?, self.direct_io.clone()?);
+        let (position, is_busy) = (direct.segment.end.position, direct.unwritten().is_some());
+        if !reservation::has_room(u64::from(position) + bytes as u64, direct.segment.size)
             || !direct.has_room()
             || (is_busy && self.has_small_direct_write())
         {
             return None;
         }
-        let bytes = direct.memory_for(next.bytes);
-        let Some(charge) = budget.take_memory(MemoryUse::Tail, bytes).or_else(|| {
+        let memory_bytes = direct.memory_for(bytes);
+        let Some(charge) = budget.take_memory(MemoryUse::Tail, memory_bytes).or_else(|| {
             self.drop_tail(segment);
-            budget.take_memory(MemoryUse::Tail, bytes)
+            budget.take_memory(MemoryUse::Tail, memory_bytes)
         }) else {
             if !is_busy {
                 self.pause_direct_writes();
             }
             return None;
         };
-        let unit = self.take_staged()?;
+        let at = (segment, position.into());
+        let chunks = self.tail.after(at).map(|(_, bytes)| bytes.clone()).collect();
+        let mut unit = Unit { segment, position, chunks, bytes, end: written };
+        let mut staged_size = 0;
+        if let Some(staged) = takes_staged.then(|| self.take_staged()).flatten() {
+            (unit.end, staged_size) = (staged.end, staged.size());
+            unit.chunks.extend(staged.chunks);
+        }
+        self.buffer_written(segment);
         let batches = self.direct.as_mut()?.push(&unit, charge);
-        self.tail.push((segment, unit.position.into()), batches);
-        Some((unit.end, unit.size()))
+        self.tail.push(at, batches);
+        Some((unit.end, staged_size))
     }
 
     pub(super) fn next_direct_write(&mut self, piece_bytes: Option<usize>) -> Option<(u8, Op)> {

@@ -63,7 +63,11 @@ impl Staging {
 
     /// Whether all that waits is one copied piece, which keeps no network buffer alive.
     pub(in crate::log) fn is_one_copy(&self) -> bool {
-        self.units.len() == 1 && self.copied.len() == self.bytes
+        self.is_one_write() && self.copied.len() == self.bytes
+    }
+
+    pub(super) fn is_one_write(&self) -> bool {
+        self.units.len() == 1
     }
 
     /// The next write, whose chunks may be incomplete.

@@ -1,19 +1,21 @@
 //! Chooses how staged batches reach the disk.
 
 /// With this much data that is not durable, one sync of the segment costs less than a second copy.
-const JOURNAL_BYTES_END: u64 = 48 << 10;
+const JOURNAL_BYTES_END: usize = 48 << 10;
+/// Appends of this fraction of the smallest direct write can fill the buffer of one.
+const BUFFERED_DIVISOR: usize = 8;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::log) enum Strategy {
     /// To the page cache. A sync follows only if it is requested.
     PageCache,
-    /// To the journal now, and to the page cache later, together with other batches.
+    /// To the journal now, and to the segment later, together with other batches.
     Buffer,
     /// To the page cache and the journal.
     Journal,
     /// To the page cache, followed by a sync of the segment.
     Sync,
-    /// In one durable write that bypasses the page cache.
+    /// In one durable write that bypasses the page cache, together with the write buffer.
     Direct,
 }
 
@@ -24,7 +26,7 @@ pub(super) struct Facts {
     pub(super) has_journal: bool,
     pub(super) staged_bytes: usize,
     /// Bytes that are written and not yet durable.
-    pub(super) pending_bytes: u64,
+    pub(super) pending_bytes: usize,
     /// A producer with `acks=0` or `acks=1` waits for the write, but not for the disk.
     pub(super) has_early_response: bool,
     /// What the write buffer may still take.
@@ -34,24 +36,38 @@ pub(super) struct Facts {
     pub(super) direct_bytes_min: Option<usize>,
     /// The last write was direct.
     pub(super) is_direct: bool,
+    /// The log fills several buffers for direct writes in each tick.
+    pub(super) is_fast: bool,
 }
 
 pub(super) fn choose(facts: Facts) -> Strategy {
-    // Starting and ending direct writes costs a sync each, so they end at half the size.
-    let is_large =
-        |min: usize| facts.mean_write_bytes >= min.div_ceil(1 + usize::from(facts.is_direct));
     if !facts.is_durable {
         Strategy::PageCache
-    } else if !facts.has_early_response && facts.direct_bytes_min.is_some_and(is_large) {
-        Strategy::Direct
+    } else if let Some(strategy) = choose_direct(facts) {
+        strategy
     } else if !facts.has_journal {
         Strategy::PageCache
-    } else if facts.pending_bytes + facts.staged_bytes as u64 >= JOURNAL_BYTES_END {
+    } else if facts.pending_bytes + facts.staged_bytes >= JOURNAL_BYTES_END {
         Strategy::Sync
     } else if !facts.has_early_response && facts.staged_bytes < facts.buffer_room {
         Strategy::Buffer
     } else {
         Strategy::Journal
+    }
+}
+
+/// The strategy of a log that is to bypass the page cache.
+fn choose_direct(facts: Facts) -> Option<Strategy> {
+    let Facts { staged_bytes, mean_write_bytes: mean, is_direct, .. } = facts;
+    let bytes_min = facts.direct_bytes_min.filter(|_| !facts.has_early_response)?;
+    // Starting and ending direct writes costs a sync each, so they end at half the size.
+    let threshold = bytes_min.div_ceil(1 + usize::from(is_direct));
+    let buffered_sizes = threshold / BUFFERED_DIVISOR..bytes_min.min(JOURNAL_BYTES_END);
+    if facts.is_fast && facts.has_journal && buffered_sizes.contains(&mean) {
+        let fits = is_direct && staged_bytes < facts.buffer_room.min(JOURNAL_BYTES_END);
+        Some(if fits { Strategy::Buffer } else { Strategy::Direct })
+    } else {
+        (mean >= threshold).then_some(Strategy::Direct)
     }
 }
 
@@ -81,6 +97,39 @@ mod tests {
             (Facts { has_early_response: true, ..large }, Strategy::Sync),
             (Facts { direct_bytes_min: None, ..large }, Strategy::Sync),
             (Facts { is_durable: false, ..large }, Strategy::PageCache),
+        ] {
+            assert_eq!(choose(facts), expected, "{facts:?}");
+        }
+    }
+
+    #[test]
+    fn a_fast_log_buffers_appends_of_medium_size_for_direct_writes() {
+        let fast = Facts {
+            is_durable: true,
+            has_journal: true,
+            staged_bytes: 16_000,
+            pending_bytes: 80_000,
+            buffer_room: 200_000,
+            mean_write_bytes: 16_000,
+            direct_bytes_min: Some(48_000),
+            is_direct: true,
+            is_fast: true,
+            ..Facts::default()
+        };
+        for (facts, expected) in [
+            (fast, Strategy::Buffer),
+            (Facts { mean_write_bytes: 3_000, ..fast }, Strategy::Buffer),
+            (Facts { mean_write_bytes: 47_000, ..fast }, Strategy::Buffer),
+            (Facts { mean_write_bytes: 48_000, ..fast }, Strategy::Direct),
+            (Facts { staged_bytes: 50_000, ..fast }, Strategy::Direct),
+            (Facts { buffer_room: 16_000, ..fast }, Strategy::Direct),
+            (Facts { is_direct: false, ..fast }, Strategy::Direct),
+            (Facts { is_direct: false, mean_write_bytes: 5_000, ..fast }, Strategy::Sync),
+            (Facts { mean_write_bytes: 2_000, ..fast }, Strategy::Sync),
+            (Facts { is_fast: false, ..fast }, Strategy::Sync),
+            (Facts { has_early_response: true, ..fast }, Strategy::Sync),
+            (Facts { direct_bytes_min: Some(1 << 20), ..fast }, Strategy::Sync),
+            (Facts { has_journal: false, ..fast }, Strategy::PageCache),
         ] {
             assert_eq!(choose(facts), expected, "{facts:?}");
         }
