@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use crate::log::Pin;
 
@@ -64,6 +64,8 @@ impl Pinned {
 pub(super) struct Backlog<O> {
     syncing: Vec<Pinned>,
     waiting: VecDeque<(Pinned, O)>,
+    /// Direct writes release their pins unasked, and those stay in `waiting` until the next tick.
+    held: Arc<AtomicUsize>,
     ticks: u64,
     /// Replaces the usual number of concurrent syncs until the next tick.
     forced_syncs: Option<u64>,
@@ -77,6 +79,7 @@ impl<O> Default for Backlog<O> {
         Self {
             syncing: Vec::new(),
             waiting: VecDeque::new(),
+            held: Arc::default(),
             ticks: 0,
             forced_syncs: None,
             urgent_bytes: 0,
@@ -87,8 +90,9 @@ impl<O> Default for Backlog<O> {
 
 impl<O> Backlog<O> {
     pub(super) fn pin(&mut self, owner: O, sequence: u64, consumed_bytes: u64) -> Pin {
-        let pin = Pin(Arc::default());
-        let (is_released, tick) = (Arc::clone(&pin.0), self.ticks);
+        self.held.fetch_add(1, Ordering::Relaxed);
+        let pin = Pin { is_released: Arc::default(), held: Arc::clone(&self.held) };
+        let (is_released, tick) = (Arc::clone(&pin.is_released), self.ticks);
         self.waiting.push_back((Pinned { is_released, sequence, consumed_bytes, tick }, owner));
         pin
     }
@@ -100,7 +104,7 @@ impl<O> Backlog<O> {
 
     /// About how many logs need the journal.
     pub(super) fn len(&self) -> usize {
-        self.waiting.len() + self.syncing.len()
+        self.held.load(Ordering::Relaxed)
     }
 
     pub(super) fn oldest_sequence(&self) -> Option<u64> {
@@ -113,7 +117,7 @@ impl<O> Backlog<O> {
     /// The others are paced, unless the journal is nearly full.
     pub(super) fn next(&mut self, consumed_bytes: u64, capacity: u64, is_idle: bool) -> Option<O> {
         let (oldest, _) = self.waiting.front()?;
-        let (logs, lag) = (self.len() as u64, consumed_bytes - oldest.consumed_bytes);
+        let (logs, lag) = (self.len().max(1) as u64, consumed_bytes - oldest.consumed_bytes);
         let target = (logs * BYTES_PER_SYNC).max(LAG_BYTES_MIN).min(capacity / 2).max(1);
         let excess = lag.checked_sub(target);
         if excess.is_none() {
@@ -207,6 +211,17 @@ mod tests {
             assert!(syncs.iter().all(|it| *it <= PACED_SYNCS_MIN + 3), "{syncs:?}");
             assert!(load.backlog.len() <= 100, "{syncs:?}");
         }
+    }
+
+    #[test]
+    fn pins_that_a_fast_log_has_released_do_not_postpone_the_sync_of_a_slow_one() {
+        let mut backlog = Backlog::default();
+        let _slow = backlog.pin("slow", 0, 0);
+        let due = (1..100).map(|writes| writes * (200 << 10)).find(|&consumed| {
+            backlog.pin("fast", consumed, consumed).release();
+            backlog.next(consumed, CAPACITY, false) == Some("slow")
+        });
+        assert_eq!((due, backlog.len()), (Some(LAG_BYTES_MIN.next_multiple_of(200 << 10)), 1));
     }
 
     #[test]

@@ -306,7 +306,10 @@ impl Log {
         let Some(opened) = opened else { return self.writer.pause_direct_writes() };
         // A reader gets these bytes from the tail or from the disk.
         self.writing.1.edit_unverified(|it| it.insert(opened.end.position.into()..u64::MAX));
-        self.writer.start_direct(opened);
+        let phase = self.entry_at(0).map_or(0, |Entry { topic_id, partition, .. }| {
+            topic_id.0.as_bytes()[15].wrapping_add(partition.0.to_le_bytes()[0])
+        });
+        self.writer.start_direct(opened, phase);
     }
 
     /// The job that returns the segment to the page cache, once its direct writes have completed.

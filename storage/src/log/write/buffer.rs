@@ -16,12 +16,17 @@ pub(crate) const BUFFER_BYTES_MAX: usize = 32 << 10;
 /// With its two partial blocks, a buffer for a direct write stays below 256 KiB. Larger writes gain
 /// no throughput, and delay the journal's frames for longer.
 const DIRECT_BUFFER_BYTES_MAX: usize = (256 << 10) - 2 * BLOCK;
+const PHASES: usize = 16;
 /// The most appends that a buffer takes.
 const APPENDS_MAX: usize = 128;
 /// The memory that holds the batches of one append in the tail.
 const PIECE_OVERHEAD_BYTES: usize = 96;
 /// The memory of a deferred append beside its batches.
 const APPEND_OVERHEAD_BYTES: usize = 256;
+
+pub(super) fn first_direct_bytes(phase: u8) -> usize {
+    DIRECT_BUFFER_BYTES_MAX / PHASES * (1 + usize::from(phase) % PHASES)
+}
 
 /// The memory of the deferred buffers of one journal.
 #[derive(Debug, Default)]
@@ -59,7 +64,7 @@ pub(super) struct Buffer {
     bytes: usize,
     /// The log is about to close.
     is_last: bool,
-    /// The next append might not fit, and would then have to wait for a direct write.
+    /// The direct write should start now, so that no append has to wait for it.
     is_full: bool,
 }
 
@@ -159,7 +164,10 @@ impl Writer {
             is_full: false,
         });
         (buffer.appends, buffer.bytes) = (buffer.appends + 1, buffer.bytes + unit.bytes);
-        buffer.is_full = buffer.room(limit) <= 2 * self.mean_write_bytes;
+        if let Some(direct) = &self.direct {
+            let is_early = direct.first_buffer_bytes.is_some_and(|it| it <= buffer.bytes);
+            buffer.is_full |= is_early || buffer.room(limit) <= 2 * self.mean_write_bytes;
+        }
         self.journaled.keep(offset, &unit, Strategy::Buffer);
         // A slice of a request would keep its whole network buffer in memory.
         let piece =

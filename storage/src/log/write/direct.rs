@@ -64,6 +64,8 @@ pub(in crate::log) struct Opened {
 pub(super) struct Direct {
     /// Its end is that of the last queued write.
     pub(super) segment: Opened,
+    /// A write buffer of this size is due early. Only the first one has such a limit.
+    pub(super) first_buffer_bytes: Option<usize>,
     writes: VecDeque<Write>,
     next_id: u8,
     /// The end of the appends whose writes have all completed.
@@ -71,8 +73,15 @@ pub(super) struct Direct {
 }
 
 impl Direct {
-    pub(super) fn new(segment: Opened) -> Self {
-        Self { durable: segment.end, segment, writes: VecDeque::new(), next_id: 0 }
+    pub(super) fn new(segment: Opened, first_buffer_bytes: usize) -> Self {
+        let first_buffer_bytes = Some(first_buffer_bytes);
+        Self {
+            durable: segment.end,
+            segment,
+            first_buffer_bytes,
+            writes: VecDeque::new(),
+            next_id: 0,
+        }
     }
 
     /// Where the records begin that the file may lack.
@@ -95,6 +104,7 @@ impl Direct {
 
     /// Queues the writes of an append. Returns its batches, in the memory of those writes.
     pub(super) fn push(&mut self, unit: &Unit, charge: MemoryCharge) -> Bytes {
+        self.first_buffer_bytes = None;
         let skipped = self.segment.partial_block.len();
         let chunks = unit.chunks.iter().map(|chunk| &chunk[..]);
         let blocks = aligned::copy(std::iter::once(&self.segment.partial_block[..]).chain(chunks));

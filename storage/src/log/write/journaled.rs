@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use protocol_compat::ids::Offset;
@@ -13,12 +13,17 @@ use crate::failure::DirectoryFailed;
 
 /// Keeps a frame and all later ones. A pin that is dropped without a release keeps them for ever.
 #[derive(Debug)]
-pub(crate) struct Pin(pub(crate) Arc<AtomicBool>);
+pub(crate) struct Pin {
+    pub(crate) is_released: Arc<AtomicBool>,
+    /// The number of its journal's pins that are not released.
+    pub(crate) held: Arc<AtomicUsize>,
+}
 
 impl Pin {
     /// The segment has been synced.
     pub(crate) fn release(self) {
-        self.0.store(true, Ordering::Release);
+        self.held.fetch_sub(1, Ordering::Relaxed);
+        self.is_released.store(true, Ordering::Release);
     }
 }
 

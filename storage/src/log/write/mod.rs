@@ -252,8 +252,9 @@ impl Writer {
         self.direct.as_ref().is_some_and(|direct| direct.is_in_flight())
     }
 
-    pub(super) fn start_direct(&mut self, segment: Opened) {
-        self.direct = Some(Box::new(Direct::new(segment)));
+    /// Logs that fill at the same rate write their buffers at different times, if `phase` differs.
+    pub(super) fn start_direct(&mut self, segment: Opened, phase: u8) {
+        self.direct = Some(Box::new(Direct::new(segment, buffer::first_direct_bytes(phase))));
     }
 
     /// Ends direct writes, unless one of them or an extension of the file is incomplete. The write

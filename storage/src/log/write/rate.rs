@@ -1,15 +1,20 @@
 //! Whether a log takes its appends fast enough to buffer them for direct writes.
+//!
+//! All sizes are relative to the smallest direct write. Starting and ending direct writes costs a
+//! sync each, so a log stays fast down to half of each threshold, and at least until the next tick.
 
-/// The bytes of one tick, in units of the smallest direct write, from which a log is fast. Starting
-/// and ending direct writes costs a sync each, so it stays fast down to half of that.
-const FAST_WRITES: usize = 32;
-/// A buffer with room for fewer of those units would cost more syncs than the page cache does.
-const BUFFER_WRITES_MIN: usize = 4;
+/// A fast log takes this many times that size in a tick,
+const FAST_FACTOR: usize = 32;
+/// in appends of this fraction of it on average.
+const APPEND_DIVISOR: usize = 8;
+/// A buffer of less than this many times that size would cost more syncs than the page cache does.
+const BUFFER_FACTOR: usize = 4;
 
 /// Counts only the appends for which the journal has had the memory of a large buffer.
 #[derive(Debug, Default)]
 pub(super) struct Rate {
     tick_bytes: u32,
+    tick_appends: u32,
     has_memory: bool,
     is_fast: bool,
 }
@@ -21,19 +26,25 @@ impl Rate {
 
     /// The write buffer may hold `buffer_bytes` at the next append.
     pub(super) fn offer(&mut self, buffer_bytes: usize, direct_bytes_min: usize) {
-        self.has_memory = buffer_bytes / BUFFER_WRITES_MIN >= direct_bytes_min;
+        self.has_memory = buffer_bytes / BUFFER_FACTOR >= direct_bytes_min;
     }
 
     pub(super) fn add(&mut self, bytes: u32, direct_bytes_min: usize) {
         if std::mem::take(&mut self.has_memory) {
             self.tick_bytes = self.tick_bytes.saturating_add(bytes);
-            self.is_fast |= self.tick_bytes as usize / FAST_WRITES >= direct_bytes_min;
+            self.tick_appends = self.tick_appends.saturating_add(1);
+            self.is_fast = self.is_fast || self.reaches(direct_bytes_min);
         }
     }
 
     pub(super) fn tick(&mut self, direct_bytes_min: usize) {
-        let bytes = std::mem::take(&mut self.tick_bytes) as usize;
-        self.is_fast &= bytes / (FAST_WRITES / 2) >= direct_bytes_min;
+        self.is_fast = self.is_fast && self.reaches(direct_bytes_min.div_ceil(2));
+        (self.tick_bytes, self.tick_appends) = (0, 0);
+    }
+
+    fn reaches(&self, size: usize) -> bool {
+        let (bytes, appends) = (self.tick_bytes as usize, self.tick_appends as usize);
+        bytes / FAST_FACTOR >= size && bytes / appends.max(1) >= size / APPEND_DIVISOR
     }
 }
 
@@ -42,22 +53,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_log_is_fast_from_a_rate_down_to_half_of_it_while_it_has_the_memory() {
+    fn a_log_is_fast_from_a_rate_and_a_mean_size_down_to_half_of_them_while_it_has_the_memory() {
         let mut rate = Rate::default();
-        for (bytes, buffer_bytes, expected) in [
-            (3100, 400, [false, false]),
-            (3200, 399, [false, false]),
-            (3200, 400, [true, true]),
-            (1600, 400, [true, true]),
-            (1500, 400, [true, false]),
-            (3200, 400, [true, true]),
-            (3200, 399, [true, false]),
+        for (appends, bytes, buffer_bytes, expected) in [
+            (255, 100, 3200, [false, false]),
+            (300, 99, 3200, [false, false]),
+            (256, 100, 3199, [false, false]),
+            (256, 100, 3200, [true, true]),
+            (256, 50, 3200, [true, true]),
+            (127, 100, 3200, [true, false]),
+            (256, 100, 3200, [true, true]),
+            (1000, 49, 3200, [true, false]),
+            (256, 100, 3200, [true, true]),
+            (256, 100, 3199, [true, false]),
         ] {
-            rate.offer(buffer_bytes, 100);
-            rate.add(bytes, 100);
+            for _ in 0..appends {
+                rate.offer(buffer_bytes, 800);
+                rate.add(bytes, 800);
+            }
             let before = rate.is_fast();
-            rate.tick(100);
-            assert_eq!([before, rate.is_fast()], expected, "{bytes}, {buffer_bytes}");
+            rate.tick(800);
+            assert_eq!([before, rate.is_fast()], expected, "{appends} of {bytes}, {buffer_bytes}");
         }
     }
 }

@@ -2,8 +2,6 @@
 
 /// With this much data that is not durable, one sync of the segment costs less than a second copy.
 const JOURNAL_BYTES_END: usize = 48 << 10;
-/// Appends of this fraction of the smallest direct write can fill the buffer of one.
-const BUFFERED_DIVISOR: usize = 8;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::log) enum Strategy {
@@ -36,7 +34,7 @@ pub(super) struct Facts {
     pub(super) direct_bytes_min: Option<usize>,
     /// The last write was direct.
     pub(super) is_direct: bool,
-    /// The log fills several buffers for direct writes in each tick.
+    /// See [`super::rate`].
     pub(super) is_fast: bool,
 }
 
@@ -60,15 +58,12 @@ pub(super) fn choose(facts: Facts) -> Strategy {
 fn choose_direct(facts: Facts) -> Option<Strategy> {
     let Facts { staged_bytes, mean_write_bytes: mean, is_direct, .. } = facts;
     let bytes_min = facts.direct_bytes_min.filter(|_| !facts.has_early_response)?;
-    // Starting and ending direct writes costs a sync each, so they end at half the size.
-    let threshold = bytes_min.div_ceil(1 + usize::from(is_direct));
-    let buffered_sizes = threshold / BUFFERED_DIVISOR..bytes_min.min(JOURNAL_BYTES_END);
-    if facts.is_fast && facts.has_journal && buffered_sizes.contains(&mean) {
+    if facts.is_fast && facts.has_journal && mean < bytes_min {
         let fits = is_direct && staged_bytes < facts.buffer_room.min(JOURNAL_BYTES_END);
-        Some(if fits { Strategy::Buffer } else { Strategy::Direct })
-    } else {
-        (mean >= threshold).then_some(Strategy::Direct)
+        return Some(if fits { Strategy::Buffer } else { Strategy::Direct });
     }
+    // Starting and ending direct writes costs a sync each, so they end at half the size.
+    (mean >= bytes_min.div_ceil(1 + usize::from(is_direct))).then_some(Strategy::Direct)
 }
 
 #[cfg(test)]
@@ -118,17 +113,14 @@ mod tests {
         };
         for (facts, expected) in [
             (fast, Strategy::Buffer),
-            (Facts { mean_write_bytes: 3_000, ..fast }, Strategy::Buffer),
+            (Facts { mean_write_bytes: 200, ..fast }, Strategy::Buffer),
             (Facts { mean_write_bytes: 47_000, ..fast }, Strategy::Buffer),
             (Facts { mean_write_bytes: 48_000, ..fast }, Strategy::Direct),
             (Facts { staged_bytes: 50_000, ..fast }, Strategy::Direct),
             (Facts { buffer_room: 16_000, ..fast }, Strategy::Direct),
             (Facts { is_direct: false, ..fast }, Strategy::Direct),
-            (Facts { is_direct: false, mean_write_bytes: 5_000, ..fast }, Strategy::Sync),
-            (Facts { mean_write_bytes: 2_000, ..fast }, Strategy::Sync),
             (Facts { is_fast: false, ..fast }, Strategy::Sync),
             (Facts { has_early_response: true, ..fast }, Strategy::Sync),
-            (Facts { direct_bytes_min: Some(1 << 20), ..fast }, Strategy::Sync),
             (Facts { has_journal: false, ..fast }, Strategy::PageCache),
         ] {
             assert_eq!(choose(facts), expected, "{facts:?}");

@@ -17,10 +17,9 @@ fn buffering(world: &mut World) -> Process<'_> {
         assert!(process.logs[0].written() < Offset(50), "direct writes have not started");
         commit(&mut process, 1);
     }
+    commit(&mut process, 1);
     process.logs[0].release_journal();
-    commit(&mut process, 0);
-    let missing = 3 - buffered(&process);
-    commit(&mut process, missing);
+    commit(&mut process, 3);
     assert_eq!(buffered(&process), 3);
     process
 }
@@ -111,6 +110,28 @@ fn the_buffer_reaches_the_segment_whatever_ends_the_direct_writes() {
         assert_eq!(size, process.logs[0].size_bytes());
         assert_eq!(process.world.direct.as_ref().expect("set").0.used(MemoryUse::Tail), 0);
     }
+}
+
+#[test]
+fn small_appends_between_larger_ones_do_not_end_the_direct_writes() {
+    let mut world = World::new(1, 1 << 30);
+    let mut process = buffering(&mut world);
+    process.commit(20);
+    assert!(process.logs[0].is_direct());
+    assert_eq!(buffered(&process), 23);
+}
+
+#[test]
+fn logs_that_fill_at_the_same_rate_write_their_buffers_at_different_times() {
+    let mut world = World::new(1, 1 << 30);
+    world.direct = Some((Limits::new(8 << 20), DIRECT_BYTES_MIN));
+    let mut process = world.start(1, 64 << 20).expect("started");
+    for _ in 0..300 {
+        (0..LOGS).for_each(|at| process.append(at, VALUE_BYTES));
+        process.finish_work().expect("durable");
+    }
+    let flushed = process.logs.iter().map(Log::flushed).collect::<std::collections::BTreeSet<_>>();
+    assert!(flushed.len() == LOGS && process.logs.iter().all(Log::is_direct), "{flushed:?}");
 }
 
 #[test]
