@@ -35,7 +35,7 @@ const READS_AHEAD: u64 = 2;
 const TLS_RECORD_BYTES: usize = 16 << 10;
 const TAG_BYTES: usize = 16;
 
-fn direct(path: &Path, mode: OpenMode) -> Result<FileRef> {
+pub(super) fn direct(path: &Path, mode: OpenMode) -> Result<FileRef> {
     PlainFs.open(path, mode)?.open_direct().context("the file system refuses O_DIRECT")
 }
 

@@ -16,15 +16,16 @@ use storage::disk::{
     Buffer, Completion, EngineSetting, FileRef, FileSystem, Op, OpenMode, Ticket, open_engine,
 };
 
-use super::bare::{keep_in_flight, wait};
+use super::bare::{direct, keep_in_flight, wait};
 use super::clients::client;
 use crate::bench::device::{self, BLOCK};
 use crate::bench::limits::{pair, quantile_ms};
 
 const IN_FLIGHT: usize = 10;
 const JOURNAL_BYTES: u64 = 24 << 20;
-/// A partition's file is synced after this many bytes.
-const SYNC_BYTES: usize = 512 << 10;
+/// A partition that has the memory for it writes this many bytes directly.
+const DIRECT_BYTES: usize = 256 << 10;
+const DIRECT_FILE_BYTES: u64 = 256 << 20;
 /// The write buffers of all partitions together.
 const BUFFER_BYTES: usize = 64 << 20;
 const SYNC_INTERVAL: Duration = Duration::from_millis(20);
@@ -50,17 +51,31 @@ pub(super) struct Journaled<'a> {
 struct Partition {
     file: FileRef,
     position: u64,
-    buffer: Vec<u8>,
+    buffer: Pending,
+}
+
+enum Pending {
+    /// The memory, and how much of it is used.
+    Direct(Buffer, usize),
+    PageCache(Vec<u8>),
 }
 
 impl<'a> Journaled<'a> {
     pub(super) fn create(dir: &'a Path, requests: &'a Requests) -> Result<Self> {
         let (path, journal) = (dir.join("bare"), device::written_file(dir, JOURNAL_BYTES)?);
         let partition = |_| {
-            let file = PlainFs.open(&path, OpenMode::Truncate)?;
-            fs::remove_file(&path).map(|()| Partition { file, position: 0, buffer: Vec::new() })
+            let (file, buffer) = if requests.partitions * DIRECT_BYTES <= BUFFER_BYTES {
+                let file = direct(&path, OpenMode::Truncate)?;
+                file.reserve(0, DIRECT_FILE_BYTES)
+                    .and_then(|()| file.set_len(DIRECT_FILE_BYTES))?;
+                (file, Pending::Direct(Buffer::new(DIRECT_BYTES), 0))
+            } else {
+                (PlainFs.open(&path, OpenMode::Truncate)?, Pending::PageCache(Vec::new()))
+            };
+            fs::remove_file(&path)?;
+            Ok(Partition { file, position: 0, buffer })
         };
-        let partitions = (0..requests.partitions).map(partition).collect::<io::Result<_>>()?;
+        let partitions = (0..requests.partitions).map(partition).collect::<Result<_>>()?;
         Ok(Self { dir, requests, journal, partitions })
     }
 
@@ -70,7 +85,7 @@ impl<'a> Journaled<'a> {
         let request = batch.repeat(*batches_per_request);
         let request_bytes = request.len();
         let frame_bytes = (IN_FLIGHT * request_bytes).next_power_of_two();
-        let piece_bytes = (BUFFER_BYTES / partitions.next_power_of_two()).min(SYNC_BYTES);
+        let piece_bytes = BUFFER_BYTES / partitions.next_power_of_two();
         let mut engine = open_engine(EngineSetting::Auto, self.dir)?.0;
         let (producer, mut socket) = pair()?;
         let sender =
@@ -92,8 +107,8 @@ impl<'a> Journaled<'a> {
                         BUFFER_BYTES,
                     )?);
                     let partition = &mut self.partitions[received % partitions];
-                    if let Some(sync) = partition.append(batch, piece_bytes)? {
-                        engine.submit(Ticket(received as u64), sync);
+                    if let Some(write) = partition.append(batch, piece_bytes)? {
+                        engine.submit(Ticket(received as u64), write);
                     }
                     received += 1;
                 }
@@ -115,29 +130,44 @@ impl<'a> Journaled<'a> {
                 writing = std::mem::take(&mut queued);
             }
         }
-        self.partitions.iter_mut().try_for_each(|it| it.write(it.buffer.len()))?;
+        self.partitions.iter_mut().try_for_each(|it| it.write(usize::MAX))?;
         sender.join().map_err(|_| anyhow!("the producer panicked"))?
     }
 }
 
 impl Partition {
-    /// Returns the sync that this batch makes due.
+    /// Returns the direct write that this batch completes.
     fn append(&mut self, batch: &[u8], piece_bytes: usize) -> Result<Option<Op>> {
-        self.buffer.extend_from_slice(batch);
-        if self.buffer.len() < piece_bytes {
+        let (buffer, used) = match &mut self.buffer {
+            Pending::Direct(buffer, used) => (buffer, used),
+            Pending::PageCache(buffer) => {
+                buffer.extend_from_slice(batch);
+                if buffer.len() >= piece_bytes {
+                    self.write(piece_bytes)?;
+                }
+                return Ok(None);
+            }
+        };
+        let (first, rest) = batch.split_at(batch.len().min(DIRECT_BYTES - *used));
+        buffer.bytes()[*used..][..first.len()].copy_from_slice(first);
+        *used += first.len();
+        if *used < DIRECT_BYTES {
             return Ok(None);
         }
-        self.write(piece_bytes)?;
-        let is_due = self.position.is_multiple_of(SYNC_BYTES as u64);
-        Ok(is_due.then(|| Op::SyncData { file: self.file.clone() }))
+        let chunks = vec![std::mem::replace(buffer, Buffer::new(DIRECT_BYTES)).freeze(*used)];
+        buffer.bytes()[..rest.len()].copy_from_slice(rest);
+        *used = rest.len();
+        let pos = self.position;
+        self.position += DIRECT_BYTES as u64;
+        Ok(Some(Op::Write { file: self.file.clone(), pos, chunks }))
     }
 
-    /// Moves the first `bytes` of the buffer to the page cache.
+    /// Moves at most the first `bytes` of a buffer for the page cache there.
     fn write(&mut self, bytes: usize) -> io::Result<()> {
-        let mut rest = Vec::with_capacity(self.buffer.capacity());
-        rest.extend(self.buffer.drain(bytes..));
-        self.file
-            .write_all_at(&[std::mem::replace(&mut self.buffer, rest).into()], self.position)?;
+        let Pending::PageCache(buffer) = &mut self.buffer else { return Ok(()) };
+        let (bytes, mut rest) = (bytes.min(buffer.len()), Vec::with_capacity(buffer.capacity()));
+        rest.extend(buffer.drain(bytes..));
+        self.file.write_all_at(&[std::mem::replace(buffer, rest).into()], self.position)?;
         self.position += bytes as u64;
         Ok(())
     }
