@@ -146,7 +146,10 @@ pub(super) async fn trim_on_a_full_disk() -> usize {
 }
 
 /// An idle cluster, and a partition with records in a segment that does not roll.
-async fn start(topic: &str, overrides: &'static [&'static str]) -> (Rc<Workload>, Rc<LogModel>) {
+pub(super) async fn start(
+    topic: &str,
+    overrides: &'static [&'static str],
+) -> (Rc<Workload>, Rc<LogModel>) {
     let workload = start_workload(&Cluster::start_configured(overrides), false).await;
     eventually("clients do not finish", async || workload.stop()).await;
     let log = workload.create_private_topic(topic).await;

@@ -20,6 +20,7 @@ mod client;
 mod cluster;
 mod coverage;
 mod damage;
+mod direct_buffer;
 mod exhaustion;
 mod faults;
 mod isolation;

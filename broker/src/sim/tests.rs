@@ -6,6 +6,7 @@ use super::backup::operated_backup;
 use super::backup::read_errors::{Feature, failed_read};
 use super::cluster::Durability;
 use super::coverage::Case;
+use super::direct_buffer::stops_with_direct_buffers;
 use super::exhaustion::{
     checkpoints_with_low_space, cleaning_stopped_between_jobs, shutdown_without_descriptors,
     trim_on_a_full_disk,
@@ -306,6 +307,11 @@ fn a_cleaning_that_is_stopped_between_its_jobs_lets_its_log_close() {
 #[test]
 fn background_checkpoints_pause_while_space_is_low() {
     Runner::new(checkpoints_with_low_space).run(0, None).expect("no violation");
+}
+
+#[test]
+fn no_stop_loses_a_record_in_the_buffer_of_a_direct_write() {
+    Runner::new(stops_with_direct_buffers).run_all(seeds(0..2));
 }
 
 #[test]

@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rustix::event::{PollFd, PollFlags, Timespec};
+use rustix::buffer::spare_capacity;
+use rustix::event::{PollFd, PollFlags, Timespec, epoll};
 use rustix::io::Errno;
 
 use super::plain::{PlainEngine, PlainFs};
@@ -306,6 +307,32 @@ fn a_lock_is_exclusive_until_dropped(rig: Rig) {
     rig.fs.lock(&path).expect("free again");
 }
 
+fn every_completion_raises_an_edge(mut rig: Rig) {
+    let fd = rig.engine.readiness().expect("a descriptor");
+    let watcher = epoll::create(epoll::CreateFlags::CLOEXEC).expect("created");
+    let flags = epoll::EventFlags::IN | epoll::EventFlags::ET;
+    epoll::add(&watcher, fd, epoll::EventData::new_u64(0), flags).expect("added");
+    rig.engine.use_edge_trigger();
+    let (file, deadline) = (rig.create("f"), Timespec { tv_sec: 30, tv_nsec: 0 });
+    for ticket in 0..50 {
+        let mut out = Vec::new();
+        rig.engine.submit(Ticket(ticket), Op::SyncData { file: Arc::clone(&file) });
+        rig.engine.flush();
+        rig.engine.reap(&mut out);
+        while out.is_empty() {
+            let mut events = Vec::with_capacity(1);
+            match epoll::wait(&watcher, spare_capacity(&mut events), Some(&deadline)) {
+                Err(Errno::INTR) => continue,
+                count => assert_eq!(count, Ok(1), "operation {ticket} raised no edge"),
+            }
+            if rig.engine.needs_reap() != Some(false) {
+                rig.engine.reap(&mut out);
+            }
+        }
+        assert_ne!(rig.engine.needs_reap(), Some(true));
+    }
+}
+
 macro_rules! suite {
     ($engine:ident, $rig:expr, $($case:ident)*) => {
         mod $engine {
@@ -346,5 +373,11 @@ macro_rules! conforms {
 conforms!(plain, Some(Rig::on_disk(Box::new(PlainEngine::new().expect("engine")))));
 conforms!(ring, Rig::on_ring(AppendPath::InPlace));
 conforms!(ring_for_writes, Rig::on_ring(AppendPath::Ring));
+suite!(
+    plain_edges,
+    Some(Rig::on_disk(Box::new(PlainEngine::new().expect("engine")))),
+    every_completion_raises_an_edge
+);
+suite!(ring_edges, Rig::on_ring(AppendPath::InPlace), every_completion_raises_an_edge);
 conforms!(simulated, Some(Rig::simulated(Latency::default())));
 conforms!(simulated_slow, Some(Rig::simulated(Latency { write: 0..=3, sync: 1..=9, read: 0..=2 })));
