@@ -14,15 +14,14 @@ use super::random;
 use super::scenario::await_health;
 use super::workload::QUIET;
 
-const SETTINGS: &[&str] = &["kelda.journal.bytes=8388608", "kelda.direct.io.min.bytes=600"];
-const PRODUCERS: usize = 8;
+const SETTINGS: &[&str] = &["kelda.journal.bytes=8388608", "kelda.direct.io.min.bytes=400"];
 
 /// Stops all nodes in each way while some have acknowledged records only in such a buffer.
 pub(super) async fn stops_with_direct_buffers() -> usize {
     let (workload, log) = start(QUIET, SETTINGS).await;
     let nodes = &workload.cluster.nodes;
     for how in [Stop::PowerLoss, Stop::Kill, Stop::Terminate] {
-        let produce = join_all((0..PRODUCERS).map(|_| workload.produce(&log, 100_000)));
+        let produce = workload.produce(&log, 100_000);
         let buffering = async {
             while !nodes.iter().any(|node| is_buffering(node, &log)) {
                 sleep(Duration::from_millis(random::within(1..200))).await;
