@@ -5,8 +5,8 @@
 
 /// A fast log takes this many times that size in a tick,
 const FAST_FACTOR: usize = 32;
-/// in appends of this fraction of it on average.
-const APPEND_DIVISOR: usize = 8;
+/// in appends of this fraction of it on average. Smaller ones share a buffer for the page cache.
+const APPEND_DIVISOR: usize = 12;
 /// A buffer of less than this many times that size would cost more syncs than the page cache does.
 const BUFFER_FACTOR: usize = 4;
 
@@ -56,23 +56,23 @@ mod tests {
     fn a_log_is_fast_from_a_rate_and_a_mean_size_down_to_half_of_them_while_it_has_the_memory() {
         let mut rate = Rate::default();
         for (appends, bytes, buffer_bytes, expected) in [
-            (255, 100, 3200, [false, false]),
-            (300, 99, 3200, [false, false]),
-            (256, 100, 3199, [false, false]),
-            (256, 100, 3200, [true, true]),
-            (256, 50, 3200, [true, true]),
-            (127, 100, 3200, [true, false]),
-            (256, 100, 3200, [true, true]),
-            (1000, 49, 3200, [true, false]),
-            (256, 100, 3200, [true, true]),
-            (256, 100, 3199, [true, false]),
+            (383, 100, 4800, [false, false]),
+            (400, 99, 4800, [false, false]),
+            (384, 100, 4799, [false, false]),
+            (384, 100, 4800, [true, true]),
+            (384, 50, 4800, [true, true]),
+            (191, 100, 4800, [true, false]),
+            (384, 100, 4800, [true, true]),
+            (1000, 49, 4800, [true, false]),
+            (384, 100, 4800, [true, true]),
+            (384, 100, 4799, [true, false]),
         ] {
             for _ in 0..appends {
-                rate.offer(buffer_bytes, 800);
-                rate.add(bytes, 800);
+                rate.offer(buffer_bytes, 1200);
+                rate.add(bytes, 1200);
             }
             let before = rate.is_fast();
-            rate.tick(800);
+            rate.tick(1200);
             assert_eq!([before, rate.is_fast()], expected, "{appends} of {bytes}, {buffer_bytes}");
         }
     }
