@@ -16,6 +16,7 @@ pub(crate) const BUFFER_BYTES_MAX: usize = 32 << 10;
 /// With its two partial blocks, a buffer for a direct write stays below 256 KiB. Larger writes gain
 /// no throughput, and delay the journal's frames for longer.
 const DIRECT_BUFFER_BYTES_MAX: usize = (256 << 10) - 2 * BLOCK;
+/// The number of sizes that a log's first buffer for a direct write can have.
 const PHASES: usize = 16;
 /// The most appends that a buffer takes.
 const APPENDS_MAX: usize = 128;

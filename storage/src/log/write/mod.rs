@@ -33,7 +33,8 @@ use crate::disk::{FileRef, Op};
 /// What the tail keeps for readers, and what it keeps while memory is scarce.
 pub(super) const TAIL_BYTES: usize = 8 << 20;
 const SCARCE_TAIL_BYTES: usize = 512 << 10;
-/// A log has readers for this many ticks after a read. It does not buffer during the first two.
+/// A log has readers for this many ticks after a read. It does not buffer for the page cache
+/// during the first two.
 const READER_TICKS: u8 = 10;
 const UNBUFFERED_TICKS: u8 = 2;
 /// How many ticks a reader or a producer that needs the page cache suspends direct writes.
