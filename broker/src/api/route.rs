@@ -241,8 +241,7 @@ impl BrokerCall<'_> {
 
     pub(super) fn send(&self, frame: Bytes) {
         self.core.shared.costs.record(self.header.api_key, frame.len());
-        let place = self.connection.reserve();
-        self.connection.complete(self.core, place, |queue| queue.push_bytes(frame));
+        self.connection.respond(self.core, frame);
     }
 }
 

@@ -9,6 +9,9 @@ pub(crate) mod events;
 pub mod mailbox;
 pub mod reactor;
 pub mod shared;
+mod turn;
+
+pub use self::turn::Turn;
 
 #[doc(hidden)]
 pub use crate::runtime::{placement, pool};
@@ -352,6 +355,7 @@ impl Core {
     pub fn run_turn(self: &Rc<Self>) {
         let mut completions = Vec::new();
         loop {
+            self.turn.begin_pass();
             let mut any = false;
             self.each_coordinator(|coordinators| any |= coordinators.end_turn(self));
             any |= self.partitions.start_all(self);
@@ -478,42 +482,5 @@ impl InFlight {
         while self.bytes.get() >= limit {
             self.fewer.notified().await;
         }
-    }
-}
-
-/// What waits for the end of the turn.
-#[derive(Debug, Default)]
-pub struct Turn {
-    wanted: Cell<bool>,
-    notify: Notify,
-    connections: RefCell<Vec<Rc<Connection>>>,
-}
-
-impl Turn {
-    /// Asks for a turn after the tasks that are ready now.
-    pub fn wake(&self) {
-        if !self.wanted.replace(true) {
-            self.notify.notify_one();
-        }
-    }
-
-    /// Asks for a turn that sends on this connection.
-    pub fn send_on(&self, connection: Rc<Connection>) {
-        self.connections.borrow_mut().push(connection);
-        self.wake();
-    }
-
-    async fn wanted(&self) {
-        if !self.wanted.get() {
-            self.notify.notified().await;
-        }
-    }
-
-    fn begin(&self) {
-        self.wanted.set(false);
-    }
-
-    fn take_connections(&self) -> Vec<Rc<Connection>> {
-        std::mem::take(&mut *self.connections.borrow_mut())
     }
 }

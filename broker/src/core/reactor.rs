@@ -1,11 +1,11 @@
 //! The thread of a core: a tokio current-thread runtime with the tasks that keep the core going.
 
+use std::future::poll_fn;
 use std::io;
 use std::os::fd::OwnedFd;
-use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::Poll;
 use std::time::Duration;
 
 use storage::disk::Engine;
@@ -136,9 +136,6 @@ async fn take_turns(core: Rc<Core>) {
     let lines = Quiet::new(1, STALLS_LOGGED_EVERY);
     loop {
         core.turn.wanted().await;
-        // After the connections that are ready now, so that one turn serves them all.
-        Later::default().await;
-        core.turn.begin();
         core.read_clocks();
         let before = core.now();
         core.run_turn();
@@ -157,25 +154,6 @@ fn id_of(core: &Core) -> u16 {
     core.id.0
 }
 
-/// Runs the rest of a task after all tasks that are ready now, without a look at the sockets in between
-/// (`tokio::task::yield_now` would ask the kernel for events first).
-#[derive(Debug, Default)]
-struct Later {
-    polled: bool,
-}
-
-impl Future for Later {
-    type Output = ();
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        if self.polled {
-            return Poll::Ready(());
-        }
-        self.polled = true;
-        context.waker().wake_by_ref();
-        Poll::Pending
-    }
-}
-
 /// Registers the descriptor that signals the engine's completions, if the engine has one.
 fn register_completions(engine: &dyn Engine) -> io::Result<Option<AsyncFd<OwnedFd>>> {
     let Some(fd) = engine.readiness() else { return Ok(None) };
@@ -188,17 +166,15 @@ async fn reap_when_ready(core: Rc<Core>, watched: AsyncFd<OwnedFd>) {
     // io_uring interrupts `epoll` to post a completion, and only the next call reports the event.
     let weak = Rc::downgrade(&core);
     on_unpark(move || weak.upgrade().iter().for_each(|core| wake_to_reap(core, false)));
-    loop {
-        match watched.readable().await {
-            Ok(mut ready) => {
-                ready.clear_ready();
-                wake_to_reap(&core, true);
-            }
-            Err(error) => {
-                tracing::error!(%error, "failed to poll disk engine completions");
-                return;
-            }
+    let failure = poll_fn(|context| {
+        while let Poll::Ready(mut ready) = watched.poll_read_ready(context)? {
+            ready.clear_ready();
+            wake_to_reap(&core, true);
         }
+        Poll::Pending::<io::Result<()>>
+    });
+    if let Err(error) = failure.await {
+        tracing::error!(%error, "failed to poll disk engine completions");
     }
 }
 

@@ -605,19 +605,36 @@ impl Connection {
         place: PlaceId,
         write: impl FnOnce(&mut OutQueue),
     ) {
+        if self.fill(place, write) && !self.queued.replace(true) {
+            core.turn.send_on(Rc::clone(self));
+        }
+    }
+
+    /// Responds to the request that is being handled. The response waits for the turn only if one
+    /// is due anyway, or if the response to a further request may share its system call.
+    pub(crate) fn respond(self: &Rc<Self>, core: &Core, frame: Bytes) {
+        let (place, write) = (self.reserve(), |out: &mut OutQueue| out.push_bytes(frame));
+        if core.turn.is_wanted() || self.has_more.get() {
+            self.complete(core, place, write);
+        } else if self.fill(place, write) {
+            self.pump(core.now());
+            self.check_unsent(core);
+        }
+    }
+
+    /// Stores the response of a place. Returns whether any bytes are ready to be sent.
+    fn fill(&self, place: PlaceId, write: impl FnOnce(&mut OutQueue)) -> bool {
         let mut sending = self.sending.borrow_mut();
         if sending.closed {
-            return;
+            return false;
         }
         let Sending { replies, out, .. } = &mut *sending;
         replies.complete(place, out, write);
-        if !out.is_empty() && !self.queued.replace(true) {
-            core.turn.send_on(Rc::clone(self));
-        }
         self.charge_unsent(&sending);
+        !sending.out.is_empty()
     }
 
-    /// Sends what is ready: called by the turn.
+    /// Sends the responses that are ready.
     pub fn pump(self: &Rc<Self>, now: Instant) {
         self.queued.set(false);
         if self.sending.borrow().blocked || self.is_closed() {

@@ -60,7 +60,8 @@ impl RequestContext<'_> {
     /// Encodes the frame of a response.
     pub(crate) fn encode(&self, response: &impl Encodable) -> Result<Bytes, CloseReason> {
         let RequestHeader { api_key, api_version, correlation_id, .. } = self.header;
-        let mut out = BytesMut::new();
+        // Most responses fit without a reallocation.
+        let mut out = BytesMut::with_capacity(128);
         match codec::encode_response(api_key, api_version, correlation_id, response, &mut out) {
             Ok(()) => Ok(out.freeze()),
             Err(error) => Err(self.encoding_failed(&error)),

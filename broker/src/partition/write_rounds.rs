@@ -25,6 +25,9 @@ impl WriteRounds {
     /// Call before the core starts its partitions' work. Returns those whose wait has ended.
     pub(super) fn begin_pass(&mut self) -> Vec<u32> {
         let mut released = Vec::new();
+        if self.0.is_empty() {
+            return released;
+        }
         self.0.retain(|_, round| {
             round.is_closed = round.in_flight > 0 && round.waiting.len() < WAITING_MAX;
             if !round.is_closed {
