@@ -3,7 +3,7 @@
 mod batches;
 mod load;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -138,7 +138,7 @@ pub struct Runtime<S: Shard> {
     /// Those that serve.
     shards: BTreeMap<PartitionIndex, Slot<S>>,
     /// The shards that may have records to append, or an earlier deadline than the shell knows.
-    changed: BTreeSet<PartitionIndex>,
+    changed: Changed,
     loading: BTreeMap<PartitionIndex, Load>,
     loads: u64,
     image: Arc<MetadataImage>,
@@ -148,6 +148,23 @@ impl<S: Shard> fmt::Debug for Runtime<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Runtime").field("shards", &self.shards.len()).finish_non_exhaustive()
     }
+}
+
+/// A sorted set that keeps its memory, because most turns fill and empty it.
+#[derive(Default)]
+struct Changed(Vec<PartitionIndex>);
+
+impl Changed {
+    fn insert(&mut self, partition: PartitionIndex) {
+        if let Err(at) = self.0.binary_search(&partition) {
+            self.0.insert(at, partition);
+        }
+    }
+}
+
+/// Appends `more` to `list`, without a copy if that is empty.
+fn join<T>(list: &mut Vec<T>, mut more: Vec<T>) {
+    if list.is_empty() { *list = more } else { list.append(&mut more) }
 }
 
 /// What was replayed together and is appended as one batch.
@@ -209,7 +226,7 @@ impl<S: Shard> Runtime<S> {
             config,
             new_shard: Box::new(new_shard),
             shards: BTreeMap::new(),
-            changed: BTreeSet::new(),
+            changed: Changed::default(),
             loading: BTreeMap::new(),
             loads: 0,
             image: Arc::default(),
@@ -337,7 +354,7 @@ impl<S: Shard> Runtime<S> {
         out: &mut Out<S>,
     ) {
         self.image = Arc::clone(image);
-        self.changed.extend(self.shards.keys());
+        self.changed.0 = self.shards.keys().copied().collect();
         let config = self.config;
         for (partition, slot) in &mut self.shards {
             let mut fx = Effects::default();
@@ -354,7 +371,7 @@ impl<S: Shard> Runtime<S> {
     /// `TurnEnd` for every shard that has something to append.
     pub fn end_turn(&mut self, now: Now, out: &mut Out<S>) {
         let config = self.config;
-        for partition in &self.changed {
+        for partition in &self.changed.0 {
             if let Some(slot) = self.shards.get_mut(partition) {
                 slot.flush(now, *partition, &config, out);
             }
@@ -364,10 +381,10 @@ impl<S: Shard> Runtime<S> {
     /// As [`Self::next_deadline`], but only of the shards that have changed since the last call.
     #[doc(hidden)]
     pub fn take_changed_deadline(&mut self) -> Option<Instant> {
-        let slots = self.changed.iter().filter_map(|partition| self.shards.get(partition));
+        let slots = self.changed.0.iter().filter_map(|partition| self.shards.get(partition));
         let deadline = slots.filter_map(Slot::next_deadline).min();
         let has_records = |slot: &Slot<S>| slot.gathering.is_some();
-        self.changed.retain(|partition| self.shards.get(partition).is_some_and(has_records));
+        self.changed.0.retain(|partition| self.shards.get(partition).is_some_and(has_records));
         deadline
     }
 
@@ -406,7 +423,7 @@ impl<S: Shard> Runtime<S> {
 
     /// The shards that serve, to tell them what changes no records.
     pub fn shards_mut(&mut self) -> impl Iterator<Item = &mut S> {
-        self.changed.extend(self.shards.keys());
+        self.changed.0 = self.shards.keys().copied().collect();
         self.shards.values_mut().map(|slot| &mut slot.shard)
     }
 
@@ -546,11 +563,11 @@ impl<S: Shard> Slot<S> {
             transaction: fx.transaction,
             ..Step::new(&mut self.next_append, now.clock + config.commit_timeout)
         });
-        step.records.extend(fx.records);
-        step.undo.append(&mut undo);
-        step.replies.extend(fx.replies_when_committed);
-        step.continuations.extend(fx.continuations);
-        step.later.extend(fx.later);
+        join(&mut step.records, fx.records);
+        join(&mut step.undo, undo);
+        join(&mut step.replies, fx.replies_when_committed);
+        join(&mut step.continuations, fx.continuations);
+        join(&mut step.later, fx.later);
         step.size_bytes += size;
         if fx.transaction.is_some() || size > batch_bytes_max {
             // The log may refuse it for its producer or its size, which is nobody else's loss; and whoever asks the log from now on
@@ -588,8 +605,10 @@ impl<S: Shard> Slot<S> {
         later: Vec<S::Continuation>,
         out: &mut Out<S>,
     ) {
-        out.extend(later.iter().map(|_| Action::Yield { partition }));
-        self.later.extend(later);
+        for continuation in later {
+            out.push(Action::Yield { partition });
+            self.later.push_back(continuation);
+        }
     }
 
     fn resume(

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use controller::{MetadataDelta, MetadataImage};
+use foldhash::fast::FixedState;
 use kelda_config::BrokerConfig;
 use kelda_coordinator::group::consumer::{MatchTopics, TopicFilter};
 use kelda_coordinator::group::lost::Removed;
@@ -149,7 +150,7 @@ impl Kind for TxnShard {
 pub struct Coordinators<S: Kind = GroupShard> {
     runtime: RefCell<Runtime<S>>,
     tokens: Cell<u64>,
-    waiting: RefCell<HashMap<Token, oneshot::Sender<S::Response>>>,
+    waiting: RefCell<HashMap<Token, oneshot::Sender<S::Response>, FixedState>>,
     /// The filters of the unanswered requests that have one.
     filters: RefCell<HashMap<Token, TopicFilter>>,
     /// The runtime has heard something since the last end of a turn.
@@ -354,7 +355,7 @@ impl<S: Kind> Coordinators<S> {
             this.tick(&core);
         }
         if let Some((who, entry)) = S::transaction(&request)
-            && let Err(code) = admitted::<S>(&core, partition, &who, entry).await
+            && let Err(code) = Box::pin(admitted::<S>(&core, partition, &who, entry)).await
         {
             return S::refuse(request, code);
         }
@@ -363,7 +364,9 @@ impl<S: Kind> Coordinators<S> {
         this.tokens.set(token.0 + 1);
         let (sender, receiver) = oneshot::channel();
         this.waiting.borrow_mut().insert(token, sender);
-        this.filters.borrow_mut().extend(filter.map(|filter| (token, filter)));
+        if let Some(filter) = filter {
+            this.filters.borrow_mut().insert(token, filter);
+        }
         this.feed(&core, partition, Event::Request { token, request });
         match receiver.await {
             Ok(response) => response,
@@ -623,11 +626,10 @@ async fn send<S: Kind>(
         }
     };
     let refused = request.clone();
-    core.on_core_async(owner, move |core| {
-        Coordinators::<S>::request(core, partition, request, filter)
-    })
-    .await
-    .unwrap_or_else(|_| S::refuse(refused, ErrorCode::NotCoordinator))
+    let run = move |core| Coordinators::<S>::request(core, partition, request, filter);
+    // Boxed, because the future of every request would otherwise have room for it.
+    let response = Box::pin(core.on_core_async(owner, run)).await;
+    response.unwrap_or_else(|_| S::refuse(refused, ErrorCode::NotCoordinator))
 }
 
 fn append_records(

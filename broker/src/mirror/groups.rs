@@ -20,8 +20,12 @@ use crate::core::Core;
 use crate::runtime::lock;
 
 /// As [`host::ask`], for a client. A group that consumes at a source can neither join nor commit.
-pub(crate) async fn ask(core: &Rc<Core>, group: &str, request: GroupRequest) -> GroupResponse {
-    ask_filtered(core, group, request, None).await
+pub(crate) fn ask(
+    core: &Rc<Core>,
+    group: &str,
+    request: GroupRequest,
+) -> impl Future<Output = GroupResponse> {
+    ask_filtered(core, group, request, None)
 }
 
 /// As [`ask`], for [`host::ask_filtered`].

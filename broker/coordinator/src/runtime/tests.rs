@@ -202,7 +202,7 @@ fn the_end_of_a_turn_visits_a_shard_until_its_records_are_appended() {
     assert!(matches!(story.out[..], [Action::Append { .. }]));
     let deadline = story.now.clock + RuntimeConfig::default().commit_timeout;
     assert_eq!(story.runtime.take_changed_deadline(), Some(deadline));
-    assert!(story.runtime.changed.is_empty());
+    assert!(story.runtime.changed.0.is_empty());
     assert_eq!(story.runtime.next_deadline(), Some(deadline));
 }
 
