@@ -1,5 +1,7 @@
 //! Memory that `O_DIRECT` accepts.
 
+use std::ops::Range;
+
 use bytes::{BufMut, Bytes};
 
 use super::huge::{Slot, slot_bytes};
@@ -51,6 +53,16 @@ impl Buffer {
                 memory.resize(memory.len().max(start + count), 0);
                 &mut memory[start..start + count]
             }
+        }
+    }
+
+    /// Zeroes a range, beyond whose start nothing may be stored yet.
+    pub(crate) fn zero(&mut self, range: Range<usize>) {
+        if let Memory::Heap(memory) = &mut self.memory {
+            memory.truncate(aligned_start(memory) + range.start);
+            self.prefix(range.end);
+        } else {
+            self.prefix(range.end)[range].fill(0);
         }
     }
 

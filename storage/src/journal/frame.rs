@@ -51,9 +51,8 @@ impl FrameBuilder {
     /// Returns the padded frame.
     pub(super) fn finish(mut self, salt: u64, header: FrameHeader) -> Bytes {
         let padded_len = self.padded_len();
-        let (frame, padding) = self.buffer.prefix(padded_len).split_at_mut(self.len);
-        header.seal(salt, frame);
-        padding.fill(0);
+        header.seal(salt, self.buffer.prefix(self.len));
+        self.buffer.zero(self.len..padded_len);
         self.buffer.freeze(padded_len)
     }
 }

@@ -184,8 +184,11 @@ impl Writer {
     /// Those batches, and their position.
     pub(super) fn unwritten_chunks(&self, segment: Offset) -> Option<(u64, Vec<Bytes>)> {
         let position = self.unwritten()?.position.into();
-        let chunks = self.tail.after((segment, position)).map(|(_, bytes)| bytes.clone());
-        Some((position, chunks.collect()))
+        Some((position, self.chunks_from((segment, position))))
+    }
+
+    fn chunks_from(&self, at: Position) -> Vec<Bytes> {
+        self.tail.after(at).map(|(_, bytes)| bytes.clone()).collect()
     }
 
     /// The end of what the tail may drop.
@@ -324,8 +327,8 @@ impl Writer {
             return None;
         };
         let at = (segment, position.into());
-        let chunks = self.tail.after(at).map(|(_, bytes)| bytes.clone()).collect();
-        let mut unit = Unit { segment, position, chunks, bytes, end: written };
+        let mut unit =
+            Unit { segment, position, chunks: self.chunks_from(at), bytes, end: written };
         let mut staged_size = 0;
         if let Some(staged) = takes_staged.then(|| self.take_staged()).flatten() {
             (unit.end, staged_size) = (staged.end, staged.size());
