@@ -194,6 +194,10 @@ bench-catalog: ## Measure lookups among a million remote segments
 bench-growth: bench-binaries setup-clients ## Measure how costs grow with the cluster [GROWTH]
 	GROWTH='$(GROWTH)' $(BENCHMARK) growth
 
+hot-functions: build ## Rewrite the list of functions that the linker places together; needs perf
+	integration/hot-functions.sh "$(BUILD_DIR)/release/kelda" > "$(BUILD_DIR)/hot-functions.txt"
+	mv "$(BUILD_DIR)/hot-functions.txt" broker/
+
 bench-compaction: bench-binaries setup-clients ## Compare the cost of compaction with Kafka's
 	KAFKA_HEAP_OPTS="-Xmx1G -Xms1G" $(BENCHMARK) compaction
 
