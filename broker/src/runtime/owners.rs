@@ -16,9 +16,9 @@ use protocol_compat::ids::{BrokerId, PartitionIndex, TopicId};
 use super::placement::{CoreId, Placement};
 
 /// A topic's replicas with one preferred leader share this many cores,
-const FIRST_CORES: usize = 12;
+const FIRST_CORES: usize = 8;
 /// until each of those has this many replicas. Each further core then gets as many.
-const REPLICAS_PER_CORE: usize = 6;
+const REPLICAS_PER_CORE: usize = 8;
 
 /// The replicas that have the same preferred leader.
 #[derive(Debug)]
@@ -137,7 +137,7 @@ mod tests {
 
     #[test]
     fn the_replicas_of_each_leader_are_spread_evenly_for_any_counts() {
-        for (brokers, cores) in (1..=12).flat_map(|it| (1..=12).map(move |cores| (it, cores))) {
+        for (brokers, cores) in (1..=12).flat_map(|it| (1..=8).map(move |cores| (it, cores))) {
             let owners = Owners::new(Placement::new(cores));
             let mut counts = vec![vec![0; usize::from(cores)]; brokers];
             for index in 0..100_u8 {
@@ -165,15 +165,15 @@ mod tests {
 
     #[test]
     fn a_topic_takes_further_cores_of_a_large_machine_only_as_it_fills_them() {
-        assert_eq!(replicas_by_core(100, &[12]), [1; 12]);
-        assert_eq!(replicas_by_core(100, &[72]), [6; 12]);
-        assert_eq!(replicas_by_core(100, &[300]), [6; 50]);
+        assert_eq!(replicas_by_core(100, &[8]), [1; 8]);
+        assert_eq!(replicas_by_core(100, &[64]), [8; 8]);
+        assert_eq!(replicas_by_core(100, &[400]), [8; 50]);
         assert_eq!(replicas_by_core(100, &[1000]), [10; 100]);
     }
 
     #[test]
     fn many_topics_of_any_sizes_load_all_cores_alike() {
-        for cores in [13, 16, 24, 32, 96, 100] {
+        for cores in [9, 12, 13, 16, 24, 32, 96, 100] {
             for sizes in [[1, 1], [13, 13], [17, 17], [64, 12], [72, 1], [80, 200]] {
                 let counts = replicas_by_core(cores, &sizes.repeat(60));
                 let spread = counts.iter().max().unwrap() - counts.iter().min().unwrap();
