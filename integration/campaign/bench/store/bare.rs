@@ -34,9 +34,19 @@ const CACHED_RESPONSES: u64 = 62;
 const READS_AHEAD: u64 = 2;
 const TLS_RECORD_BYTES: usize = 16 << 10;
 const TAG_BYTES: usize = 16;
+/// The interval between the requests of the paced load.
+const PACE: Duration = Duration::from_millis(4);
 
 pub(super) fn direct(path: &Path, mode: OpenMode) -> Result<FileRef> {
     PlainFs.open(path, mode)?.open_direct().context("the file system refuses O_DIRECT")
+}
+
+/// A file without a name, for direct writes.
+pub(super) fn preallocated(dir: &Path, bytes: u64) -> Result<FileRef> {
+    let file = direct(&dir.join("bare"), OpenMode::Truncate)?;
+    std::fs::remove_file(dir.join("bare"))?;
+    file.reserve(0, bytes).and_then(|()| file.set_len(bytes))?;
+    Ok(file)
 }
 
 /// Waits until the engine has a completion, or the socket has bytes. Returns whether it has.
@@ -92,12 +102,7 @@ pub(super) fn produce(
     (replicas, readers): (usize, usize),
 ) -> Result<(f64, f64)> {
     let mut engine = open_engine(EngineSetting::Auto, dir)?.0;
-    let create = |_| {
-        let file = direct(&dir.join("bare"), OpenMode::Truncate)?;
-        std::fs::remove_file(dir.join("bare"))?;
-        file.reserve(0, FILE_BYTES).and_then(|()| file.set_len(FILE_BYTES))?;
-        anyhow::Ok(file)
-    };
+    let create = |_| preallocated(dir, FILE_BYTES);
     let partition = |_| {
         let replicas = (0..replicas).map(create).collect::<Result<_>>()?;
         Ok(Partition {
@@ -281,10 +286,18 @@ pub(super) fn write_p99(dir: &Path, time: Duration) -> Result<f64> {
     buffer.bytes().fill(0x5a);
     let blocks = [buffer.freeze(3 * BLOCK)];
     file.write_all_at(&blocks, 0)?;
-    let write = |_| {
-        thread::sleep(Duration::from_millis(4));
+    // As in `kelda bench paced`, a latency counts from when its request was due, so a stall delays
+    // every request that falls into it. One write serves all requests that wait.
+    let start = Instant::now();
+    let schedule = (1..).map(|count| PACE * count).take_while(|it| *it <= time);
+    let (mut schedule, mut latencies) = (schedule.map(|it| start + it).peekable(), Vec::new());
+    while let Some(next) = schedule.peek() {
+        thread::sleep(next.saturating_duration_since(Instant::now()));
         let began = Instant::now();
-        file.write_all_at(&blocks, 0).map(|()| began.elapsed())
-    };
-    Ok(quantile_ms((0..time.as_millis() / 4).map(write).collect::<Result<_, _>>()?, 990))
+        file.write_all_at(&blocks, 0)?;
+        let ended = Instant::now();
+        let served = std::iter::from_fn(|| schedule.next_if(|due| *due <= began));
+        latencies.extend(served.map(|due| ended - due));
+    }
+    Ok(quantile_ms(latencies, 990))
 }

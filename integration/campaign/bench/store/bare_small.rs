@@ -16,7 +16,7 @@ use storage::disk::{
     Buffer, Completion, EngineSetting, FileRef, FileSystem, Op, OpenMode, Ticket, open_engine,
 };
 
-use super::bare::{direct, keep_in_flight, wait};
+use super::bare::{keep_in_flight, preallocated, wait};
 use super::clients::client;
 use crate::bench::device::{self, BLOCK};
 use crate::bench::limits::{pair, quantile_ms};
@@ -65,14 +65,13 @@ impl<'a> Journaled<'a> {
         let (path, journal) = (dir.join("bare"), device::written_file(dir, JOURNAL_BYTES)?);
         let partition = |_| {
             let (file, buffer) = if requests.partitions * DIRECT_BYTES <= BUFFER_BYTES {
-                let file = direct(&path, OpenMode::Truncate)?;
-                file.reserve(0, DIRECT_FILE_BYTES)
-                    .and_then(|()| file.set_len(DIRECT_FILE_BYTES))?;
-                (file, Pending::Direct(Buffer::new(DIRECT_BYTES), 0))
+                let buffer = Pending::Direct(Buffer::new(DIRECT_BYTES), 0);
+                (preallocated(dir, DIRECT_FILE_BYTES)?, buffer)
             } else {
-                (PlainFs.open(&path, OpenMode::Truncate)?, Pending::PageCache(Vec::new()))
+                let file = PlainFs.open(&path, OpenMode::Truncate)?;
+                fs::remove_file(&path)?;
+                (file, Pending::PageCache(Vec::new()))
             };
-            fs::remove_file(&path)?;
             Ok(Partition { file, position: 0, buffer })
         };
         let partitions = (0..requests.partitions).map(partition).collect::<Result<_>>()?;
@@ -249,13 +248,15 @@ impl Directories {
         self.replace(&["log", "timeindex"], &["snapshot", "manifest"])
     }
 
-    /// Writes for `time`, and leaves as much in the page cache as the journal's backlog does.
-    /// Returns the thread that syncs those files during the same time again, at the journal's pace.
+    /// Appends for `time` at about Kelda's rate, and leaves as many dirty pages as the journal's
+    /// backlog does. Returns the thread that syncs those files for the same time, at its pace.
     pub(super) fn burst(&self, time: Duration) -> Result<thread::JoinHandle<io::Result<()>>> {
         let (start, bytes) = (Instant::now(), vec![0x5a; 128 << 10]);
-        let write = |dir: &Path| overwrite(&dir.join("log"), &bytes);
-        while start.elapsed() < time {
+        let write =
+            |dir: &Path| File::options().append(true).open(dir.join("log"))?.write_all(&bytes);
+        for second in (1..=time.as_secs()).map(Duration::from_secs) {
             self.durably(write)?;
+            thread::sleep(second.saturating_sub(start.elapsed()));
         }
         let dirs = Vec::from_iter((0..self.count).map(|it| self.root.join(it.to_string())));
         dirs.iter().try_for_each(|dir| write(dir))?;

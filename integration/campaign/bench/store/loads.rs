@@ -15,7 +15,7 @@ use integration::wire::unique;
 use serde_json::Value;
 
 use super::clients::{Consumer, client, throughput};
-use super::{BARE, BEFORE, Contest, Entrant, KAFKA, Measures, PLAIN, RING, bare, small};
+use super::{BARE, BEFORE, Contest, Entrant, KAFKA, Measures, PLAIN, RING, bare, cores, small};
 use crate::bench::broker::kafka_script;
 use crate::bench::cold::{consume, read_cold};
 use crate::bench::produce::number;
@@ -86,6 +86,7 @@ pub(super) const ALL: &[Load] = &[
     load("wide-100", "100 partitions, 10 records a batch", WIDE, other),
     load("wide-1000", "1,000 partitions, 10 records a batch", WIDEST, small::many_partitions),
     load("new-10000", "10,000 new partitions", "", small::new_partitions),
+    load("cores", "three nodes, a record to each of 64 partitions", "", cores::compare),
     load("fetch-1m", "fetch from the page cache, 1 MiB", FETCH, other),
     load(
         "fetch-64k",
@@ -313,16 +314,12 @@ fn paced(contest: &mut Contest<'_>, load: &Load) -> Result<()> {
 
 fn lagging(contest: &mut Contest<'_>, load: &Load) -> Result<()> {
     contest.each("topic create lagging -p 6 --config file.delete.delay.ms=0")?;
-    contest.interleave(
-        load.name,
-        (&[BEFORE, RING], contest.options.rounds.div_ceil(3).max(2)),
-        |entrant| {
-            let entrant = entrant.context("no broker")?;
-            let consumer = eventually(|| Consumer::at_end(&entrant.bootstrap(), load.name, 6))?;
-            let produce = || load.run_on(entrant, LAG * 3 / 2, "");
-            Ok(vec![("rate", beside(produce, |is_done| consumer.lag(LAG, is_done))?.1)])
-        },
-    )?;
+    contest.interleave(load.name, (&[BEFORE, RING], contest.options.long_rounds()), |entrant| {
+        let entrant = entrant.context("no broker")?;
+        let consumer = eventually(|| Consumer::at_end(&entrant.bootstrap(), load.name, 6))?;
+        let produce = || load.run_on(entrant, LAG * 3 / 2, "");
+        Ok(vec![("rate", beside(produce, |is_done| consumer.lag(LAG, is_done))?.1)])
+    })?;
     load.end(contest)
 }
 

@@ -4,6 +4,7 @@
 mod bare;
 mod bare_small;
 mod clients;
+mod cores;
 mod fan_out;
 mod loads;
 mod page;
@@ -48,6 +49,16 @@ struct Entrant {
 impl Entrant {
     /// The number selects the entrant's ports and directory.
     fn start(options: &Options, number: u16, name: &'static str, nodes: usize) -> Result<Self> {
+        Self::start_with(options, number, name, nodes, &[])
+    }
+
+    fn start_with(
+        options: &Options,
+        number: u16,
+        name: &'static str,
+        nodes: usize,
+        settings: &[&str],
+    ) -> Result<Self> {
         let (port, scratch) =
             (options.port + 40 * number, options.scratch.join(number.to_string()));
         let own = Options { port, scratch, ..options.clone() };
@@ -64,7 +75,7 @@ impl Entrant {
         };
         let start = Instant::now();
         for broker in &mut brokers {
-            broker.set("kelda.admin.listener=");
+            ["kelda.admin.listener="].iter().chain(settings).for_each(|it| broker.set(it));
             broker.spawn()?;
         }
         brokers.iter_mut().try_for_each(|it| it.wait_until_it_answers(start).map(drop))?;
@@ -119,6 +130,13 @@ fn with_tls(mut broker: Broker, options: &Options, port: u16) -> Result<Broker> 
     broker.empty().map(|()| broker)
 }
 
+impl Options {
+    /// The rounds of a load whose windows take many seconds.
+    fn long_rounds(&self) -> usize {
+        self.rounds.div_ceil(3).max(2)
+    }
+}
+
 struct Contest<'a> {
     options: &'a Options,
     entrants: Vec<Entrant>,
@@ -160,7 +178,7 @@ impl Contest<'_> {
         mut window: impl FnMut(Option<Entrant>) -> Result<Measures>,
     ) -> Result<()> {
         let (options, order) = (self.options, [BEFORE, RING, BARE].map(|name| (name, name)));
-        let measured = take_turns(order.into(), options.rounds.div_ceil(3).max(2), |name| {
+        let measured = take_turns(order.into(), options.long_rounds(), |name| {
             let start = || Entrant::start(options, FRESH_NUMBER, name, 1);
             let measures = window((name != BARE).then(start).transpose()?);
             rustix::fs::sync();

@@ -11,7 +11,7 @@ use crate::bench::Options;
 /// The table replaces what stands between these lines of the page.
 const MARKS: [&str; 2] = ["<!-- results -->\n", "<!-- end of results -->\n"];
 /// Each measure's name, its label, and whether more is better.
-const MEASURES: [(&str, &str, bool); 16] = [
+const MEASURES: [(&str, &str, bool); 19] = [
     ("rate", "MB/s", true),
     ("cpu", "MB per CPU-second", true),
     ("memory", "resident MB", false),
@@ -22,6 +22,9 @@ const MEASURES: [(&str, &str, bool); 16] = [
     ("p99", "p99 ms", false),
     ("quiet-p99", "p99 ms before the burst", false),
     ("slowdown", "p99 after to p99 before", false),
+    ("cpu-1", "CPU ms for a request, 1 core", false),
+    ("cpu-100", "CPU ms for a request, 100 cores", false),
+    ("growth", "100 cores to 1", false),
     ("first-write", "s for the first write", false),
     ("shutdown", "s from SIGTERM to the exit", false),
     ("publish-p50", "publish p50 ms", false),
@@ -29,6 +32,8 @@ const MEASURES: [(&str, &str, bool); 16] = [
     ("delivery-p50", "end-to-end p50 ms", false),
     ("delivery-p99", "end-to-end p99 ms", false),
 ];
+/// Measures that are ratios themselves, and so have an interval of their own.
+const RATIOS: [&str; 2] = ["slowdown", "growth"];
 /// Student's t for a two-sided 95% interval, from one degree of freedom on.
 const T_95: [f64; 12] = [12.71, 4.30, 3.18, 2.78, 2.57, 2.45, 2.36, 2.31, 2.26, 2.23, 2.20, 2.18];
 
@@ -72,7 +77,13 @@ fn rows(results: &Results, load: &loads::Load) -> Result<String> {
             .into_iter()
             .chain([cell(PLAIN, RING, PLAIN)]);
         let cells: Vec<_> = cells.map(Option::unwrap_or_default).collect();
-        let own = row.get(RING).map(|it| median(it)).unwrap_or_default();
+        let own = row.get(RING).map_or_else(String::new, |values| {
+            if !RATIOS.contains(&measure) || values.len() < 2 {
+                return median(values);
+            }
+            let [mean, low, high] = ratio(values, &vec![1.0; values.len()]);
+            format!("{mean:.2} ({low:.2}–{high:.2})")
+        });
         writeln!(
             text,
             "| {} | {label} | {own} | {} |",

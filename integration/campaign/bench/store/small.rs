@@ -135,21 +135,26 @@ pub(super) fn after_burst(contest: &mut Contest<'_>, load: &Load) -> Result<()> 
     })
 }
 
-/// Sends one record to each partition, in one request.
-fn write_to_all(entrant: &Entrant, topic: &str) -> Result<()> {
+/// A request with one record for each partition.
+pub(super) fn to_each_partition(topic: &str, partitions: u32) -> Result<ProduceRequest> {
     let records = Some(Batch::of(vec![Record::value("x").at(now_ms())]).bytes().into());
     let part =
         |index| PartitionProduceData::default().with_index(index).with_records(records.clone());
-    let parts = (0..NEW_PARTITIONS.cast_signed()).map(part).collect();
+    let parts = (0..partitions.cast_signed()).map(part).collect();
     let topic = TopicProduceData::default().with_name(topic_name(topic)).with_partition_data(parts);
-    let request = ProduceRequest::default()
-        .with_acks(-1)
-        .with_timeout_ms(TIMEOUT.as_millis().try_into()?)
-        .with_topic_data(vec![topic]);
-    let mut client = Client::connect(&entrant.bootstrap())?.with_patience(TIMEOUT)?;
-    let response = client.try_call(9, &request)?;
+    let request = ProduceRequest::default().with_acks(-1).with_topic_data(vec![topic]);
+    Ok(request.with_timeout_ms(TIMEOUT.as_millis().try_into()?))
+}
+
+pub(super) fn send(client: &mut Client, request: &ProduceRequest) -> Result<()> {
+    let response = client.try_call(9, request)?;
     let mut parts = response.responses.into_iter().flat_map(|it| it.partition_responses);
     parts.try_for_each(|part| success("Produce", part.error_code))
+}
+
+fn write_to_all(entrant: &Entrant, topic: &str) -> Result<()> {
+    let request = to_each_partition(topic, NEW_PARTITIONS)?;
+    send(&mut Client::connect(&entrant.bootstrap())?.with_patience(TIMEOUT)?, &request)
 }
 
 fn seconds(step: impl FnOnce() -> Result<()>) -> Result<f64> {
