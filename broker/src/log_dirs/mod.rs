@@ -325,24 +325,31 @@ impl Directories {
         request: &OpenLog,
         is_tiered: bool,
     ) -> Result<(DirectoryId, Log), OpenError> {
-        let directory = self.choose(request)?;
+        let directory = match self.locate(request)? {
+            Some(directory) => {
+                directory.partitions.fetch_add(1, Ordering::Relaxed);
+                directory
+            }
+            None => self.add_to_emptiest().ok_or(OpenError::AllOffline)?,
+        };
         let partition =
             TopicPartition { topic: Arc::clone(&request.topic), partition: request.index };
-        let id = directory.id();
-        directory
-            .finish_deletions()
-            .map_err(|error| OpenError::Log { directory: id, error: error.into() })?;
+        let (id, config) = (directory.id(), request.config.clone());
         let open = if is_tiered { LogDir::open_tiered_log } else { LogDir::open_log };
-        let (log, report) = open(
-            &directory.log_dir,
-            &partition,
-            request.topic_id,
-            request.config.clone(),
-            Uuid::new_v4(),
-            request.now,
-        )
-        .map_err(|error| OpenError::Log { directory: id, error })?;
-        directory.partitions.fetch_add(1, Ordering::Relaxed);
+        let opened = directory.finish_deletions().map_err(Into::into).and_then(|()| {
+            open(
+                &directory.log_dir,
+                &partition,
+                request.topic_id,
+                config,
+                Uuid::new_v4(),
+                request.now,
+            )
+        });
+        let (log, report) = opened.map_err(|error| {
+            directory.partitions.fetch_sub(1, Ordering::Relaxed);
+            OpenError::Log { directory: id, error }
+        })?;
         if report.scanned && (report.cut_bytes > 0 || report.scanned_bytes > 0) {
             tracing::info!(
                 %partition, scanned_bytes = report.scanned_bytes, cut_bytes = report.cut_bytes,
@@ -352,20 +359,21 @@ impl Directories {
         Ok((id, log))
     }
 
-    fn choose(&self, request: &OpenLog) -> Result<&Directory, OpenError> {
+    /// The directory of a log, or `None` for a new log that may go anywhere.
+    fn locate(&self, request: &OpenLog) -> Result<Option<&Directory>, OpenError> {
         let online = |directory: &&Directory| !directory.is_offline();
         if let Some(id) = request.assigned {
             let assigned = self.get(id).filter(online).ok_or(OpenError::NoDirectory(id))?;
             if self.list.len() == 1 {
-                return Ok(assigned);
+                return Ok(Some(assigned));
             }
             let partition =
                 TopicPartition { topic: Arc::clone(&request.topic), partition: request.index };
             if assigned.log_dir.holds(&partition, request.topic_id) {
-                return Ok(assigned);
+                return Ok(Some(assigned));
             }
             // Somebody has moved it by hand, or the controller's word on a move did not come.
-            return Ok(self.holder(&partition, request.topic_id).unwrap_or(assigned));
+            return Ok(self.holder(&partition, request.topic_id).or(Some(assigned)));
         }
         let name = TopicPartition { topic: Arc::clone(&request.topic), partition: request.index };
         let found = self.found_as(&name).find(|(_, found)| {
@@ -373,14 +381,24 @@ impl Directories {
                 // Another topic had the name before.
                 && found.topic_id.is_none_or(|id| id == request.topic_id)
         });
-        if let Some((id, _)) = found {
-            return self.get(*id).filter(online).ok_or(OpenError::NoDirectory(*id));
+        found
+            .map(|(id, _)| self.get(*id).filter(online).ok_or(OpenError::NoDirectory(*id)))
+            .transpose()
+    }
+
+    /// Chooses the directory of a new log and counts the log in one step, because several threads
+    /// open logs at the same time.
+    fn add_to_emptiest(&self) -> Option<&Directory> {
+        loop {
+            let online = self.list.iter().filter(|it| !it.is_offline());
+            let counts = online.map(|it| (it, it.partitions.load(Ordering::Relaxed)));
+            let (directory, count) = counts.min_by_key(|(it, count)| (it.is_cordoned(), *count))?;
+            let add = |current| (current == count).then_some(count + 1);
+            if directory.partitions.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
+            {
+                return Some(directory);
+            }
         }
-        self.list
-            .iter()
-            .filter(online)
-            .min_by_key(|it| (it.is_cordoned(), it.partitions.load(Ordering::Relaxed)))
-            .ok_or(OpenError::AllOffline)
     }
 
     /// The directories of this name that were there at the start.
@@ -719,28 +737,52 @@ mod tests {
         }
     }
 
-    #[test]
-    fn a_partition_that_was_moved_by_hand_is_opened_where_it_is() {
-        let disk = SimDisk::new(1);
+    fn two_directories(disk: &SimDisk) -> (Directories, [DirectoryId; 2]) {
         let config = BootstrapConfig {
             log_dirs: ["/d1", "/d2"].map(PathBuf::from).to_vec(),
             ..bootstrap_config(&BrokerConfig::default())
         };
-        let identity = prepare(&config, &disk).expect("formatted");
-        let [first, second] = [0, 1].map(|at| identity.directories[at].1);
+        let identity = prepare(&config, disk).expect("formatted");
         let fs: Arc<dyn FileSystem> = Arc::new(disk.clone());
         let directories = Directories::open(&fs, &identity).expect("opened");
+        (directories, [0, 1].map(|at| identity.directories[at].1))
+    }
+
+    fn open(directories: &Directories, index: i32, assigned: Option<DirectoryId>) -> DirectoryId {
         let request = OpenLog {
             topic: "t".into(),
             topic_id: TopicId(Uuid::from_u128(7)),
-            index: PartitionIndex(0),
-            assigned: Some(first),
+            index: PartitionIndex(index),
+            assigned,
             config: LogConfig::default(),
             now: Timestamp(0),
         };
-        let open = || directories.open_partition(&request).expect("a log").0;
-        assert_eq!(open(), first);
+        directories.open_partition(&request).expect("a log").0
+    }
+
+    #[test]
+    fn a_partition_that_was_moved_by_hand_is_opened_where_it_is() {
+        let disk = SimDisk::new(1);
+        let (directories, [first, second]) = two_directories(&disk);
+        assert_eq!(open(&directories, 0, Some(first)), first);
         disk.rename(Path::new("/d1/t-0"), Path::new("/d2/t-0")).expect("moved");
-        assert_eq!(open(), second);
+        assert_eq!(open(&directories, 0, Some(first)), second);
+    }
+
+    #[test]
+    fn new_partitions_that_open_at_the_same_time_go_to_different_directories() {
+        let ((directories, _), start) =
+            (two_directories(&SimDisk::new(1)), std::sync::Barrier::new(2));
+        let every_other = |first| {
+            let open_together = |index| {
+                start.wait();
+                open(&directories, index, None)
+            };
+            Vec::from_iter((first..100).step_by(2).map(open_together))
+        };
+        std::thread::scope(|scope| {
+            let (odd, even) = (scope.spawn(|| every_other(1)), every_other(0));
+            assert!(odd.join().expect("opened").iter().zip(&even).all(|(odd, even)| odd != even));
+        });
     }
 }

@@ -175,6 +175,7 @@ fn a_follower_that_cannot_store_a_trim_keeps_replicating_its_other_directory() -
     router.create("t", &[&[1, 3], &[1, 3]], &[("min.insync.replicas", "2")])?;
     (0..2).try_for_each(|index| write(&router, "t", index, "before", 3).map(drop))?;
     let trimmed = i32::from(full.join("t-1").exists());
+    assert!(full.join(format!("t-{trimmed}")).exists());
     assert!(healthy.join(format!("t-{}", 1 - trimmed)).exists());
     until("no space", || {
         disk.fill();
