@@ -618,7 +618,10 @@ impl Connection {
             self.complete(core, place, write);
         } else if self.fill(place, write) {
             self.pump(core.now());
-            self.check_unsent(core);
+            // The turn checks the memory, once this request has released its estimate of the response.
+            if self.sending.borrow().blocked && !self.queued.replace(true) {
+                core.turn.send_on(Rc::clone(self));
+            }
         }
     }
 

@@ -9,7 +9,12 @@ use integration::scrape::Scrape;
 use integration::wire::batch::Batch;
 use integration::wire::requests::{fetch_request, produce_request, topic_name};
 use integration::wire::{Client, create_topic, create_topic_with, unique};
-use kafka_protocol::messages::{ApiVersionsRequest, DeleteTopicsRequest, ProduceRequest};
+use kafka_protocol::messages::create_topics_request::CreatableTopic;
+use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
+use kafka_protocol::messages::{
+    ApiVersionsRequest, CreateTopicsRequest, DeleteTopicsRequest, DescribeConfigsRequest,
+    ProduceRequest,
+};
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 
 const LIMIT: Duration = Duration::from_secs(30);
@@ -197,6 +202,35 @@ fn limits_that_cannot_work_are_logged_at_startup() {
         broker.start_again();
         assert_eq!(warnings.map(|it| broker.has_logged(it)), expected, "{}", broker.log());
     }
+}
+
+#[test]
+fn the_only_client_gets_responses_that_take_much_of_the_memory_budget() {
+    if Kind::selected() == Kind::Kafka {
+        return skip("does not apply to Apache Kafka");
+    }
+    let broker = Broker::start(&[("kelda.cores", "1"), ("kelda.memory.bytes", "33554432")]);
+    let names = Vec::from_iter((0..1600).map(|number| topic_name(&format!("t{number}"))));
+    for names in names.chunks(200) {
+        let topic = CreatableTopic::default().with_num_partitions(1).with_replication_factor(1);
+        let topics = names.iter().map(|name| topic.clone().with_name(name.clone())).collect();
+        let request = CreateTopicsRequest::default().with_topics(topics).with_timeout_ms(30_000);
+        assert!(broker.connect().call(4, &request).topics.iter().all(|it| it.error_code == 0));
+    }
+    let resource =
+        DescribeConfigsResource::default().with_resource_type(2).with_configuration_keys(None);
+    let resources = names.iter().map(|name| resource.clone().with_resource_name(name.0.clone()));
+    let request = DescribeConfigsRequest::default()
+        .with_resources(resources.collect())
+        .with_include_synonyms(true)
+        .with_include_documentation(true);
+    let describe = || {
+        let results = broker.connect().call(3, &request).results;
+        results.iter().filter(|it| it.error_code == 0).count()
+    };
+    // The first response teaches the broker to reserve that much for the next ones.
+    wait_for(LIMIT, || (describe() == names.len()).then_some(())).expect("all topics exist");
+    assert_eq!([describe(), describe()], [names.len(); 2]);
 }
 
 #[test]
