@@ -347,7 +347,7 @@ impl Directories {
             )
         });
         let (log, report) = opened.map_err(|error| {
-            directory.partitions.fetch_sub(1, Ordering::Relaxed);
+            self.closed(id);
             OpenError::Log { directory: id, error }
         })?;
         if report.scanned && (report.cut_bytes > 0 || report.scanned_bytes > 0) {
