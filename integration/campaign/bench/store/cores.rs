@@ -3,8 +3,8 @@
 use std::thread;
 use std::time::Instant;
 
-use anyhow::Result;
-use integration::harness::eventually;
+use anyhow::{Result, ensure};
+use integration::harness::{eventually, retry_write};
 use integration::wire::Client;
 use integration::wire::router::Router;
 
@@ -30,10 +30,14 @@ fn request_cpu_ms(options: &Options, name: &'static str, cores: u16) -> Result<f
     let setting = format!("kelda.cores={cores}");
     let entrant = Entrant::start_with(options, FRESH_NUMBER, name, 3, &[&setting])?;
     let router = Router::new(vec![entrant.bootstrap()]);
-    eventually(|| router.create(TOPIC, &[&[1, 2, 3][..]; PARTITIONS], &[]))?;
+    eventually(|| {
+        ensure!(router.any()?.try_metadata(12, &[])?.brokers.len() == 3, "a broker is fenced");
+        Ok(())
+    })?;
+    router.create(TOPIC, &[&[1, 2, 3][..]; PARTITIONS], &[])?;
     let (mut client, request) =
         (Client::connect(&entrant.bootstrap())?, to_each_partition(TOPIC, PARTITIONS.try_into()?)?);
-    eventually(|| send(&mut client, &request))?;
+    retry_write(|| send(&mut client, &request))?;
     // The CPU seconds and the repetitions of `step` in each second.
     let rates = |step: &mut dyn FnMut() -> Result<()>| {
         let cpu = || entrant.brokers.iter().map(|it| it.cpu_seconds()).sum::<Result<f64>>();
