@@ -32,7 +32,8 @@ done
 number=0
 for load in 'produce -a all -r 1 -p 1 -n 1 -i 1' 'commits -g 1 -n 1 -i 1' \
   'produce -a all -r 150 -p 6' 'fetch --partition-max-bytes 4096 --preload-mb 16 -n 1'; do
-  read -ra bench <<< "bench $load --topic hot-$((++number)) -w 0 --quiet"
+  number=$((number + 1))
+  read -ra bench <<< "bench $load --topic hot-$number -w 0 --quiet"
   "$kelda" "${bench[@]}" -d 1 > /dev/null
   perf record -q -N -F 15000 -o "$work/perf.data" -p "$broker" -- "$kelda" "${bench[@]}" -d 8 > /dev/null
   perf report -i "$work/perf.data" --no-demangle --no-children -n --sort symbol --comms core-0 \
