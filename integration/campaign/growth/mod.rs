@@ -13,9 +13,9 @@ mod meter;
 mod operations;
 mod options;
 mod page;
-mod partitions;
+pub(crate) mod partitions;
 mod results;
-mod rig;
+pub(crate) mod rig;
 mod sampler;
 mod targets;
 

@@ -49,10 +49,15 @@ pub(crate) fn configure(nodes: usize, settings: &[&[(&str, &str)]]) -> Cluster {
 
 /// A router, once all nodes are unfenced.
 pub(crate) fn router(nodes: &[Broker]) -> Result<Router> {
-    let router = Router::new(nodes.iter().map(Broker::address).collect()).with_timeout(LIMIT);
+    unfenced(nodes.iter().map(Broker::address).collect(), nodes.len())
+}
+
+/// A router, once this many brokers are unfenced.
+pub(crate) fn unfenced(bootstrap: Vec<String>, count: usize) -> Result<Router> {
+    let router = Router::new(bootstrap).with_timeout(LIMIT);
     retry(|| {
         let brokers = router.any()?.try_metadata(12, &[])?.brokers.len();
-        ensure!(brokers == nodes.len(), "only {brokers} brokers are unfenced");
+        ensure!(brokers == count, "only {brokers} brokers are unfenced");
         Ok(())
     })?;
     Ok(router)

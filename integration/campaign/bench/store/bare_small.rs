@@ -28,7 +28,7 @@ const DIRECT_BYTES: usize = 256 << 10;
 const DIRECT_FILE_BYTES: u64 = 256 << 20;
 /// The write buffers of all partitions together.
 const BUFFER_BYTES: usize = 64 << 20;
-const SYNC_INTERVAL: Duration = Duration::from_millis(20);
+const SYNC_INTERVAL: Duration = Duration::from_micros(500);
 const FRAME: Ticket = Ticket(u64::MAX);
 
 /// The requests of a load.
@@ -249,7 +249,7 @@ impl Directories {
     }
 
     /// Appends for `time` at about Kelda's rate, and leaves as many dirty pages as the journal's
-    /// backlog does. Returns the thread that syncs those files for the same time, at its pace.
+    /// backlog does. Returns the thread that syncs those files, at about the journal's pace.
     pub(super) fn burst(&self, time: Duration) -> Result<thread::JoinHandle<io::Result<()>>> {
         let (start, bytes) = (Instant::now(), vec![0x5a; 128 << 10]);
         let write =

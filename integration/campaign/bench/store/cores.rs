@@ -3,15 +3,15 @@
 use std::thread;
 use std::time::Instant;
 
-use anyhow::{Result, ensure};
-use integration::harness::{eventually, retry_write};
+use anyhow::Result;
+use integration::harness::retry_write;
 use integration::wire::Client;
-use integration::wire::router::Router;
 
 use super::loads::{Load, WINDOW};
 use super::small::{send, to_each_partition};
 use super::{BEFORE, Contest, Entrant, FRESH_NUMBER, RING, take_turns};
 use crate::bench::Options;
+use crate::growth::rig::unfenced;
 
 const PARTITIONS: usize = 64;
 const TOPIC: &str = "cores";
@@ -29,11 +29,7 @@ pub(super) fn compare(contest: &mut Contest<'_>, load: &Load) -> Result<()> {
 fn request_cpu_ms(options: &Options, name: &'static str, cores: u16) -> Result<f64> {
     let setting = format!("kelda.cores={cores}");
     let entrant = Entrant::start_with(options, FRESH_NUMBER, name, 3, &[&setting])?;
-    let router = Router::new(vec![entrant.bootstrap()]);
-    eventually(|| {
-        ensure!(router.any()?.try_metadata(12, &[])?.brokers.len() == 3, "a broker is fenced");
-        Ok(())
-    })?;
+    let router = unfenced(vec![entrant.bootstrap()], entrant.brokers.len())?;
     router.create(TOPIC, &[&[1, 2, 3][..]; PARTITIONS], &[])?;
     let (mut client, request) =
         (Client::connect(&entrant.bootstrap())?, to_each_partition(TOPIC, PARTITIONS.try_into()?)?);

@@ -7,10 +7,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use integration::wire::Client;
 use integration::wire::batch::{Batch, Record, now_ms};
-use integration::wire::requests::{fetch_request, topic_name};
+use integration::wire::requests::fetch_request;
 use integration::wire::router::success;
 use kafka_protocol::messages::ProduceRequest;
-use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use protocol_compat::batch::BatchIter;
 use protocol_compat::compression::Codec;
 
@@ -19,6 +18,7 @@ use super::clients::throughput;
 use super::loads::{Load, WIDEST, WINDOW};
 use super::{BARE, BEFORE, Contest, Entrant, KAFKA, Measures, RING, bare, bare_small, fan_out};
 use crate::bench::produce::{creation_commands, number};
+use crate::growth::partitions::produce;
 
 const BURST: Duration = Duration::from_secs(10);
 /// Time for the deferred work of earlier writes to end.
@@ -137,12 +137,9 @@ pub(super) fn after_burst(contest: &mut Contest<'_>, load: &Load) -> Result<()> 
 
 /// A request with one record for each partition.
 pub(super) fn to_each_partition(topic: &str, partitions: u32) -> Result<ProduceRequest> {
-    let records = Some(Batch::of(vec![Record::value("x").at(now_ms())]).bytes().into());
-    let part =
-        |index| PartitionProduceData::default().with_index(index).with_records(records.clone());
-    let parts = (0..partitions.cast_signed()).map(part).collect();
-    let topic = TopicProduceData::default().with_name(topic_name(topic)).with_partition_data(parts);
-    let request = ProduceRequest::default().with_acks(-1).with_topic_data(vec![topic]);
+    let partitions = [(topic.to_owned(), (0..partitions.cast_signed()).collect())].into();
+    let request =
+        produce(&partitions, -1, Batch::of(vec![Record::value("x").at(now_ms())]).bytes());
     Ok(request.with_timeout_ms(TIMEOUT.as_millis().try_into()?))
 }
 
