@@ -4,6 +4,8 @@
 //! answered later, from the owner of its partitions, while the next requests are read. Sending is the turn's: answers of
 //! one turn leave in one system call. A task of its own waits where the socket is full.
 
+mod sending;
+
 use std::cell::{Cell, OnceCell, RefCell};
 use std::net::SocketAddr;
 use std::rc::{Rc, Weak};
@@ -25,14 +27,13 @@ use super::pending_produce::PendingProduce;
 use super::principal::Principal;
 use super::replies::{PlaceId, Replies};
 use super::software::Software;
-use super::tls::STEP_BYTES;
 use super::transport::{QueueWriter, Reader};
 use crate::core::Core;
 use crate::quota::ClientLimits;
 use crate::runtime::budget::Owner;
 use crate::runtime::clock::monotonic;
 use crate::runtime::host::{self, OwnedWriteHalf, TcpStream};
-use crate::runtime::out_queue::{OutQueue, Sent};
+use crate::runtime::out_queue::OutQueue;
 
 /// Bytes that may wait to be sent before the next request is looked at.
 const OUT_BYTES_MAX: usize = 4 << 20;
@@ -486,50 +487,6 @@ impl Connection {
         self.kind.get() == PeerKind::Broker
     }
 
-    fn charge_unsent(&self, sending: &Sending) {
-        let is_encrypted = sending.blocked && self.writer.has_tls();
-        let encrypted = if is_encrypted { sending.encrypted_bytes } else { 0 };
-        let bytes = sending.out.memory_bytes() + sending.replies.ready_bytes() + encrypted;
-        self.memory.set_unsent(bytes, self.is_broker());
-    }
-
-    /// Sends with `send`, which returns whether the socket is full, and settles the memory.
-    fn send_with(
-        &self,
-        now: Instant,
-        send: impl FnOnce(&mut OutQueue) -> std::io::Result<bool>,
-    ) -> std::io::Result<bool> {
-        let mut sending = self.sending.borrow_mut();
-        sending.out.set_frugal(self.memory.is_response_memory_low());
-        sending.encrypted_bytes = sending.out.step_bytes(STEP_BYTES).min(sending.out.len());
-        let before = sending.out.len();
-        sending.blocked = send(&mut sending.out)?;
-        self.memory.sent(before.saturating_sub(sending.out.len()), sending.blocked, now);
-        self.charge_unsent(&sending);
-        self.last_active.set(now);
-        self.room.notify_waiters();
-        Ok(sending.blocked)
-    }
-
-    /// Sends to a full socket. The kernel reports it as writable only once a third of its buffer
-    /// is free, so a slow reader would look silent until then.
-    pub(super) fn probe(&self, now: Instant) {
-        let mut sending = self.sending.borrow_mut();
-        let before = sending.out.len();
-        if self.writer.send(&mut sending.out).is_err() {
-            drop(sending);
-            self.shut();
-        } else if sending.out.len() < before {
-            self.memory.sent(before - sending.out.len(), true, now);
-            self.charge_unsent(&sending);
-            self.last_active.set(now);
-        }
-    }
-
-    pub(super) fn holds_file(&self) -> bool {
-        self.sending.borrow().out.holds_file()
-    }
-
     pub(super) fn each_produce(&self, visit: impl FnMut(&Rc<PendingProduce>)) {
         self.sending.borrow().replies.pending_produces().for_each(visit);
     }
@@ -598,87 +555,6 @@ impl Connection {
         self.sending.borrow_mut().replies.reserve_produce(pending);
     }
 
-    /// Gives the answer of a place; it is sent at the end of the turn, when those before it are there.
-    pub fn complete(
-        self: &Rc<Self>,
-        core: &Core,
-        place: PlaceId,
-        write: impl FnOnce(&mut OutQueue),
-    ) {
-        if self.fill(place, write) && !self.queued.replace(true) {
-            core.turn.send_on(Rc::clone(self));
-        }
-    }
-
-    /// Responds to the request that is being handled. The response waits for the turn only if one
-    /// is due anyway, or if the response to a further request may share its system call.
-    pub(crate) fn respond(self: &Rc<Self>, core: &Core, frame: Bytes) {
-        let (place, write) = (self.reserve(), |out: &mut OutQueue| out.push_bytes(frame));
-        if core.turn.is_wanted() || self.has_more.get() {
-            self.complete(core, place, write);
-        } else if self.fill(place, write) {
-            self.pump(core.now());
-            // The turn checks the memory, once this request has released its estimate of the response.
-            if self.sending.borrow().blocked && !self.queued.replace(true) {
-                core.turn.send_on(Rc::clone(self));
-            }
-        }
-    }
-
-    /// Stores the response of a place. Returns whether any bytes are ready to be sent.
-    fn fill(&self, place: PlaceId, write: impl FnOnce(&mut OutQueue)) -> bool {
-        let mut sending = self.sending.borrow_mut();
-        if sending.closed {
-            return false;
-        }
-        let Sending { replies, out, .. } = &mut *sending;
-        replies.complete(place, out, write);
-        self.charge_unsent(&sending);
-        !sending.out.is_empty()
-    }
-
-    /// Sends the responses that are ready.
-    pub fn pump(self: &Rc<Self>, now: Instant) {
-        self.queued.set(false);
-        if self.sending.borrow().blocked || self.is_closed() {
-            return;
-        }
-        match self.send_with(now, |out| Ok(self.writer.send(out)? == Sent::Full)) {
-            Ok(false) => {}
-            Ok(true) => {
-                let this = Rc::clone(self);
-                tokio::task::spawn_local(async move { this.send_when_writable().await });
-            }
-            Err(error) => {
-                tracing::debug!(peer = %self.peer.address, %error, "failed to send response");
-                self.shut();
-            }
-        }
-    }
-
-    /// Closes the connection if its socket is full and its responses cannot be kept.
-    pub(crate) fn check_unsent(&self, core: &Core) {
-        if self.sending.borrow().blocked && self.memory.is_overflowing() {
-            self.evict(core, Eviction::UnreadResponse);
-        }
-    }
-
-    async fn send_when_writable(self: Rc<Self>) {
-        let resume = |out: &mut OutQueue| match self.writer.resume(out) {
-            Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => Ok(true),
-            result => result.map(|()| false),
-        };
-        while !self.is_closed() {
-            // A connection that is shut is writable, too.
-            let ready = self.writer.writable().await;
-            match ready.and_then(|()| self.send_with(monotonic(), resume)) {
-                Ok(true) => {}
-                Ok(false) => return,
-                Err(_) => return self.shut(),
-            }
-        }
-    }
-
     /// How long the peer took from the Produce request before to this one. Nothing where it had more to send as soon as that was answered.
     #[must_use]
     pub fn pace(&self, now: Instant) -> Duration {
@@ -700,14 +576,6 @@ impl Connection {
     #[must_use]
     pub fn waits_for_one(&self) -> bool {
         !self.has_more.get() && self.sending.borrow().replies.len() <= 1
-    }
-
-    /// Sends what is ready before the socket is closed, such as the error answer to the last request.
-    fn flush_last(&self) {
-        let mut sending = self.sending.borrow_mut();
-        if !sending.blocked && !sending.closed {
-            let _ = self.writer.send(&mut sending.out);
-        }
     }
 
     /// Asks the connection's task to end before the next request.

@@ -264,7 +264,9 @@ impl ConnectionMemory {
     /// response is not always known in advance, so this is what bounds them in the end.
     pub(super) fn is_overflowing(&self) -> bool {
         self.unsent.borrow().as_ref().is_some_and(|own| {
-            let others = || self.budget().used(Kind::Response).saturating_sub(own.bytes());
+            let estimate = self.request.borrow().response.as_ref().map_or(0, LocalCharge::bytes);
+            let others =
+                || self.budget().used(Kind::Response).saturating_sub(own.bytes() + estimate);
             own.kind() == Kind::Response
                 && own.bytes() > SMALL_BYTES
                 && !self.is_prompt_reader()
