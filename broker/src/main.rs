@@ -4,7 +4,7 @@ mod memory;
 
 /// musl's own allocator costs a multiple, and the system's keeps more of what it once had.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: memory::Allocator = memory::Allocator;
 
 fn main() -> std::process::ExitCode {
     if let Some(file) = kelda_sasl::kerberos_config() {

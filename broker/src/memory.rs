@@ -1,8 +1,53 @@
 //! The process's memory.
 #![allow(
     unsafe_code,
-    reason = "prctl has no safe door, and it has to be called before the allocator starts"
+    reason = "an allocator has no safe interface, and prctl must be called before it starts"
 )]
+
+use std::alloc::{GlobalAlloc, Layout};
+
+use mimalloc::MiMalloc;
+
+// SAFETY: mimalloc is linked as the global allocator. It declares these functions with these
+// signatures, and any thread may call them.
+unsafe extern "C" {
+    safe fn mi_malloc(size: usize) -> *mut u8;
+    safe fn mi_collect(force: bool);
+}
+
+/// mimalloc. Its crate sends every allocation through the slower path for large alignments.
+pub(crate) struct Allocator;
+
+// SAFETY: all blocks are mimalloc's, which aligns each at least as a pointer. It frees and resizes a
+// block whichever of its functions has allocated it.
+unsafe impl GlobalAlloc for Allocator {
+    #[inline]
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        if layout.align() <= align_of::<usize>() {
+            return mi_malloc(layout.size());
+        }
+        // SAFETY: here and below, the caller upholds the same contract.
+        unsafe { MiMalloc.alloc(layout) }
+    }
+
+    #[inline]
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        // SAFETY: see `alloc`.
+        unsafe { MiMalloc.alloc_zeroed(layout) }
+    }
+
+    #[inline]
+    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        // SAFETY: see `alloc`.
+        unsafe { MiMalloc.dealloc(block, layout) }
+    }
+
+    #[inline]
+    unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        // SAFETY: see `alloc`.
+        unsafe { MiMalloc.realloc(block, layout, size) }
+    }
+}
 
 /// The C library runs it before every other code of the program: the allocator takes its arena before `main`.
 #[used]
@@ -23,10 +68,5 @@ extern "C" fn without_huge_pages() {
 
 /// Returns the allocator's free memory to the operating system.
 pub(crate) fn purge() {
-    // SAFETY: mimalloc is linked as the global allocator. It declares this function with this
-    // signature, and any thread may call it.
-    unsafe extern "C" {
-        safe fn mi_collect(force: bool);
-    }
     mi_collect(true);
 }
