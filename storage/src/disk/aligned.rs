@@ -58,11 +58,10 @@ impl Buffer {
 
     /// Zeroes a range, beyond whose start nothing may be stored yet.
     pub(crate) fn zero(&mut self, range: Range<usize>) {
-        if let Memory::Heap(memory) = &mut self.memory {
-            memory.truncate(aligned_start(memory) + range.start);
-            self.prefix(range.end);
-        } else {
-            self.prefix(range.end)[range].fill(0);
+        let is_reused = matches!(self.memory, Memory::Huge(_));
+        let bytes = self.prefix(range.end);
+        if is_reused {
+            bytes[range].fill(0);
         }
     }
 

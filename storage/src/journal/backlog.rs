@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
+use super::drain::Drain;
 use crate::log::Pin;
 
 /// A sync should cover about this much of a segment, to amortise its fixed cost.
@@ -46,6 +47,16 @@ impl Pacer {
     }
 }
 
+/// What the journal's writers are doing.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Activity {
+    /// A frame is queued or in flight.
+    Writing,
+    BetweenFrames,
+    /// The last tick had no frame.
+    Idle,
+}
+
 #[derive(Debug)]
 struct Pinned {
     is_released: Arc<AtomicBool>,
@@ -72,6 +83,7 @@ pub(super) struct Backlog<O> {
     /// The next sync is urgent once the journal has consumed this much.
     urgent_bytes: u64,
     pacer: Pacer,
+    drain: Drain,
 }
 
 impl<O> Default for Backlog<O> {
@@ -84,6 +96,7 @@ impl<O> Default for Backlog<O> {
             forced_syncs: None,
             urgent_bytes: 0,
             pacer: Pacer::default(),
+            drain: Drain::default(),
         }
     }
 }
@@ -115,7 +128,12 @@ impl<O> Backlog<O> {
     /// The next log that should sync its segment. Syncs delay frames, so they run one at a time
     /// until they fall behind. New frames make twice as many syncs urgent as they need themselves.
     /// The others are paced, unless the journal is nearly full.
-    pub(super) fn next(&mut self, consumed_bytes: u64, capacity: u64, is_idle: bool) -> Option<O> {
+    pub(super) fn next(
+        &mut self,
+        consumed_bytes: u64,
+        capacity: u64,
+        activity: Activity,
+    ) -> Option<O> {
         let (oldest, _) = self.waiting.front()?;
         let (logs, lag) = (self.len().max(1) as u64, consumed_bytes - oldest.consumed_bytes);
         let target = (logs * BYTES_PER_SYNC).max(LAG_BYTES_MIN).min(capacity / 2).max(1);
@@ -125,14 +143,20 @@ impl<O> Backlog<O> {
         }
         let is_urgent = consumed_bytes >= self.urgent_bytes || lag >= capacity / 4 * 3;
         let is_old = excess.is_some() || self.ticks - oldest.tick >= AGE_TICKS_MAX;
+        let is_unhindered = match activity {
+            Activity::Writing => false,
+            Activity::BetweenFrames => self.drain.is_due(oldest.consumed_bytes),
+            Activity::Idle => true,
+        };
         let allowed = match excess.filter(|_| is_urgent) {
             Some(excess) => (1 + SYNCS_MAX * excess / target).min(SYNCS_MAX),
-            None => u64::from(is_idle || (is_old && self.pacer.is_due())),
+            None => u64::from(is_unhindered || (is_old && self.pacer.is_due())),
         };
         let is_due = (self.syncing.len() as u64) < self.forced_syncs.unwrap_or(allowed);
         let (pinned, owner) = self.waiting.pop_front_if(|_| is_due)?;
         self.syncing.push(pinned);
         self.pacer.sync_started();
+        self.drain.sync_started();
         // A slow disk saves up for one round of concurrent syncs, and a paced sync leaves no debt.
         let step = target / logs / 2;
         let least = consumed_bytes.saturating_sub(SYNCS_MAX * step);
@@ -142,6 +166,13 @@ impl<O> Backlog<O> {
 
     pub(super) fn note_durable_frame(&mut self) {
         self.pacer.frames += 1;
+        self.drain.note_durable_frame();
+    }
+
+    /// Returns whether a burst has left logs to sync.
+    pub(super) fn step(&mut self, consumed_bytes: u64, capacity: u64) -> bool {
+        self.drain.step(consumed_bytes, capacity);
+        self.waiting.front().is_some_and(|(oldest, _)| self.drain.is_due(oldest.consumed_bytes))
     }
 
     /// Makes all logs sync as soon as possible, or none, until the next tick.
@@ -170,13 +201,16 @@ mod tests {
         pins: std::collections::BTreeMap<u64, Pin>,
         consumed_bytes: u64,
         writes: u64,
+        /// Whether the disk is ever free between two frames.
+        has_gaps: bool,
+        gap_syncs_max: u64,
     }
 
     impl Load {
         /// A tick in which each frame has batches of ten of these logs. Returns its syncs.
         fn tick(&mut self, logs: u64, megabytes: u64) -> u64 {
             let mut syncs = 0;
-            for _ in 0..FRAMES_PER_TICK {
+            for frame in 1..=FRAMES_PER_TICK {
                 for log in (self.writes..).take(10).map(|write| write % logs) {
                     let pin = || self.backlog.pin(log, self.writes, self.consumed_bytes);
                     self.pins.entry(log).or_insert_with(pin);
@@ -184,10 +218,17 @@ mod tests {
                 self.writes += 10;
                 self.consumed_bytes += (megabytes << 20) / FRAMES_PER_TICK;
                 self.backlog.note_durable_frame();
-                while let Some(log) = self.backlog.next(self.consumed_bytes, CAPACITY, false) {
+                let activity =
+                    if self.has_gaps { Activity::BetweenFrames } else { Activity::Writing };
+                let before = syncs;
+                while let Some(log) = self.backlog.next(self.consumed_bytes, CAPACITY, activity) {
                     self.pins.remove(&log).expect("pinned").release();
                     self.backlog.drop_released();
                     syncs += 1;
+                }
+                self.gap_syncs_max = self.gap_syncs_max.max(syncs - before);
+                if frame * 20 % FRAMES_PER_TICK < 20 {
+                    self.backlog.step(self.consumed_bytes, CAPACITY);
                 }
             }
             self.backlog.tick();
@@ -203,7 +244,32 @@ mod tests {
     }
 
     #[test]
-    fn a_light_load_after_a_burst_meets_few_syncs_until_none_is_left() {
+    fn the_gaps_of_a_light_load_take_the_syncs_of_a_burst_within_two_ticks() {
+        for burst_ticks in [1, 3, 10] {
+            let mut load = Load { has_gaps: true, ..Load::default() };
+            (0..50).for_each(|_| _ = load.tick(100, 3));
+            (0..burst_ticks).for_each(|_| _ = load.tick(1000, 100));
+            load.gap_syncs_max = 0;
+            (0..2).for_each(|_| _ = load.tick(100, 3));
+            assert!(load.backlog.len() <= 100 && load.lag() < 8 << 20, "{}", load.lag());
+            assert!(load.gap_syncs_max <= 5, "{}", load.gap_syncs_max);
+            assert!((0..90).all(|_| load.tick(100, 3) <= PACED_SYNCS_MIN + 3));
+        }
+    }
+
+    #[test]
+    fn gaps_add_no_syncs_to_a_steady_load() {
+        for megabytes in [3, 30, 100] {
+            let [with, without] = [true, false].map(|has_gaps| {
+                let mut load = Load { has_gaps, ..Load::default() };
+                (0..30).map(|_| load.tick(1000, megabytes)).sum::<u64>()
+            });
+            assert_eq!(with, without, "{megabytes} MB/s");
+        }
+    }
+
+    #[test]
+    fn a_light_load_without_gaps_meets_few_syncs_of_a_burst_until_none_is_left() {
         for burst_ticks in [1, 3, 10] {
             let mut load = Load::default();
             (0..burst_ticks).for_each(|_| _ = load.tick(1000, 100));
@@ -219,7 +285,7 @@ mod tests {
         let _slow = backlog.pin("slow", 0, 0);
         let due = (1..100).map(|writes| writes * (200 << 10)).find(|&consumed| {
             backlog.pin("fast", consumed, consumed).release();
-            backlog.next(consumed, CAPACITY, false) == Some("slow")
+            backlog.next(consumed, CAPACITY, Activity::Writing) == Some("slow")
         });
         assert_eq!((due, backlog.len()), (Some(LAG_BYTES_MIN.next_multiple_of(200 << 10)), 1));
     }

@@ -17,6 +17,26 @@ fn buffer_for(len: usize, limit: usize) -> Buffer {
     Buffer::new((2 * len).next_power_of_two().clamp(BLOCK, limit))
 }
 
+/// The memory of the next small frame, which is allocated and zeroed while the disk writes the last.
+#[derive(Debug, Default)]
+pub(super) struct Spare(Option<Buffer>);
+
+impl Spare {
+    pub(super) fn prepare(&mut self, expected_bytes: usize) {
+        if self.0.is_none() && expected_bytes <= BLOCK {
+            self.0.insert(buffer_for(BLOCK, usize::MAX)).prefix(BLOCK);
+        }
+    }
+
+    /// As [`FrameBuilder::new`].
+    pub(super) fn start_frame(&mut self, expected_bytes: usize, limit: usize) -> FrameBuilder {
+        match self.0.take_if(|_| expected_bytes <= BLOCK) {
+            Some(buffer) => FrameBuilder { buffer, len: FRAME_HEADER_BYTES, limit },
+            None => FrameBuilder::new(expected_bytes, limit),
+        }
+    }
+}
+
 impl FrameBuilder {
     /// A frame of at most `limit` bytes, which is a multiple of [`BLOCK`].
     pub(super) fn new(expected_bytes: usize, limit: usize) -> Self {
@@ -95,9 +115,11 @@ mod tests {
 
     #[test]
     fn a_frame_that_outgrows_its_buffer_keeps_its_entries_and_ends_in_zeros() {
-        for count in [99, 98, 5] {
+        let mut spare = Spare::default();
+        for count in [99, 98, 5, 2, 1] {
             let batches: Vec<Bytes> = (1..=count).map(|fill| vec![fill; 1000].into()).collect();
-            let mut frame = FrameBuilder::new(0, 26 * BLOCK);
+            let mut frame = spare.start_frame(0, 26 * BLOCK);
+            spare.prepare(0);
             batches.chunks(1).for_each(|batch| frame.push(&ENTRY, batch, 1000));
             let frame = frame.finish(SALT, HEADER);
             let (_, body) = frames(SALT, &frame).next().expect("a frame");

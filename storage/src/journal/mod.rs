@@ -5,6 +5,7 @@
 //! its shell performs what [`Journal::next_io`] returns, and reports the results.
 
 mod backlog;
+mod drain;
 mod frame;
 pub(crate) mod list;
 mod regions;
@@ -18,8 +19,8 @@ use std::io;
 use bytes::Bytes;
 use protocol_compat::ids::Uuid;
 
-use self::backlog::Backlog;
-use self::frame::FrameBuilder;
+use self::backlog::{Activity, Backlog};
+use self::frame::{FrameBuilder, Spare};
 use self::regions::Regions;
 pub use self::regions::{GrowJob, Grown};
 use crate::dirs::LogDir;
@@ -98,6 +99,7 @@ pub struct Journal<O> {
     in_flight: VecDeque<InFlight<O>>,
     queued: VecDeque<Queued<O>>,
     mean_frame_bytes: usize,
+    spare: Spare,
     /// The first needed sequence according to the last durable mark, and to the mark in flight.
     marked: u64,
     marking: Option<u64>,
@@ -125,6 +127,7 @@ impl<O> Journal<O> {
             in_flight: VecDeque::new(),
             queued: VecDeque::new(),
             mean_frame_bytes: 0,
+            spare: Spare::default(),
             marked: 1,
             marking: None,
             marks_written: 0,
@@ -220,7 +223,7 @@ impl<O> Journal<O> {
             }
             let (position, room) = self.regions.start_frame(self.next_sequence(), size)?;
             let expected = self.mean_frame_bytes.max(size);
-            let builder = FrameBuilder::new(expected, room.min(self.frame_bytes_max));
+            let builder = self.spare.start_frame(expected, room.min(self.frame_bytes_max));
             self.queued.push_back(Queued { position, builder, owners: Vec::new() });
         }
         Some(())
@@ -242,10 +245,18 @@ impl<O> Journal<O> {
         self.backlog.drop_released();
         let (consumed, capacity) = (self.regions.consumed_bytes(), self.regions.capacity_bytes());
         let zeroes = self.mean_frame_bytes < SMALL_FRAME_BYTES;
+        let activity = match self.in_flight.len() + self.queued.len() {
+            _ if self.is_idle => Activity::Idle,
+            0 => Activity::BetweenFrames,
+            _ => Activity::Writing,
+        };
+        if self.queued.is_empty() && !self.in_flight.is_empty() {
+            self.spare.prepare(self.mean_frame_bytes);
+        }
         self.next_frame()
             .or_else(|| self.next_mark())
             .or_else(|| self.regions.next_job(zeroes).map(JournalIo::Grow))
-            .or_else(|| self.backlog.next(consumed, capacity, self.is_idle).map(JournalIo::Release))
+            .or_else(|| self.backlog.next(consumed, capacity, activity).map(JournalIo::Release))
     }
 
     fn header(&self) -> FrameHeader {
@@ -312,7 +323,7 @@ impl<O> Journal<O> {
         while let Some(mut frame) = self.in_flight.pop_front_if(|frame| frame.is_written) {
             self.durable += 1;
             self.backlog.note_durable_frame();
-            owners.append(&mut frame.owners);
+            if owners.is_empty() { owners = frame.owners } else { owners.append(&mut frame.owners) }
         }
         Ok(owners)
     }
@@ -330,6 +341,12 @@ impl<O> Journal<O> {
         let added = self.regions.grown(grown).inspect_err(|_| self.has_failed = true)?;
         self.stats.allocated_bytes += added;
         Ok(())
+    }
+
+    /// Call every 50 ms. Returns whether [`Journal::next_io`] may have new work.
+    #[doc(hidden)]
+    pub fn step(&mut self) -> bool {
+        self.backlog.step(self.regions.consumed_bytes(), self.regions.capacity_bytes())
     }
 
     /// Call about once a second.

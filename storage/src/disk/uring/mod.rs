@@ -300,10 +300,11 @@ impl Engine for RingEngine {
 
     fn flush(&mut self) {
         if !self.queued.is_empty() {
-            let in_place = match self.append {
-                AppendPath::Ring => false,
-                AppendPath::InPlace => !self.stall.prefers_ring(Instant::now()),
-            };
+            let uses_page_cache =
+                |(_, op): &(_, Op)| matches!(op, Op::Write { file, .. } if !file.is_synchronous());
+            let in_place = self.append == AppendPath::InPlace
+                && self.queued.iter().any(uses_page_cache)
+                && !self.stall.prefers_ring(Instant::now());
             self.sleeps = None;
             let mut queued = mem::take(&mut self.queued);
             for (ticket, op) in queued.drain(..) {

@@ -308,7 +308,8 @@ impl Process<'_> {
             75..=76 => self.logs[at].request_checkpoint(),
             77..=80 => self.dir.write_durable_offsets()?,
             81 => self.dir.checkpoints().write()?,
-            82..=84 => self.journals.iter_mut().for_each(|journal| _ = journal.tick()),
+            82 => self.journals.iter_mut().for_each(|journal| _ = [(); 3].map(|()| journal.step())),
+            83..=84 => self.journals.iter_mut().for_each(|journal| _ = journal.tick()),
             85..=87 if !self.logs[at].is_cutting() => {
                 let end = self.logs[at].written().0 - self.world.dice.roll(5).cast_signed();
                 let (end, expected) = (Offset(end.max(0)), &mut self.world.expected[at]);
