@@ -170,8 +170,9 @@ const FIELDS: [(&str, &str, &str); 2] = [
         "id shared partitions coordinators share_coordinators txn_coordinators entrances departed \
          shares sessions remote polls following nodes handover in_sync moves updates producer_ids \
          accepting connections programs partials closed_lines limit_lines change_lines \
-         shortage_lines unpacker in_flight turn counters api_versions listeners journals alarms \
-         remote_logs mirrors memory acls image engine connection_numbers clock wall released",
+         shortage_lines unpacker in_flight turn counters api_versions listeners journals pushes \
+         alarms remote_logs mirrors memory acls image engine connection_numbers clock wall released \
+         completions",
     ),
     (
         "shared",

@@ -1,6 +1,7 @@
 //! The coordinator runtime: one for every kind of coordinator.
 
 mod batches;
+mod changed;
 mod load;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -16,6 +17,7 @@ use protocol_compat::compression::{Codec, Compression};
 use protocol_compat::ids::{LeaderEpoch, Offset, PartitionIndex};
 
 use batches::{RECORD_OVERHEAD_BYTES, build, divide, record_size};
+use changed::Changed;
 use load::Load;
 
 pub use load::{LoadId, Loading};
@@ -150,18 +152,6 @@ impl<S: Shard> fmt::Debug for Runtime<S> {
     }
 }
 
-/// A sorted set that keeps its memory, because most turns fill and empty it.
-#[derive(Default)]
-struct Changed(Vec<PartitionIndex>);
-
-impl Changed {
-    fn insert(&mut self, partition: PartitionIndex) {
-        if let Err(at) = self.0.binary_search(&partition) {
-            self.0.insert(at, partition);
-        }
-    }
-}
-
 /// Appends `more` to `list`, without a copy if that is empty.
 fn join<T>(list: &mut Vec<T>, mut more: Vec<T>) {
     if list.is_empty() { *list = more } else { list.append(&mut more) }
@@ -241,7 +231,9 @@ impl<S: Shard> Runtime<S> {
         event: Event<S::Request, S::Job>,
         out: &mut Out<S>,
     ) {
-        self.changed.insert(partition);
+        if !matches!(event, Event::HighWatermark(_)) {
+            self.changed.insert(partition);
+        }
         match event {
             Event::Unload => {
                 self.loading.remove(&partition);
@@ -276,7 +268,9 @@ impl<S: Shard> Runtime<S> {
                 let config = self.config;
                 if let Some(slot) = self.shards.get_mut(&partition) {
                     slot.high_watermark = slot.high_watermark.max(offset);
-                    slot.commit(now, partition, &config, out);
+                    if slot.commit(now, partition, &config, out) {
+                        self.changed.insert(partition);
+                    }
                 }
             }
             Event::GoOn => {
@@ -354,7 +348,7 @@ impl<S: Shard> Runtime<S> {
         out: &mut Out<S>,
     ) {
         self.image = Arc::clone(image);
-        self.changed.0 = self.shards.keys().copied().collect();
+        self.changed.insert_all(self.shards.keys());
         let config = self.config;
         for (partition, slot) in &mut self.shards {
             let mut fx = Effects::default();
@@ -371,20 +365,28 @@ impl<S: Shard> Runtime<S> {
     /// `TurnEnd` for every shard that has something to append.
     pub fn end_turn(&mut self, now: Now, out: &mut Out<S>) {
         let config = self.config;
-        for partition in &self.changed.0 {
+        for partition in self.changed.partitions() {
             if let Some(slot) = self.shards.get_mut(partition) {
                 slot.flush(now, *partition, &config, out);
             }
         }
     }
 
+    /// Whether [`Self::end_turn`] or [`Self::take_changed_deadline`] may have anything to do.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_changes(&self) -> bool {
+        !self.changed.partitions().is_empty()
+    }
+
     /// As [`Self::next_deadline`], but only of the shards that have changed since the last call.
     #[doc(hidden)]
     pub fn take_changed_deadline(&mut self) -> Option<Instant> {
-        let slots = self.changed.0.iter().filter_map(|partition| self.shards.get(partition));
+        let slots =
+            self.changed.partitions().iter().filter_map(|partition| self.shards.get(partition));
         let deadline = slots.filter_map(Slot::next_deadline).min();
         let has_records = |slot: &Slot<S>| slot.gathering.is_some();
-        self.changed.0.retain(|partition| self.shards.get(partition).is_some_and(has_records));
+        self.changed.retain(|partition| self.shards.get(partition).is_some_and(has_records));
         deadline
     }
 
@@ -423,7 +425,7 @@ impl<S: Shard> Runtime<S> {
 
     /// The shards that serve, to tell them what changes no records.
     pub fn shards_mut(&mut self) -> impl Iterator<Item = &mut S> {
-        self.changed.0 = self.shards.keys().copied().collect();
+        self.changed.insert_all(self.shards.keys());
         self.shards.values_mut().map(|slot| &mut slot.shard)
     }
 
@@ -657,20 +659,19 @@ impl<S: Shard> Slot<S> {
         }
     }
 
+    /// Ends the committed steps. Returns whether the shard has resumed any work.
     fn commit(
         &mut self,
         now: Now,
         partition: PartitionIndex,
         config: &RuntimeConfig,
         out: &mut Out<S>,
-    ) {
-        loop {
-            let high_watermark = self.high_watermark;
-            let front = self.in_flight.front();
-            if front.and_then(|step| step.last_offset).is_none_or(|last| last >= high_watermark) {
-                return;
-            }
-            let Some(step) = self.in_flight.pop_front() else { return };
+    ) -> bool {
+        let (high_watermark, mut has_resumed) = (self.high_watermark, false);
+        let is_committed =
+            |step: &mut Step<S>| step.last_offset.is_some_and(|it| it < high_watermark);
+        while let Some(step) = self.in_flight.pop_front_if(is_committed) {
+            has_resumed |= !step.continuations.is_empty();
             self.in_flight_bytes -= step.size_bytes;
             for (token, response) in step.replies {
                 out.push(Action::Reply { token, response });
@@ -678,6 +679,7 @@ impl<S: Shard> Slot<S> {
             self.go_on_later(partition, step.later, out);
             self.resume(now, partition, config, step.continuations, Ok(()), out);
         }
+        has_resumed
     }
 
     /// Takes back everything from a failed append on: what came later was decided on top of it.

@@ -4,10 +4,12 @@ use std::pin::Pin;
 
 use ::controller::decide::{quotas, reassignments};
 use bytes::Bytes;
+use futures_util::FutureExt;
 use kafka_protocol::messages as m;
 use protocol_compat::access::{Access, Operation};
 use protocol_compat::api_table::{APIS, Api, ApiSpec, ListenerKind};
 use protocol_compat::codec;
+use protocol_compat::codec::offsets::OffsetCommitRequest;
 
 use super::controller::{self, ControllerCall, Reply, decide};
 use super::gate::{Body, Call};
@@ -140,7 +142,15 @@ pub(super) const fn handler(api: Api) -> Handler {
             query!(|c, r| metadata::respond_to(c.core, &c.context(), c.limits, Some(c.origin()), r)
                 .await)
         }
-        Api::OffsetCommit => on!(|c, r| offsets::commit(c.core, &c.context(), r).await),
+        Api::OffsetCommit => raw(|c, body| {
+            Box::pin(async move {
+                let parse = |body| OffsetCommitRequest::parse(c.version(), body);
+                let decode = |body| parse(body).map_err(|error| c.invalid(&error));
+                let commit =
+                    |request| offsets::submit_commit(c.core, &c.context(), request).map(Ok);
+                c.respond(body.serve(c, decode, commit).await?)
+            })
+        }),
         Api::OffsetFetch => query!(|c, r| offsets::fetch(c.core, &c.context(), r).await),
         Api::FindCoordinator => {
             query!(|c, r| find_coordinator::handle(c.core, &c.context(), r).await)

@@ -3,10 +3,12 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use futures_util::FutureExt;
 use kafka_protocol::protocol::StrBytes;
 use kelda_client::client::text;
 use kelda_coordinator::group::api::{
-    CommitPartition, CommitTopic, FetchTopic, FetchedOffsets, OffsetCommit, OffsetFetch, committed,
+    CommitPartition, CommitTopic, CommittedTopic, FetchTopic, FetchedOffsets, OffsetCommit,
+    OffsetFetch, committed,
 };
 use kelda_coordinator::group::{GroupRequestBody, GroupResponse};
 use kelda_coordinator::marker::Transactional;
@@ -18,6 +20,7 @@ use protocol_compat::ids::{
 use protocol_compat::mentions::distinct;
 
 use super::groups::{expected, request};
+use crate::coordination::host::Pending;
 use crate::core::Core;
 use crate::mirror::groups::ask;
 use crate::net::context::Context;
@@ -31,16 +34,30 @@ pub async fn commit(
     context: &Context,
     wire: o::OffsetCommitRequest,
 ) -> o::OffsetCommitResponse {
+    submit_commit(core, context, wire).await
+}
+
+/// As [`commit`], but the coordinator has the request when this returns.
+pub(super) fn submit_commit(
+    core: &Rc<Core>,
+    context: &Context,
+    wire: o::OffsetCommitRequest,
+) -> impl Future<Output = o::OffsetCommitResponse> + use<> {
     let commit = OffsetCommit {
         group_id: (&*wire.group_id).into(),
         generation_id: wire.generation_id_or_member_epoch,
-        member_id: (&*wire.member_id).into(),
+        member_id: shared(&wire.member_id),
         group_instance_id: wire.group_instance_id.as_deref().map(Arc::from),
         retention_ms: Some(wire.retention_time_ms).filter(|retention| *retention >= 0),
         ..OffsetCommit::default()
     };
-    let topics = commit_known(core, context, commit, wire.topics, context.version >= 10).await;
-    o::OffsetCommitResponse { topics, ..Default::default() }
+    commit_known(core, context, commit, wire.topics, context.version >= 10)
+        .map(|topics| o::OffsetCommitResponse { topics, ..Default::default() })
+}
+
+/// An empty string takes no allocation.
+fn shared(text: &str) -> Arc<str> {
+    if text.is_empty() { Arc::default() } else { text.into() }
 }
 
 /// TxnOffsetCommit v0 to v6. KIP-98, KIP-447 (members), KIP-890 (the broker adds the partition to the transaction), KIP-1319 (topics
@@ -79,14 +96,14 @@ pub async fn commit_in_transaction(
     o::TxnOffsetCommitResponse { topics: o::InTransaction(topics), ..Default::default() }
 }
 
-/// Commits offsets of partitions that exist. The others are answered here, and where there are only such nobody is asked.
-async fn commit_known(
+/// Commits the offsets of partitions that exist. The others fail without reaching the coordinator.
+fn commit_known(
     core: &Rc<Core>,
     context: &Context,
     mut commit: OffsetCommit,
     topics: Vec<o::OffsetCommitRequestTopic>,
     by_id: bool,
-) -> Vec<o::OffsetCommitResponseTopic> {
+) -> impl Future<Output = Vec<o::OffsetCommitResponseTopic>> + use<> {
     let image = core.image();
     for topic in &topics {
         let found = if by_id {
@@ -102,7 +119,7 @@ async fn commit_known(
                 partition: index,
                 offset: Offset(part.committed_offset),
                 leader_epoch: (epoch >= 0).then_some(LeaderEpoch(epoch)),
-                metadata: part.committed_metadata.as_deref().unwrap_or_default().into(),
+                metadata: shared(part.committed_metadata.as_deref().unwrap_or_default()),
             })
         });
         commit.topics.push(CommitTopic {
@@ -112,14 +129,24 @@ async fn commit_known(
         });
     }
     let group = Arc::clone(&commit.group_id);
-    let committed = if commit.topics.iter().all(|topic| topic.partitions.is_empty()) {
-        committed(&commit, |_| ErrorCode::None)
+    let alike = |code| Pending::ready(GroupResponse::OffsetCommit(committed(&commit, |_| code)));
+    let pending = if commit.topics.iter().all(|topic| topic.partitions.is_empty()) {
+        alike(ErrorCode::None)
     } else if commit.transaction.is_some() && group.is_empty() {
-        committed(&commit, |_| ErrorCode::InvalidGroupId)
+        alike(ErrorCode::InvalidGroupId)
     } else {
-        let asked = request(context, GroupRequestBody::OffsetCommit(commit));
-        expected!(ask(core, &group, asked).await, OffsetCommit, Vec::new())
+        ask(core, &group, request(context, GroupRequestBody::OffsetCommit(commit)))
     };
+    pending
+        .map(move |response| results(topics, expected!(response, OffsetCommit, Vec::new()), by_id))
+}
+
+/// The result of each partition of a request, given those of the partitions that exist.
+fn results(
+    topics: Vec<o::OffsetCommitRequestTopic>,
+    committed: Vec<CommittedTopic>,
+    by_id: bool,
+) -> Vec<o::OffsetCommitResponseTopic> {
     let topics = topics.into_iter().zip(committed).map(|(topic, committed)| {
         let unknown = match committed.topic_id {
             None if by_id => ErrorCode::UnknownTopicId,

@@ -1,6 +1,8 @@
 //! The shell of the coordinators of one core, of groups, share partitions and transactions: feeds the runtime, appends its
 //! records to the local log, and gives answers back. The rules are in [`kelda_coordinator`].
 
+mod requests;
+
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -30,7 +32,8 @@ use protocol_compat::ids::{BrokerId, Offset, PartitionIndex, Timestamp};
 use storage::log::{Log, LogSlice, ReadError};
 use tokio::sync::oneshot;
 
-use super::transactions::{Entry, admit, markers};
+pub(crate) use self::requests::{Pending, submit_to_group};
+use super::transactions::{Entry, markers};
 use crate::core::Core;
 use crate::core::alarms::Alarm;
 use crate::partition::origin::append_for_coordinator;
@@ -41,6 +44,8 @@ use crate::runtime::stats::recent::Recent;
 
 /// Of a log that is loaded: about a millisecond's work, so that others that need the pool do not wait long.
 const LOAD_STEP_BYTES: u32 = 128 << 10;
+/// A longer list of actions is not kept for reuse.
+const SPARE_ACTIONS_MAX: usize = 64;
 
 /// A kind of coordinator.
 pub trait Kind:
@@ -146,17 +151,24 @@ impl Kind for TxnShard {
 }
 
 /// The coordinators of one kind of one core.
-#[derive(Debug)]
 pub struct Coordinators<S: Kind = GroupShard> {
     runtime: RefCell<Runtime<S>>,
     tokens: Cell<u64>,
     waiting: RefCell<HashMap<Token, oneshot::Sender<S::Response>, FixedState>>,
     /// The filters of the unanswered requests that have one.
     filters: RefCell<HashMap<Token, TopicFilter>>,
-    /// The runtime has heard something since the last end of a turn.
+    /// An empty list whose memory the next step reuses.
+    spare_actions: RefCell<Actions<S>>,
+    /// The runtime has changed since the last end of a turn.
     touched: Cell<bool>,
     /// How many milliseconds they took.
     loads_ms: RefCell<Recent>,
+}
+
+impl<S: Kind> std::fmt::Debug for Coordinators<S> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Coordinators").field("runtime", &self.runtime).finish_non_exhaustive()
+    }
 }
 
 type Actions<S> = Vec<Action<<S as Shard>::Response, <S as Shard>::Job>>;
@@ -248,6 +260,7 @@ impl<S: Kind> Coordinators<S> {
             tokens: Cell::new(0),
             waiting: RefCell::default(),
             filters: RefCell::default(),
+            spare_actions: RefCell::default(),
             touched: Cell::new(false),
             loads_ms: RefCell::default(),
         }
@@ -277,7 +290,7 @@ impl<S: Kind> Coordinators<S> {
         let mut answered = Vec::new();
         while !actions.is_empty() {
             let mut more = Vec::new();
-            for action in actions {
+            for action in actions.drain(..) {
                 match action {
                     Action::Reply { token, response } => {
                         if let Some(waiting) = self.waiting.borrow_mut().remove(&token) {
@@ -321,7 +334,10 @@ impl<S: Kind> Coordinators<S> {
                     }
                 }
             }
-            actions = more;
+            actions.append(&mut more);
+        }
+        if (1..=SPARE_ACTIONS_MAX).contains(&actions.capacity()) {
+            self.spare_actions.replace(actions);
         }
         // One step can both answer a request and start a job for it, in either order.
         for token in answered {
@@ -335,44 +351,14 @@ impl<S: Kind> Coordinators<S> {
         core: &Rc<Core>,
         act: impl FnOnce(&mut Runtime<S>, &mut Actions<S>) -> R,
     ) -> R {
-        let mut actions = Vec::new();
+        let mut actions = self.spare_actions.take();
         let done = act(&mut self.runtime.borrow_mut(), &mut actions);
         self.carry_out(core, actions);
-        self.touched.set(true);
-        core.turn.wake();
+        if self.runtime.borrow().has_changes() {
+            self.touched.set(true);
+            core.turn.wake();
+        }
         done
-    }
-
-    async fn request(
-        core: Rc<Core>,
-        partition: PartitionIndex,
-        request: S::Request,
-        filter: Option<TopicFilter>,
-    ) -> S::Response {
-        let this = S::of(&core);
-        // A request that arrives after a deadline must not overtake the timer.
-        if core.alarms.is_due(Alarm::Coordinators, core.now()) {
-            this.tick(&core);
-        }
-        if let Some((who, entry)) = S::transaction(&request)
-            && let Err(code) = Box::pin(admitted::<S>(&core, partition, &who, entry)).await
-        {
-            return S::refuse(request, code);
-        }
-        // Nothing else runs between the leave to write and this.
-        let token = Token(this.tokens.get());
-        this.tokens.set(token.0 + 1);
-        let (sender, receiver) = oneshot::channel();
-        this.waiting.borrow_mut().insert(token, sender);
-        if let Some(filter) = filter {
-            this.filters.borrow_mut().insert(token, filter);
-        }
-        this.feed(&core, partition, Event::Request { token, request });
-        match receiver.await {
-            Ok(response) => response,
-            // The coordinators are gone, and with them the core that runs this.
-            Err(_) => std::future::pending().await,
-        }
     }
 }
 
@@ -381,7 +367,7 @@ impl<S: Kind> Host for Coordinators<S> {
         if !self.touched.replace(false) {
             return false;
         }
-        let mut actions = Vec::new();
+        let mut actions = self.spare_actions.take();
         if let Some(topic) = core.partitions.topic_by_name(S::TOPIC) {
             self.runtime.borrow_mut().set_batch_bytes_max(topic.config().max_message_bytes);
         }
@@ -459,19 +445,6 @@ impl<S: Kind> Host for Coordinators<S> {
     }
 }
 
-/// Whether a producer may write in its transaction now.
-async fn admitted<S: Kind>(
-    core: &Rc<Core>,
-    partition: PartitionIndex,
-    who: &Transactional,
-    entry: Entry,
-) -> Result<(), ErrorCode> {
-    let place = core.partitions.topic_by_name(S::TOPIC).map(|topic| topic.place(partition));
-    let Some(Place::Online(partition)) = place else { return Err(ErrorCode::NotCoordinator) };
-    let admission = admit(core, &partition, who, entry).await?;
-    if admission.holds() { Ok(()) } else { Err(ErrorCode::InvalidTxnState) }
-}
-
 /// Ends a producer's transaction in a partition of committed offsets: Ok once the marker is committed.
 ///
 /// # Errors
@@ -509,36 +482,7 @@ pub fn tell_removed(core: &Core, removed: Vec<Removed>) {
 
 /// Asks the shard of `__consumer_offsets` that a group belongs to.
 pub async fn ask(core: &Rc<Core>, group: &str, request: GroupRequest) -> GroupResponse {
-    ask_filtered(core, group, request, None).await
-}
-
-/// [`ask`] for a request that may resolve regular expressions, to the topics in `filter`.
-pub(crate) async fn ask_filtered(
-    core: &Rc<Core>,
-    group: &str,
-    request: GroupRequest,
-    filter: Option<TopicFilter>,
-) -> GroupResponse {
-    let needs_stable =
-        matches!(&request.body, GroupRequestBody::OffsetFetch(it) if it.require_stable);
-    match shard_of(core, group) {
-        // The consumer would process records again from an outdated offset, even in transactions.
-        Some(partition) if needs_stable && may_be_replaced(core, partition) => {
-            GroupShard::refuse(request, ErrorCode::NotCoordinator)
-        }
-        Some(partition) => send::<GroupShard>(core, partition, request, filter).await,
-        None => GroupShard::refuse(request, ErrorCode::CoordinatorNotAvailable),
-    }
-}
-
-/// Whether this broker is cut off, and another can lead this partition of the offsets topic.
-fn may_be_replaced(core: &Core, partition: PartitionIndex) -> bool {
-    core.shared.is_cut_off()
-        && core
-            .image()
-            .topics()
-            .by_name(OFFSETS_TOPIC)
-            .is_some_and(|topic| topic.partition(partition).is_some_and(|it| it.isr.len() > 1))
+    submit_to_group(core, group, request, None).await
 }
 
 /// The broker that coordinates a group; `None` while there is none.
@@ -601,35 +545,7 @@ pub async fn ask_in<S: Kind>(
     partition: PartitionIndex,
     request: S::Request,
 ) -> S::Response {
-    send::<S>(core, partition, request, None).await
-}
-
-async fn send<S: Kind>(
-    core: &Rc<Core>,
-    partition: PartitionIndex,
-    request: S::Request,
-    filter: Option<TopicFilter>,
-) -> S::Response {
-    let Some(topic) = core.partitions.topic_by_name(S::TOPIC) else {
-        return S::refuse(request, ErrorCode::CoordinatorNotAvailable);
-    };
-    let owner = match topic.place(partition) {
-        Place::Remote(owner) => owner,
-        Place::Online(_) => {
-            return Coordinators::<S>::request(Rc::clone(core), partition, request, filter).await;
-        }
-        Place::Opening => {
-            return S::refuse(request, ErrorCode::CoordinatorLoadInProgress);
-        }
-        Place::Absent | Place::NotLeader | Place::Following(_) | Place::Offline => {
-            return S::refuse(request, ErrorCode::NotCoordinator);
-        }
-    };
-    let refused = request.clone();
-    let run = move |core| Coordinators::<S>::request(core, partition, request, filter);
-    // Boxed, because the future of every request would otherwise have room for it.
-    let response = Box::pin(core.on_core_async(owner, run)).await;
-    response.unwrap_or_else(|_| S::refuse(refused, ErrorCode::NotCoordinator))
+    requests::submit::<S>(core, partition, request, None).await
 }
 
 fn append_records(

@@ -40,6 +40,7 @@ use crate::api::api_versions;
 use crate::cluster::departed::Departed;
 use crate::coordination::host::{Coordinators, Host};
 use crate::coordination::transactions::verification::Entrances;
+use crate::fetch::push::Pushes;
 use crate::fetch::session::Sessions;
 use crate::kraft::producer_ids::ProducerIdBlock;
 use crate::kraft::updates::Updates;
@@ -140,6 +141,7 @@ pub struct Core {
     pub api_versions: RefCell<api_versions::Answers>,
     pub(crate) listeners: OpenListeners,
     pub(crate) journals: Journals,
+    pub(crate) pushes: Pushes,
     pub(crate) alarms: Alarms,
     pub(crate) remote_logs: RemoteLogs,
     pub(crate) mirrors: Mirrors,
@@ -153,6 +155,8 @@ pub struct Core {
     wall: Cell<Timestamp>,
     /// A list that is used again, so that a release of waiters allocates nothing.
     released: RefCell<Vec<Released<(AppendTarget, Appended)>>>,
+    /// The same for the completions of a turn.
+    completions: RefCell<Vec<Completion>>,
 }
 
 /// The core that should do something has stopped.
@@ -189,6 +193,7 @@ impl Core {
             shared,
             remote: RemoteProduces::default(),
             polls: Polls::default(),
+            pushes: Pushes::default(),
             following: Following::default(),
             accepting: RefCell::default(),
             listeners: OpenListeners::default(),
@@ -220,6 +225,7 @@ impl Core {
             clock: Cell::new(monotonic()),
             wall: Cell::new(wall_clock()),
             released: RefCell::default(),
+            completions: RefCell::default(),
         })
     }
 
@@ -313,8 +319,12 @@ impl Core {
 
     /// Reads the clocks again.
     pub fn read_clocks(&self) {
-        self.clock.set(monotonic());
-        self.wall.set(self.shared.clock.time(self.clock.get(), wall_clock()));
+        self.set_clocks(monotonic());
+    }
+
+    fn set_clocks(&self, now: Instant) {
+        self.clock.set(now);
+        self.wall.set(self.shared.clock.time(now, wall_clock()));
     }
 
     /// A number for a new connection.
@@ -336,6 +346,12 @@ impl Core {
         self.engine.borrow_mut().submit(ticket, op);
     }
 
+    /// Starts a disk operation that requests wait for, before the rest of the turn's work.
+    pub(crate) fn submit_now(&self, ticket: Ticket, op: Op) {
+        self.submit(ticket, op);
+        self.engine.borrow_mut().flush();
+    }
+
     pub(crate) fn take_released(&self) -> Vec<Released<(AppendTarget, Appended)>> {
         std::mem::take(&mut *self.released.borrow_mut())
     }
@@ -353,30 +369,38 @@ impl Core {
 
     /// One turn: until no partition has work that can be started now.
     pub fn run_turn(self: &Rc<Self>) {
-        let mut completions = Vec::new();
+        let mut completions = self.completions.take();
+        let mut is_clock_fresh = true;
         loop {
             self.turn.begin_pass();
             let mut any = false;
             self.each_coordinator(|coordinators| any |= coordinators.end_turn(self));
             any |= self.partitions.start_all(self);
             self.flush_and_reap(&mut completions);
-            if !completions.is_empty() {
-                // What waited for them is timed with them.
+            let has_completions = !completions.is_empty();
+            if has_completions && (any || !is_clock_fresh) {
+                // The requests that waited for them are timed with this clock.
                 self.read_clocks();
-                any = true;
             }
             for completion in completions.drain(..) {
-                if let Some(completion) = self.partitions.reads.io_done(self, completion)
-                    && let Some(completion) = self.journals.io_done(self, completion)
-                {
+                let Some(completion) = self.partitions.reads.io_done(self, completion) else {
+                    any = true;
+                    continue;
+                };
+                // A durable frame asks for another pass if it leads to any work.
+                if let Some(completion) = self.journals.io_done(self, completion) {
                     self.partitions.io_done(self, completion);
+                    any = true;
                 }
             }
             any |= self.journals.start_all(self);
-            if !any {
+            any |= self.pushes.send_all(self);
+            if !(any || has_completions && self.turn.is_wanted()) {
                 break;
             }
+            is_clock_fresh = false;
         }
+        self.completions.replace(completions);
         self.remote.flush(self);
         for connection in self.turn.take_connections() {
             connection.pump(self.now());

@@ -28,6 +28,8 @@ pub use kelda_client::clock::wall_clock;
 
 /// Messages taken from the mailbox before other tasks run.
 const MESSAGES_A_STEP: usize = 256;
+/// The tasks that follow a turn of at most this length use its clocks.
+const SHORT_TURN: Duration = Duration::from_micros(50);
 /// A turn that takes longer than this is counted and logged: something blocked the core.
 const STALL: Duration = Duration::from_millis(50);
 /// A machine that is too busy stalls many turns: one line in this time says it.
@@ -139,12 +141,20 @@ async fn take_turns(core: Rc<Core>) {
         core.read_clocks();
         let before = core.now();
         core.run_turn();
-        core.read_clocks();
-        let after = core.now();
-        if after - before > STALL {
+        let after = monotonic();
+        let took = after - before;
+        if took > SHORT_TURN {
+            core.set_clocks(after);
+        }
+        if took > STALL {
             core.shared.metrics.stalls.inc();
             if let Some(held_back) = lines.line(after) {
-                tracing::warn!(took = ?(after - before), core = id_of(&core), held_back, "core was blocked: slow disk writes or CPU starvation");
+                tracing::warn!(
+                    ?took,
+                    core = id_of(&core),
+                    held_back,
+                    "core was blocked: slow disk writes or CPU starvation"
+                );
             }
         }
     }

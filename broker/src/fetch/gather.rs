@@ -15,6 +15,7 @@ use storage::log::LogSlice;
 use tokio::sync::oneshot;
 
 use super::budget::ResponseBudget;
+use super::push::{Inbox, Push, Receiver};
 use super::read::{PollFor, Read, ReadRules};
 use super::session::Planned;
 use super::visit::{Part, State, Watch, failed, limit, visit_all};
@@ -49,6 +50,8 @@ pub(crate) struct Visits {
     pub(super) states: Vec<State>,
     /// What each partition's watch reports.
     slots: Vec<u32>,
+    /// Exists once another core may push records.
+    inbox: Option<Arc<Inbox>>,
 }
 
 /// A position in [`Visits`], and the bytes that are reserved for it.
@@ -63,7 +66,8 @@ impl Visits {
 
     pub(super) fn in_slots(planned: Vec<Planned>, slots: Vec<u32>) -> Self {
         let (read, state) = failed(ErrorCode::UnknownServerError);
-        Self { reads: vec![read; slots.len()], states: vec![state; slots.len()], planned, slots }
+        let (reads, states) = (vec![read; slots.len()], vec![state; slots.len()]);
+        Self { planned, reads, states, slots, inbox: None }
     }
 
     pub(super) fn push(&mut self, planned: Planned, slot: u32) {
@@ -116,12 +120,24 @@ impl Visits {
             visitor.waits_with_records && self.reads.iter().any(|it| it.slice.is_some());
         let mut permits = reserve_files(visitor, positions.len(), has_files);
         let files_max = permits.as_ref().map_or(usize::MAX, FilePermits::count);
-        let allowed = positions.iter().filter(|at| self.states[**at] != State::Denied);
-        let first_round = allowed.enumerate().map(|(count, at)| {
-            let grant = budget.reserve(limit(&self.planned[*at].partition), false);
-            (*at, grant.filter(|_| count < ROUND_GRANTS_MAX.min(files_max)))
-        });
-        let mut round: Vec<Grant> = first_round.collect();
+        let pushed = self.inbox.as_deref().map(Inbox::take).unwrap_or_default();
+        let mut round: Vec<Grant> = Vec::with_capacity(positions.len());
+        for &at in positions {
+            if self.states[at] == State::Denied {
+                continue;
+            }
+            let limit = limit(&self.planned[at].partition);
+            if let Ok(found) = pushed.binary_search_by_key(&self.slots[at], |(slot, _)| *slot) {
+                (self.reads[at], self.states[at]) = (pushed[found].1.clone(), State::Active);
+                self.reads[at].slice.iter().for_each(|slice| _ = budget.take(slice, limit));
+                #[cfg(test)]
+                visitor.core.pushes.used.update(|count| count + 1);
+            } else {
+                let may_read_disk = round.len() < ROUND_GRANTS_MAX.min(files_max);
+                round.push((at, budget.reserve(limit, false).filter(|_| may_read_disk)));
+            }
+        }
+        drop(pushed);
         let mut visitor = visitor;
         while !round.is_empty() && granted < RESPONSE_GRANTS_MAX {
             self.run(visitor, &round).await;
@@ -179,12 +195,16 @@ impl Visits {
             }
             let (sender, response) = oneshot::channel();
             let (from, number, session) = (core.id, poll.map(|it| it.number), session.cloned());
+            let receiver = number.filter(|_| !waits_with_records).map(|number| {
+                Receiver::new(from, number, rules, self.inbox.get_or_insert_default())
+            });
             // A refused request drops the sender.
             let _ = core.shared.mailbox(owner).request(move |core| {
                 let watch = number.map(|number| {
                     let mailbox = core.shared.mailbox(from).clone();
                     let poll = PollRef::Remote { mailbox, core: from, number };
-                    Watch { poll, session, waits_with_records }
+                    let push = receiver.map(|receiver| Push::new(core, receiver));
+                    Watch { poll, session, waits_with_records, push }
                 });
                 run_now(Rc::clone(core), async move |core| {
                     let _ = sender.send(visit_all(&core, &parts, rules, watch.as_ref()).await);
@@ -194,8 +214,12 @@ impl Visits {
         }
         if let Some((positions, parts)) = own {
             let session = session.cloned();
-            let watch =
-                poll.map(|it| Watch { poll: it.local.clone(), session, waits_with_records });
+            let watch = poll.map(|it| Watch {
+                poll: it.local.clone(),
+                session,
+                waits_with_records,
+                push: None,
+            });
             self.store(&positions, visit_all(core, &parts, rules, watch.as_ref()).await);
         }
         for (positions, response) in responses {

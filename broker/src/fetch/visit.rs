@@ -11,6 +11,7 @@ use storage::log::{Log, LogSlice, ReadError};
 use tokio::task::JoinSet;
 
 use super::budget::ResponseBudget;
+use super::push::Push;
 use super::read::{Read, ReadRules};
 use crate::core::Core;
 use crate::partition::each_partition::{check_epoch, refusal};
@@ -57,6 +58,7 @@ pub(super) struct Watch {
     pub(super) session: Option<Arc<FollowerSession>>,
     /// Whether the request may go on waiting although a partition has records.
     pub(super) waits_with_records: bool,
+    pub(super) push: Option<Rc<Push>>,
 }
 
 pub(super) fn limit(asked: &FetchPartition) -> u32 {
@@ -209,7 +211,7 @@ fn is_throttled(core: &Core, partition: &Partition, rules: ReadRules) -> bool {
 fn read_once(
     core: &Rc<Core>,
     partition: &Partition,
-    Part { asked, slot, .. }: &Part,
+    part @ Part { asked, slot, .. }: &Part,
     max_bytes: Option<u32>,
     rules: ReadRules,
     watch: Option<&Watch>,
@@ -280,12 +282,15 @@ fn read_once(
         }
     }
     let is_idle = read.slice.is_none() && state != State::Deferred;
-    if let Some(Watch { poll, session, .. }) = watch.filter(|it| is_idle || it.waits_with_records) {
+    if let Some(Watch { poll, session, push, .. }) =
+        watch.filter(|it| is_idle || it.waits_with_records)
+    {
+        let intercept = || push.as_ref().map(|push| push.intercept(*part));
         if rules.follower.is_some() {
-            replica.follower_watchers().add_follower(poll, *slot, session.as_ref());
+            replica.follower_watchers().add_with(poll, *slot, session.as_ref(), intercept());
         }
         if rules.follower.is_none() || rules.tells_commits {
-            replica.watchers().add(poll, *slot);
+            replica.watchers().add_with(poll, *slot, None, intercept());
         }
     }
     Ok((read, state))

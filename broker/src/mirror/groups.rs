@@ -19,22 +19,18 @@ use crate::coordination::host;
 use crate::core::Core;
 use crate::runtime::lock;
 
-/// As [`host::ask`], for a client. A group that consumes at a source can neither join nor commit.
-pub(crate) fn ask(
-    core: &Rc<Core>,
-    group: &str,
-    request: GroupRequest,
-) -> impl Future<Output = GroupResponse> {
+/// As [`host::ask`], for a client and at once. A group that consumes at a source can neither join nor commit.
+pub(crate) fn ask(core: &Rc<Core>, group: &str, request: GroupRequest) -> host::Pending {
     ask_filtered(core, group, request, None)
 }
 
-/// As [`ask`], for [`host::ask_filtered`].
-pub(crate) async fn ask_filtered(
+/// As [`ask`], for [`host::submit_to_group`].
+pub(crate) fn ask_filtered(
     core: &Rc<Core>,
     group: &str,
     request: GroupRequest,
     filter: Option<TopicFilter>,
-) -> GroupResponse {
+) -> host::Pending {
     use GroupRequestBody as Body;
     let waits = || match &request.body {
         Body::JoinGroup(_) | Body::ConsumerGroupHeartbeat(_) | Body::StreamsGroupHeartbeat(_) => {
@@ -45,9 +41,9 @@ pub(crate) async fn ask_filtered(
     };
     if !core.mirrors.0.borrow().is_empty() && waits() {
         // Clients retry this error for as long as it takes.
-        return refuse(request, ErrorCode::CoordinatorLoadInProgress);
+        return host::Pending::ready(refuse(request, ErrorCode::CoordinatorLoadInProgress));
     }
-    host::ask_filtered(core, group, request, filter).await
+    host::submit_to_group(core, group, request, filter)
 }
 
 /// A commit for a mirrored topic waits for its group to move here, and cannot undo a rewind.

@@ -92,7 +92,7 @@ impl Journals {
                 match io {
                     JournalIo::Write(id, op) => {
                         hosted.activity.syncs.start();
-                        core.submit(Ticket(((index as u64 + 1) << ID_BITS) | id), op);
+                        core.submit_now(Ticket(((index as u64 + 1) << ID_BITS) | id), op);
                     }
                     JournalIo::Release(partition) => {
                         // An offline log is synced by its last job.
@@ -126,6 +126,15 @@ impl Journals {
             partition.stepped.notify_waiters();
         }
         None
+    }
+
+    /// Call every 50 ms.
+    pub(crate) fn step(&self, core: &Core) {
+        for hosted in &self.0 {
+            if hosted.journal.borrow_mut().step() {
+                core.turn.wake();
+            }
+        }
     }
 
     /// Call about once a second.

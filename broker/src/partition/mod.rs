@@ -509,13 +509,20 @@ impl Partitions {
                 self.poll_log(core, partition);
             }
         }
-        let dirty = std::mem::take(&mut *self.dirty.borrow_mut());
-        let any = !dirty.is_empty();
+        if self.dirty.borrow().is_empty() {
+            return false;
+        }
+        let mut dirty = self.dirty.take();
         for partition in prefetch::each(&dirty) {
             partition.dirty.set(false);
             log_io::start_io(core, partition);
         }
-        any
+        if self.dirty.borrow().is_empty() {
+            // The next pass reuses the memory.
+            dirty.clear();
+            self.dirty.replace(dirty);
+        }
+        true
     }
 
     /// Drops the log of an offline partition. Returns false while operations on it are in flight.

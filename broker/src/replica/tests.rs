@@ -195,7 +195,7 @@ fn idle_leader(start: Instant) -> (Replica<()>, Rc<Poll>, Arc<FollowerSession>) 
     run(&mut replica);
     let (poll, session) = (Rc::<Poll>::default(), FollowerSession::new(BrokerId(2), None, start));
     let watch = PollRef::Local(Rc::clone(&poll));
-    replica.follower_watchers().add_follower(&watch, 7, Some(&session));
+    replica.follower_watchers().add_with(&watch, 7, Some(&session), None);
     assert!(replica.is_isr_at_rest() && replica.has_caught_up(BrokerId(2), None));
     (replica, poll, session)
 }

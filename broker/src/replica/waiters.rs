@@ -182,11 +182,21 @@ impl PollRef {
     }
 }
 
+/// Runs when a watch fires. If it returns true, it has taken over the duty to wake the poll.
+pub(crate) struct Intercept(pub(crate) Box<dyn FnOnce() -> bool>);
+
+impl std::fmt::Debug for Intercept {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Intercept")
+    }
+}
+
 #[derive(Debug)]
 struct Watch {
     poll: PollRef,
     index: u32,
     session: Option<Arc<FollowerSession>>,
+    intercept: Option<Intercept>,
 }
 
 /// The polls that wait for the next change of one partition. Each watch fires once.
@@ -198,20 +208,21 @@ pub struct Watchers {
 impl Watchers {
     /// Adds a watch, unless it exists. `index` is the partition's number in the poll.
     pub fn add(&mut self, poll: &PollRef, index: u32) {
-        self.add_follower(poll, index, None);
+        self.add_with(poll, index, None, None);
     }
 
     /// As [`Self::add`]. The requests of `session` count as fetches while the watch lasts.
-    pub(crate) fn add_follower(
+    pub(crate) fn add_with(
         &mut self,
         poll: &PollRef,
         index: u32,
         session: Option<&Arc<FollowerSession>>,
+        intercept: Option<Intercept>,
     ) {
         let (watches, session) = (self.watches.get_mut(), session.cloned());
         match watches.iter_mut().find(|watch| watch.index == index && watch.poll.is(poll)) {
-            Some(watch) => watch.session = session,
-            None => watches.push(Watch { poll: poll.clone(), index, session }),
+            Some(watch) => (watch.session, watch.intercept) = (session, intercept),
+            None => watches.push(Watch { poll: poll.clone(), index, session, intercept }),
         }
     }
 
@@ -227,7 +238,10 @@ impl Watchers {
 
     /// Fires and removes all watches.
     pub fn wake(&self) {
-        for Watch { poll, index, .. } in self.watches.borrow_mut().drain(..) {
+        for Watch { poll, index, intercept, .. } in self.watches.borrow_mut().drain(..) {
+            if intercept.is_some_and(|it| it.0()) {
+                continue;
+            }
             match poll {
                 PollRef::Local(poll) => poll.wake(index),
                 PollRef::Remote { mailbox, number, .. } => {
@@ -282,7 +296,7 @@ impl Polls {
         self.polls.borrow().get(&number).cloned()
     }
 
-    fn wake(&self, number: u64, index: u32) {
+    pub(crate) fn wake(&self, number: u64, index: u32) {
         if let Some(poll) = self.polls.borrow().get(&number) {
             poll.wake(index);
         }
@@ -307,6 +321,19 @@ mod tests {
         waiters.drain(&mut out);
         assert_eq!(out, [3, 5, 9]);
         assert!(waiters.is_empty());
+    }
+
+    #[test]
+    fn a_watch_wakes_its_poll_unless_its_latest_intercept_takes_over() {
+        let (poll, mut watchers) = (Rc::new(Poll::default()), Watchers::default());
+        let takes_over = |result| Some(Intercept(Box::new(move || result)));
+        for (index, intercept) in
+            [(0, takes_over(true)), (1, takes_over(false)), (2, takes_over(true)), (2, None)]
+        {
+            watchers.add_with(&PollRef::Local(Rc::clone(&poll)), index, None, intercept);
+        }
+        watchers.wake();
+        assert_eq!((poll.take(), watchers.len()), (vec![1, 2], 0));
     }
 
     #[test]

@@ -172,6 +172,9 @@ impl OutQueue {
     /// # Errors
     /// The connection or the file is broken; what was sent is unknown.
     pub fn send(&mut self, socket: BorrowedFd<'_>) -> io::Result<Sent> {
+        if self.pieces.is_empty() && (1..=KEPT_BYTES_MAX).contains(&self.tail.len()) {
+            self.send_tail(socket)?;
+        }
         self.seal_tail();
         self.peak = self.memory_bytes();
         let begun = std::mem::replace(&mut self.begun, true);
@@ -278,6 +281,17 @@ impl OutQueue {
     /// A socket that knows no cork sends in more segments, which is as right.
     fn cork(&mut self, socket: BorrowedFd<'_>, on: bool) {
         self.corked = rustix::net::sockopt::set_tcp_cork(socket, on).is_ok() && on;
+    }
+
+    /// Sends small responses from the buffer in which they were encoded, so that it stays whole.
+    fn send_tail(&mut self, socket: BorrowedFd<'_>) -> io::Result<()> {
+        match rustix::net::send(socket, &self.tail, SendFlags::NOSIGNAL) {
+            Ok(sent) if sent == self.tail.len() => self.tail.clear(),
+            Ok(sent) => self.tail.advance(sent),
+            Err(rustix::io::Errno::INTR | rustix::io::Errno::AGAIN) => {}
+            Err(errno) => return Err(errno.into()),
+        }
+        Ok(())
     }
 
     fn send_bytes(&mut self, socket: BorrowedFd<'_>) -> io::Result<Sent> {

@@ -57,6 +57,7 @@ async fn run_periodic(core: Rc<Core>) {
         core.shared.progress.tick(core.id);
         core.read_clocks();
         let now = core.now();
+        core.journals.step(&core);
         if core.id == CoreId(0) {
             core.shared.memory.purge_if_scarce();
         }

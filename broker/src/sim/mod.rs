@@ -30,6 +30,7 @@ mod node;
 mod operator;
 pub(crate) mod os;
 mod peer_clock;
+mod pushes;
 mod random;
 mod registry;
 mod runner;

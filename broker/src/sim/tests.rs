@@ -15,6 +15,7 @@ use super::isolation::bystander_beside_parties;
 use super::mirror::coordinator::replaced_coordinator;
 use super::mirror::two_clusters;
 use super::peer_clock::wrong_clock_of_the_only_peer;
+use super::pushes::followers_on_other_cores;
 use super::registry::operated_registry;
 use super::runner::Runner;
 use super::scenario::{power_failure, random_faults};
@@ -312,6 +313,11 @@ fn background_checkpoints_pause_while_space_is_low() {
 #[test]
 fn no_stop_loses_a_record_in_the_buffer_of_a_direct_write() {
     Runner::new(stops_with_direct_buffers).run_all(seeds(0..2));
+}
+
+#[test]
+fn a_waiting_fetch_of_another_core_gets_its_records_with_the_first_message() {
+    Runner::new(followers_on_other_cores).run(0, None).expect("no violation");
 }
 
 #[test]

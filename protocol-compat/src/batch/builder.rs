@@ -127,6 +127,7 @@ impl BatchBuilder {
             return Err(invalid("the batch would exceed the maximum batch length".into()));
         }
         let body = &mut self.body;
+        body.reserve(varlong_size(length(size)) + size);
         write_varlong(body, length(size));
         body.push(0);
         write_varlong(body, timestamp_delta);

@@ -1,9 +1,11 @@
 //! OffsetCommit (8), OffsetFetch (9) and TxnOffsetCommit (28) in all their versions. The newest name topics by id (KIP-848,
 //! KIP-1319). Names are Kafka's.
 
+use bytes::Bytes;
 use kafka_protocol::protocol::StrBytes;
 
 use super::fields::messages;
+use super::{CodecError, decode_request, served};
 use crate::ids::Uuid;
 use crate::wire::{Decoded, Encoded, Field, Reader, Writer, structures};
 
@@ -118,6 +120,21 @@ messages! {
     28 TxnOffsetCommitRequest TxnOffsetCommitResponse,
 }
 
+impl OffsetCommitRequest {
+    /// As [`decode_request`], but in one pass, because this decoder applies the guard's limits itself.
+    ///
+    /// # Errors
+    /// As [`decode_request`].
+    #[doc(hidden)]
+    pub fn parse(version: i16, body: Bytes) -> Result<Self, CodecError> {
+        const KEY: i16 = 8;
+        let flexible = served(KEY, version)?.is_flexible(version);
+        let read = Reader::shared(&body, version, flexible).untrusted().get("message");
+        // The guard names the field that is wrong.
+        read.or_else(|_| decode_request(KEY, version, body))
+    }
+}
+
 /// Topics as in OffsetCommit, which have their fields in other versions of TxnOffsetCommit.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct InTransaction<T>(pub Vec<T>);
@@ -143,5 +160,43 @@ impl<T: Field> Field for InTransaction<T> {
     fn write(&self, writer: &mut Writer<'_>) -> Encoded {
         let version = as_offset_commit(writer.version);
         Writer { out: writer.out, version, flexible: writer.flexible }.put(&self.0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::encode_request;
+    use super::*;
+
+    #[test]
+    fn one_pass_accepts_and_rejects_the_same_commits_as_the_guard_and_the_decoder() {
+        let partition = OffsetCommitRequestPartition {
+            committed_metadata: Some("é".into()),
+            ..Default::default()
+        };
+        let topic =
+            OffsetCommitRequestTopic { partitions: vec![partition; 2], ..Default::default() };
+        let request = OffsetCommitRequest {
+            group_id: "g".into(),
+            topics: vec![topic; 2],
+            ..Default::default()
+        };
+        for version in 0..=11 {
+            let body = encode_request(version, &request).expect("encodes");
+            assert_eq!(OffsetCommitRequest::parse(version, body.clone()).is_ok(), version <= 10);
+            let changed = (0..body.len()).flat_map(|at| {
+                [0, 1, 2, 0x7f, 0x80, 0xff]
+                    .map(|byte| [&body[..at], &[byte], &body[at + 1..]].concat())
+            });
+            let truncated = (0..body.len()).map(|at| body[..at].to_vec());
+            for body in changed.chain(truncated).map(Bytes::from) {
+                let results = [
+                    OffsetCommitRequest::parse(version, body.clone()),
+                    decode_request(8, version, body),
+                ];
+                let [parsed, decoded] = results.map(|it| it.map_err(|error| error.to_string()));
+                assert_eq!(parsed, decoded, "version {version}");
+            }
+        }
     }
 }

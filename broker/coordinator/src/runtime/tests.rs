@@ -202,8 +202,23 @@ fn the_end_of_a_turn_visits_a_shard_until_its_records_are_appended() {
     assert!(matches!(story.out[..], [Action::Append { .. }]));
     let deadline = story.now.clock + RuntimeConfig::default().commit_timeout;
     assert_eq!(story.runtime.take_changed_deadline(), Some(deadline));
-    assert!(story.runtime.changed.0.is_empty());
+    assert!(!story.runtime.has_changes());
     assert_eq!(story.runtime.next_deadline(), Some(deadline));
+}
+
+#[test]
+fn a_commit_needs_the_end_of_a_turn_only_if_the_shard_resumes_work() {
+    for (request, last_offset, has_continuation) in [(b'a', 0, true), (b'*', 2, false)] {
+        let mut story = Story::new();
+        story.load(&[]);
+        story.ask(request);
+        let (append, _) = story.append();
+        story.event(Event::Appended { append, last_offset: Offset(last_offset) });
+        story.runtime.take_changed_deadline();
+        let actions = story.event(Event::HighWatermark(Offset(last_offset + 1)));
+        assert_eq!(actions.first(), Some(&reply(1, Answer::Ok(0))));
+        assert_eq!(story.runtime.has_changes(), has_continuation);
+    }
 }
 
 #[test]

@@ -13,7 +13,8 @@ use super::Planned;
 
 /// The memory that a session and its watch need for a partition, besides the topic's name.
 pub(super) const SLOT_BYTES: usize =
-    2 * (size_of::<Option<Cached>>() + size_of::<(Key, u32)>()) + 64;
+    2 * (size_of::<Option<Cached>>() + size_of::<(Key, u32)>()) + WATCH_BYTES;
+const WATCH_BYTES: usize = 160;
 
 pub(in crate::fetch) type Key = (TopicRef, PartitionIndex);
 
