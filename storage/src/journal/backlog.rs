@@ -258,13 +258,20 @@ mod tests {
     }
 
     #[test]
-    fn gaps_add_no_syncs_to_a_steady_load() {
-        for megabytes in [3, 30, 100] {
+    fn gaps_add_no_syncs_to_a_steady_load_and_few_after_a_stall() {
+        for (megabytes, has_stalls) in [(3, true), (30, false), (100, false), (100, true)] {
             let [with, without] = [true, false].map(|has_gaps| {
                 let mut load = Load { has_gaps, ..Load::default() };
-                (0..30).map(|_| load.tick(1000, megabytes)).sum::<u64>()
+                let tick = |tick| {
+                    for _ in (0..6).filter(|_| has_stalls && tick % 5 == 4) {
+                        load.backlog.step(load.consumed_bytes, CAPACITY);
+                    }
+                    load.tick(1000, megabytes)
+                };
+                (0..30).map(tick).sum::<u64>()
             });
-            assert_eq!(with, without, "{megabytes} MB/s");
+            let allowed = if has_stalls { without + without / 5 } else { without };
+            assert!(with <= allowed, "{megabytes} MB/s: {with} and {without} syncs");
         }
     }
 

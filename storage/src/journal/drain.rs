@@ -20,6 +20,8 @@ pub(super) struct Drain {
     peak_bytes: u64,
     /// What the journal had consumed when the last burst ended.
     end: u64,
+    /// That burst goes on if a window has this much.
+    resumed_bytes: u64,
     /// The frames of this step.
     frames: u64,
     syncs_per_gap: u64,
@@ -48,7 +50,9 @@ impl Drain {
         self.peak_bytes = self.peak_bytes.max(bytes);
         let is_burst = self.peak_bytes >= BURST_BYTES.min(capacity / BURST_DIVISOR);
         if is_burst && bytes < self.peak_bytes / END_DIVISOR {
-            (self.end, self.peak_bytes) = (start, 0);
+            (self.end, self.resumed_bytes, self.peak_bytes) = (start, self.peak_bytes / 4, 0);
+        } else if bytes >= self.resumed_bytes {
+            self.end = 0;
         }
         self.syncs_per_gap = SYNCS_PER_STEP / self.frames.max(1);
         if std::mem::take(&mut self.frames) == 0 {
