@@ -20,7 +20,9 @@ use super::{BARE, BEFORE, Contest, Entrant, KAFKA, Measures, RING, bare, bare_sm
 use crate::bench::produce::{creation_commands, number};
 use crate::growth::partitions::produce;
 
-const BURST: Duration = Duration::from_secs(10);
+/// Long enough to leave the journal's largest backlog.
+const BURST: Duration = Duration::from_secs(3);
+const LIGHT_LOAD: Duration = Duration::from_secs(10);
 /// Time for the deferred work of earlier writes to end.
 const REST: Duration = Duration::from_secs(3);
 const TIMEOUT: Duration = Duration::from_secs(300);
@@ -111,9 +113,9 @@ fn around(
 ) -> Result<Measures> {
     p99(WINDOW)?;
     thread::sleep(REST);
-    let quiet = p99(BURST)?;
+    let quiet = p99(LIGHT_LOAD)?;
     burst()?;
-    let after = p99(BURST)?;
+    let after = p99(LIGHT_LOAD)?;
     Ok(vec![("p99", after), ("quiet-p99", quiet), ("slowdown", after / quiet)])
 }
 
