@@ -14,7 +14,7 @@ use crate::runtime::background::Background;
 use crate::runtime::clock::monotonic;
 
 /// The time from the start of the broker to the first pass.
-const FIRST_PASS_DELAY: Duration = Duration::from_secs(5);
+const FIRST_PASS_DELAY: Duration = Duration::from_secs(4);
 /// Bytes that one pool job verifies.
 const STEP_BYTES: u64 = 4 << 20;
 /// The least that a step counts against the rate, because it also opens files and seeks.
