@@ -1,7 +1,8 @@
 //! Sends new records to a waiting Fetch request of another core, together with the news of them.
 //!
 //! The request would otherwise have to visit the partition again, which wakes both cores once more.
-//! A push sets no watch and records no position, so the request may use it or not.
+//! A push follows only a partition that was read to its end. It sets no watch and
+//! records no position, so the request may use it or not.
 
 use std::cell::RefCell;
 use std::rc::{Rc, Weak};

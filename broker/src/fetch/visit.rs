@@ -285,7 +285,9 @@ fn read_once(
     if let Some(Watch { poll, session, push, .. }) =
         watch.filter(|it| is_idle || it.waits_with_records)
     {
-        let intercept = || push.as_ref().map(|push| push.intercept(*part));
+        // A push below the tail could take the one report of a failed remote load, and drop it.
+        let push = push.as_ref().filter(|_| state == State::AtRest);
+        let intercept = || push.map(|push| push.intercept(*part));
         if rules.follower.is_some() {
             replica.follower_watchers().add_with(poll, *slot, session.as_ref(), intercept());
         }

@@ -421,6 +421,18 @@ fn a_missing_or_damaged_object_is_an_error_that_names_it() -> Result<()> {
 }
 
 #[test]
+fn a_long_poll_on_any_core_gets_the_error_of_a_remote_read() -> Result<()> {
+    let node = Node::filled(&[])?;
+    fs::remove_file(&node.bucket.objects(TOPIC, ".log")[1])?;
+    // Consecutive connections go to different cores.
+    for mut client in [node.broker.connect(), node.broker.connect()] {
+        let response = client.call(12, &fetch_request(TOPIC, 0, 10).with_max_wait_ms(20_000));
+        assert_eq!(response.responses[0].partitions[0].error_code, KAFKA_STORAGE_ERROR);
+    }
+    Ok(())
+}
+
+#[test]
 fn an_absent_store_delays_uploads_and_local_deletion_only() -> Result<()> {
     let mut node = Node::filled(&[])?;
     node.await_metric("remotecopylagsegments", |it| it == 0.0)?;
