@@ -17,6 +17,8 @@ has_files() {
     [ "$(readlink "$1/bin/$tool.sh")" = kelda ]
   done < "$here/../../broker/dist/kafka-tools.txt"
   [ -z "$(readelf --sections "$1/bin/kelda" | sed -n '/\.symtab\|\.debug_info/p')" ]
+  # Full RELRO, which .cargo/config.toml requests in two parts.
+  [ "$(readelf --wide --segments --dynamic "$1/bin/kelda" | grep -c 'GNU_RELRO\|BIND_NOW')" -eq 2 ]
   bash -c "source '$1/share/bash-completion/completions/kelda'; complete -p kelda" > /dev/null
   grep -q '^#compdef kelda' "$1"/share/zsh/*/_kelda
   grep -q '^complete -c kelda' "$1/share/fish/vendor_completions.d/kelda.fish"
