@@ -205,6 +205,17 @@ impl Reader {
     ) -> Poll<io::Result<usize>> {
         let buffer = &mut self.input.buffer;
         let Some(tls) = &self.tls else {
+            if buffer.capacity() == 0
+                && self.input.frame_size <= SMALL_FRAME_BYTES
+                && size <= READ_BYTES_MIN
+            {
+                return tls::with_scratch(|scratch| {
+                    let mut read = ReadBuf::new(&mut scratch[..size]);
+                    ready!(Pin::new(&mut self.half).poll_read(context, &mut read))?;
+                    *buffer = read.filled().into();
+                    Poll::Ready(Ok(buffer.len()))
+                });
+            }
             buffer.reserve(size);
             return pin!(self.half.read_buf(&mut buffer.limit(size))).poll(context);
         };
@@ -372,6 +383,9 @@ const TLS_RECORD_BYTES: usize = 16 << 10;
 const READ_AHEAD_BYTES_MAX: usize = 2 << 20;
 /// One flight of a typical handshake.
 const HANDSHAKE_READ_BYTES: usize = 8 << 10;
+
+/// After a frame of at most this size, copying what arrives costs less than allocating room for it.
+const SMALL_FRAME_BYTES: usize = 1 << 10;
 
 /// Least size of a read buffer.
 const READ_BYTES_MIN: usize = 16 << 10;
