@@ -134,7 +134,7 @@ pub(super) const fn handler(api: Api) -> Handler {
                 let handle = async |r: OffsetsBeforeRequest| {
                     Ok(list_offsets::handle_before(c.core, r.request, &r.counts).await)
                 };
-                c.respond(body.serve(c, decode, handle).await?)
+                c.serve_with(body, decode, handle).await
             })
         })
         .and_console(serve!(|c, r| list_offsets::handle(c.core, &c.context(), r).await)),
@@ -143,13 +143,10 @@ pub(super) const fn handler(api: Api) -> Handler {
                 .await)
         }
         Api::OffsetCommit => raw(|c, body| {
-            Box::pin(async move {
-                let parse = |body| OffsetCommitRequest::parse(c.version(), body);
-                let decode = |body| parse(body).map_err(|error| c.invalid(&error));
-                let commit =
-                    |request| offsets::submit_commit(c.core, &c.context(), request).map(Ok);
-                c.respond(body.serve(c, decode, commit).await?)
-            })
+            let parse = move |body| OffsetCommitRequest::parse(c.version(), body);
+            let decode = move |body| parse(body).map_err(|error| c.invalid(&error));
+            let commit = move |r| offsets::submit_commit(c.core, &c.context(), r).map(Ok);
+            Box::pin(c.serve_with(body, decode, commit))
         }),
         Api::OffsetFetch => query!(|c, r| offsets::fetch(c.core, &c.context(), r).await),
         Api::FindCoordinator => {
@@ -312,7 +309,7 @@ pub(super) const fn handler(api: Api) -> Handler {
                 let handle = async |r| {
                     Ok(share_fetch::acknowledge_only(c.core, c.connection, modes.get(), r).await)
                 };
-                c.respond(body.serve(c, decode, handle).await?)
+                c.serve_with(body, decode, handle).await
             })
         }),
         Api::AddRaftVoter => {

@@ -203,12 +203,30 @@ impl BrokerCall<'_> {
     }
 
     /// Decodes and authorizes the request, runs `handle`, and sends the response.
-    pub(super) async fn serve<Q, F>(&self, body: Body, handle: impl FnOnce(Q) -> F) -> Handled
+    pub(super) fn serve<Q, F>(
+        &self,
+        body: Body,
+        handle: impl FnOnce(Q) -> F,
+    ) -> impl Future<Output = Handled>
     where
         Q: Decodable + Rule<Response: Encodable + Codes>,
         F: Future<Output = Result<Q::Response, CloseReason>>,
     {
-        self.respond(body.serve(self, |body| self.decode(body), handle).await?)
+        self.serve_with(body, |body| self.decode(body), handle)
+    }
+
+    /// As [`Self::serve`], for a request with its own decoder.
+    pub(super) async fn serve_with<Q, F>(
+        &self,
+        body: Body,
+        decode: impl FnOnce(Bytes) -> Result<Q, CloseReason>,
+        handle: impl FnOnce(Q) -> F,
+    ) -> Handled
+    where
+        Q: Rule<Response: Encodable + Codes>,
+        F: Future<Output = Result<Q::Response, CloseReason>>,
+    {
+        self.respond(body.serve(self, decode, handle).await?)
     }
 
     pub(super) fn respond(&self, mut response: impl Encodable + Codes) -> Handled {

@@ -159,8 +159,6 @@ pub struct Coordinators<S: Kind = GroupShard> {
     filters: RefCell<HashMap<Token, TopicFilter>>,
     /// An empty list whose memory the next step reuses.
     spare_actions: RefCell<Actions<S>>,
-    /// The runtime has changed since the last end of a turn.
-    touched: Cell<bool>,
     /// How many milliseconds they took.
     loads_ms: RefCell<Recent>,
 }
@@ -261,7 +259,6 @@ impl<S: Kind> Coordinators<S> {
             waiting: RefCell::default(),
             filters: RefCell::default(),
             spare_actions: RefCell::default(),
-            touched: Cell::new(false),
             loads_ms: RefCell::default(),
         }
     }
@@ -355,7 +352,6 @@ impl<S: Kind> Coordinators<S> {
         let done = act(&mut self.runtime.borrow_mut(), &mut actions);
         self.carry_out(core, actions);
         if self.runtime.borrow().has_changes() {
-            self.touched.set(true);
             core.turn.wake();
         }
         done
@@ -364,7 +360,7 @@ impl<S: Kind> Coordinators<S> {
 
 impl<S: Kind> Host for Coordinators<S> {
     fn end_turn(&self, core: &Rc<Core>) -> bool {
-        if !self.touched.replace(false) {
+        if !self.runtime.borrow().has_changes() {
             return false;
         }
         let mut actions = self.spare_actions.take();
