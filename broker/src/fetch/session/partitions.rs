@@ -10,11 +10,13 @@ use protocol_compat::hot::fetch_response::FetchPartitionResponse;
 use protocol_compat::ids::{Offset, PartitionIndex};
 
 use super::Planned;
+use crate::fetch::visit::Part;
 
 /// The memory that a session and its watch need for a partition, besides the topic's name.
 pub(super) const SLOT_BYTES: usize =
     2 * (size_of::<Option<Cached>>() + size_of::<(Key, u32)>()) + WATCH_BYTES;
-const WATCH_BYTES: usize = 160;
+/// A watch from another core also holds the [`Part`] that it would push.
+const WATCH_BYTES: usize = 160 + size_of::<Part>();
 
 pub(in crate::fetch) type Key = (TopicRef, PartitionIndex);
 
