@@ -270,8 +270,11 @@ mod tests {
                 };
                 (0..30).map(tick).sum::<u64>()
             });
-            let allowed = if has_stalls { without + without / 5 } else { without };
-            assert!(with <= allowed, "{megabytes} MB/s: {with} and {without} syncs");
+            let extra = if has_stalls { without / 5 } else { 0 };
+            assert!(
+                with.abs_diff(without) <= extra,
+                "{megabytes} MB/s: {with} and {without} syncs"
+            );
         }
     }
 

@@ -300,6 +300,9 @@ impl Process<'_> {
 
     fn step(&mut self) -> Fallible {
         let (at, size) = (self.world.below(LOGS), self.world.below(700));
+        for journal in self.journals.iter_mut().filter(|_| size % 70 == 0) {
+            DRAINS.set(DRAINS.get() + u64::from([(); 4].map(|()| journal.step()).contains(&true)));
+        }
         match self.world.below(100) {
             0..=69 => self.append(at, size),
             // Larger than a region of a small journal.
@@ -308,8 +311,7 @@ impl Process<'_> {
             75..=76 => self.logs[at].request_checkpoint(),
             77..=80 => self.dir.write_durable_offsets()?,
             81 => self.dir.checkpoints().write()?,
-            82 => self.journals.iter_mut().for_each(|journal| _ = [(); 3].map(|()| journal.step())),
-            83..=84 => self.journals.iter_mut().for_each(|journal| _ = journal.tick()),
+            82..=84 => self.journals.iter_mut().for_each(|journal| _ = journal.tick()),
             85..=87 if !self.logs[at].is_cutting() => {
                 let end = self.logs[at].written().0 - self.world.dice.roll(5).cast_signed();
                 let (end, expected) = (Offset(end.max(0)), &mut self.world.expected[at]);
@@ -505,6 +507,17 @@ fn no_crash_loses_a_deferred_append() {
     let run = |seed: u64| run_deferring(seed, if seed % 5 < 2 { 100 } else { 80 });
     let failed = seeds(60).filter(|seed| std::panic::catch_unwind(|| run(*seed)).is_err());
     assert_eq!(failed.take(8).collect::<Vec<_>>(), [0; 0], "failed seeds; run one with KELDA_SEED");
+}
+
+thread_local! {
+    /// How often a journal had the segments of a burst to sync.
+    static DRAINS: std::cell::Cell<u64> = const { std::cell::Cell::new(0) };
+}
+
+#[test]
+fn the_crash_model_reaches_the_syncs_after_a_burst() {
+    (0..20).for_each(run);
+    assert!(DRAINS.get() > 10, "{}", DRAINS.get());
 }
 
 #[cfg(debug_assertions)]

@@ -196,3 +196,11 @@ fn the_crash_model_reaches_the_buffer_of_a_direct_write() {
     (0..10).for_each(run);
     assert!(BUFFERED_STEPS.get() > 100, "{}", BUFFERED_STEPS.get());
 }
+
+#[cfg(debug_assertions)]
+#[test]
+#[should_panic = "record is lost"]
+fn an_early_acknowledgement_of_a_buffer_s_direct_write_is_found() {
+    crate::mutation::Protection::DirectAcknowledgement.disable();
+    (0..40).for_each(run);
+}
