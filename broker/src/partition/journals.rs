@@ -5,7 +5,7 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
 use protocol_compat::ids::DirectoryId;
-use storage::disk::{Completion, Ticket};
+use storage::disk::{Completion, Op, Ticket};
 use storage::journal::{GrowJob, Journal, JournalIo};
 use storage::log::{DirectoryFailed, Log};
 
@@ -28,6 +28,11 @@ struct Hosted {
 }
 
 impl Hosted {
+    fn submit(&self, core: &Core, index: usize, (id, write): (u64, Op)) {
+        self.activity.syncs.start();
+        core.submit_now(Ticket(((index as u64 + 1) << ID_BITS) | id), write);
+    }
+
     fn fail(&self, core: &Core, error: &DirectoryFailed) {
         core.shared.take_directory_offline(self.directory, error);
     }
@@ -83,6 +88,15 @@ impl Journals {
         Some(hosted.journal.borrow_mut())
     }
 
+    /// Starts the frames that are due, without the journals' other work.
+    pub(super) fn start_frames(&self, core: &Core) {
+        for (index, hosted) in self.0.iter().enumerate() {
+            if let Some(frame) = hosted.journal.borrow_mut().next_frame() {
+                hosted.submit(core, index, frame);
+            }
+        }
+    }
+
     /// Starts the work of all journals. Returns false if there was none.
     pub(crate) fn start_all(&self, core: &Core) -> bool {
         let mut any = false;
@@ -90,10 +104,7 @@ impl Journals {
             while let Some(io) = hosted.journal.borrow_mut().next_io() {
                 any = true;
                 match io {
-                    JournalIo::Write(id, op) => {
-                        hosted.activity.syncs.start();
-                        core.submit_now(Ticket(((index as u64 + 1) << ID_BITS) | id), op);
-                    }
+                    JournalIo::Write(id, write) => hosted.submit(core, index, (id, write)),
                     JournalIo::Release(partition) => {
                         // An offline log is synced by its last job.
                         let is_online = |it: &Rc<Partition>| !it.replica.borrow().is_offline();
@@ -128,7 +139,7 @@ impl Journals {
         None
     }
 
-    /// Call every 50 ms.
+    /// Call every [`storage::journal::STEP`].
     pub(crate) fn step(&self, core: &Core) {
         for hosted in &self.0 {
             if hosted.journal.borrow_mut().step() {

@@ -26,8 +26,8 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(200);
 /// How long such jobs may delay a shutdown.
 const SHUTDOWN_RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Carries out what the log asks for.
-pub(super) fn start_io(core: &Rc<Core>, partition: &Rc<Partition>) {
+/// Starts the work of a partition's log. It `is_alone` if no other partition has work in this pass.
+pub(super) fn start_io(core: &Rc<Core>, partition: &Rc<Partition>, is_alone: bool) {
     let mut replica = partition.replica.borrow_mut();
     if replica.is_offline() {
         return;
@@ -37,6 +37,13 @@ pub(super) fn start_io(core: &Rc<Core>, partition: &Rc<Partition>) {
     let may_defer = core.partitions.blocking_jobs.get() >= host::blocking_jobs_max();
     let size_bytes = replica.log().size_bytes();
     core.journals.buffer(partition, replica.log_mut(), may_defer);
+    // No other append can join its frame, so the disk can write that during the rest of the pass.
+    if is_alone
+        && replica.log().written() > written
+        && replica.log().written() == replica.log().staged()
+    {
+        core.journals.start_frames(core);
+    }
     let ticket = |kind: u16| Ticket(u64::from(partition.slot) << KIND_BITS | u64::from(kind));
     let (rounds, is_small) =
         (&core.partitions.write_rounds, replica.log().has_small_direct_write());

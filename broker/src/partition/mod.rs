@@ -515,7 +515,7 @@ impl Partitions {
         let mut dirty = self.dirty.take();
         for partition in prefetch::each(&dirty) {
             partition.dirty.set(false);
-            log_io::start_io(core, partition);
+            log_io::start_io(core, partition, dirty.len() == 1);
         }
         if self.dirty.borrow().is_empty() {
             // The next pass reuses the memory.

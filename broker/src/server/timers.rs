@@ -14,7 +14,7 @@ use crate::runtime::placement::CoreId;
 use crate::share::state::{PRUNE_INTERVAL, prune};
 
 /// The interval of the periodic work, and the longest pause between two rounds of timeouts.
-const STEP: Duration = Duration::from_millis(50);
+const STEP: Duration = storage::journal::STEP;
 
 /// How long a client may stay with a broker that is cut off. Most leave before by themselves, and the sooner: they ask who leads, and are
 /// told of the others.

@@ -3,6 +3,10 @@
 //! Otherwise the kernel, or any program that calls `sync`, would write all of their dirty pages at
 //! once, and frames would wait behind them.
 
+use std::time::Duration;
+
+/// The interval at which a journal measures its rate.
+pub const STEP: Duration = Duration::from_millis(50);
 /// The rate is that of this many steps.
 const WINDOW_STEPS: usize = 4;
 /// A burst writes this much in a window, or this fraction of a small journal.
@@ -11,7 +15,7 @@ const BURST_DIVISOR: u64 = 16;
 /// A burst has ended when the rate has fallen to this fraction of its peak.
 const END_DIVISOR: u64 = 8;
 /// One sync for each millisecond, so that those of a gap tend to end before the next frame.
-const SYNCS_PER_STEP: u64 = 50;
+const SYNCS_PER_STEP: u64 = STEP.subsec_millis() as u64;
 
 #[derive(Debug, Default)]
 pub(super) struct Drain {

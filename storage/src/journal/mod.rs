@@ -20,6 +20,8 @@ use bytes::Bytes;
 use protocol_compat::ids::Uuid;
 
 use self::backlog::{Activity, Backlog};
+#[doc(hidden)]
+pub use self::drain::STEP;
 use self::frame::{FrameBuilder, Spare};
 use self::regions::Regions;
 pub use self::regions::{GrowJob, Grown};
@@ -74,6 +76,8 @@ pub struct JournalStats {
     pub allocated_bytes: u64,
     /// Appends that [`Journal::defer`] took.
     pub deferred_appends: u64,
+    /// The [`JournalIo::Release`]s that were returned.
+    pub segment_syncs: u64,
 }
 
 #[derive(Debug)]
@@ -254,9 +258,14 @@ impl<O> Journal<O> {
             self.spare.prepare(self.mean_frame_bytes);
         }
         self.next_frame()
+            .map(|(id, write)| JournalIo::Write(id, write))
             .or_else(|| self.next_mark())
             .or_else(|| self.regions.next_job(zeroes).map(JournalIo::Grow))
-            .or_else(|| self.backlog.next(consumed, capacity, activity).map(JournalIo::Release))
+            .or_else(|| {
+                let owner = self.backlog.next(consumed, capacity, activity)?;
+                self.stats.segment_syncs += 1;
+                Some(JournalIo::Release(owner))
+            })
     }
 
     fn header(&self) -> FrameHeader {
@@ -265,8 +274,10 @@ impl<O> Journal<O> {
         FrameHeader { sequence, durable: self.durable, needed }
     }
 
-    fn next_frame(&mut self) -> Option<JournalIo<O>> {
-        let size = self.queued.front()?.builder.padded_len();
+    /// As [`Journal::next_io`], but returns only the [`JournalIo::Write`] of a frame.
+    #[doc(hidden)]
+    pub fn next_frame(&mut self) -> Option<(u64, Op)> {
+        let size = self.queued.front().filter(|_| !self.has_failed)?.builder.padded_len();
         let is_complete = self.queued.len() > 1 || size >= CONCURRENT_FRAME_BYTES_MIN;
         if self.in_flight.len() >= if is_complete { FRAMES_IN_FLIGHT_MAX } else { 1 } {
             return None;
@@ -279,8 +290,7 @@ impl<O> Journal<O> {
         self.stats.frames += 1;
         self.stats.written_bytes += size as u64;
         self.is_busy |= self.stats.written_bytes > self.busy_bytes.max(BURST_BYTES_MIN);
-        let write = Op::Write { file, pos: position, chunks: vec![bytes] };
-        Some(JournalIo::Write(header.sequence, write))
+        Some((header.sequence, Op::Write { file, pos: position, chunks: vec![bytes] }))
     }
 
     /// A mark must be durable before a region is reused, or replay would miss the region's frames
@@ -343,7 +353,7 @@ impl<O> Journal<O> {
         Ok(())
     }
 
-    /// Call every 50 ms. Returns whether [`Journal::next_io`] may have new work.
+    /// Call every [`STEP`]. Returns whether [`Journal::next_io`] may have new work.
     #[doc(hidden)]
     pub fn step(&mut self) -> bool {
         self.backlog.step(self.regions.consumed_bytes(), self.regions.capacity_bytes())

@@ -148,6 +148,10 @@ impl Metrics {
                     "kelda_journal_bypassed_bytes_total",
                     "Bytes of records that were made durable by a sync of their segment.",
                 )?,
+                segment_syncs: counter(
+                    "kelda_journal_segment_syncs_total",
+                    "Segment syncs that the journals requested in order to reuse their space.",
+                )?,
                 size: journal_size,
             },
             engine,
@@ -214,6 +218,7 @@ pub(crate) struct JournalMetrics {
     written: IntCounter,
     bypassed: IntCounter,
     deferred: IntCounter,
+    segment_syncs: IntCounter,
     size: IntGauge,
 }
 
@@ -222,6 +227,7 @@ impl JournalMetrics {
         self.frames.inc_by(stats.frames);
         self.written.inc_by(stats.written_bytes);
         self.deferred.inc_by(stats.deferred_appends);
+        self.segment_syncs.inc_by(stats.segment_syncs);
         self.bypassed.inc_by(stats.bypassed_bytes);
         self.size.add(stats.allocated_bytes.cast_signed());
     }

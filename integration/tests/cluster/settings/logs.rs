@@ -42,7 +42,9 @@ pub(super) fn cases() -> Vec<Case> {
         }),
         case("kelda.journal.bytes=65536", |rig| {
             until(|| {
-                rig.write([record(1)]).is_ok() && rig.metric("kelda_journal_writes_total") > 20.0
+                rig.write([record(1)]).is_ok()
+                    && rig.metric("kelda_journal_writes_total") > 20.0
+                    && rig.metric("kelda_journal_segment_syncs_total") > 0.0
             })?;
             equal(rig.metric("kelda_journal_size_bytes"), 65536.0)
         }),
