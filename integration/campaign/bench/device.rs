@@ -15,6 +15,7 @@ use super::limits::{pair, quantile_ms};
 
 pub(crate) const BLOCK: usize = 4096;
 const FILE_BYTES: usize = 64 << 20;
+const SECOND: Duration = Duration::from_secs(1);
 const STEP_BYTES: usize = 4 << 20;
 
 pub(crate) struct Device {
@@ -46,9 +47,9 @@ pub(crate) fn measure(directory: &Path, write_mb: f64) -> anyhow::Result<Device>
     let (file, aligned) = (written_file(directory, FILE_BYTES as u64)?, step());
     let mut positions = (0..FILE_BYTES / size).cycle().map(|index| (index * size) as u64);
     let mut write = || file.write_all_at(&[aligned.slice(..size)], positions.next().unwrap_or(0));
-    let times = repeat(&mut write)?;
+    let times = repeat(SECOND, &mut write)?;
     let mb_per_s = write_mb * times.len() as f64 / times.iter().sum::<Duration>().as_secs_f64();
-    let served_p50_ms = quantile_ms(serve(write)?, 500);
+    let served_p50_ms = quantile_ms(serve(SECOND, write)?, 500);
     Ok(Device { mb_per_s, p50_ms: quantile_ms(times, 500), served_p50_ms })
 }
 
@@ -69,17 +70,21 @@ pub(crate) fn appended_mb_per_cpu_s(directory: &Path, write_mb: f64) -> anyhow::
         }
         io::Result::Ok(bare::cpu())
     });
-    let times =
-        repeat(move || client.write_all(&request).and_then(|()| client.read_exact(&mut [0; 4])))?;
+    let times = repeat(SECOND, move || {
+        client.write_all(&request).and_then(|()| client.read_exact(&mut [0; 4]))
+    })?;
     let cpu = serving.join().map_err(|_| anyhow::anyhow!("the server panicked"))??;
     std::fs::remove_file(path)?;
     Ok(write_mb * times.len() as f64 / cpu.as_secs_f64())
 }
 
-/// Repeats an operation for a second, and returns its durations.
-fn repeat(mut operation: impl FnMut() -> io::Result<()>) -> io::Result<Vec<Duration>> {
+/// Repeats an operation for `time`, and returns its durations.
+fn repeat(
+    time: Duration,
+    mut operation: impl FnMut() -> io::Result<()>,
+) -> io::Result<Vec<Duration>> {
     let (start, mut times) = (Instant::now(), Vec::new());
-    while start.elapsed() < Duration::from_secs(1) {
+    while start.elapsed() < time {
         let began = Instant::now();
         operation()?;
         times.push(began.elapsed());
@@ -88,10 +93,13 @@ fn repeat(mut operation: impl FnMut() -> io::Result<()>) -> io::Result<Vec<Durat
 }
 
 /// The latencies of one-byte requests to this thread, which calls `write` before each response.
-pub(crate) fn serve(mut write: impl FnMut() -> io::Result<()>) -> anyhow::Result<Vec<Duration>> {
+pub(crate) fn serve(
+    time: Duration,
+    mut write: impl FnMut() -> io::Result<()>,
+) -> anyhow::Result<Vec<Duration>> {
     let (mut client, mut server) = pair()?;
     let request = move || client.write_all(&[0]).and_then(|()| client.read_exact(&mut [0]));
-    let requests = std::thread::spawn(move || repeat(request));
+    let requests = std::thread::spawn(move || repeat(time, request));
     while server.read_exact(&mut [0]).is_ok() {
         write().and_then(|()| server.write_all(&[0]))?;
     }

@@ -22,7 +22,7 @@ use crate::bench::device::{self, BLOCK};
 use crate::bench::limits::{pair, quantile_ms};
 
 const IN_FLIGHT: usize = 10;
-const JOURNAL_BYTES: u64 = 24 << 20;
+pub(super) const JOURNAL_BYTES: u64 = 24 << 20;
 /// A partition that has the memory for it writes this many bytes directly.
 const DIRECT_BYTES: usize = 256 << 10;
 const DIRECT_FILE_BYTES: u64 = 256 << 20;
@@ -174,13 +174,17 @@ impl Partition {
 
 /// The median latency of a server that makes one block durable for each request. Unless it
 /// `blocks` in the write, it uses the disk engine, so that a hung disk does not stop its thread.
-pub(super) fn round_trip_ms(dir: &Path, blocks: bool) -> Result<f64> {
-    let (file, mut buffer) = (device::written_file(dir, JOURNAL_BYTES)?, Buffer::new(BLOCK));
+pub(super) fn round_trip_ms(
+    (dir, file): (&Path, &FileRef),
+    time: Duration,
+    blocks: bool,
+) -> Result<f64> {
+    let mut buffer = Buffer::new(BLOCK);
     buffer.bytes().fill(0x5a);
     let (chunks, mut done) = (vec![buffer.freeze(BLOCK)], Vec::new());
     let mut engine = open_engine(EngineSetting::Auto, dir)?.0;
     let mut positions = (0..JOURNAL_BYTES).step_by(BLOCK).cycle();
-    let times = device::serve(|| {
+    let times = device::serve(time, || {
         let pos = positions.next().unwrap_or(0);
         if blocks {
             return file.write_all_at(&chunks, pos);

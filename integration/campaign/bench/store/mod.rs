@@ -158,7 +158,9 @@ impl Contest<'_> {
         for entrant in entrants.clone() {
             let mut is_steady = || {
                 let (start, before) = (Instant::now(), entrant.compiler_seconds());
-                window(Some(entrant))?;
+                while start.elapsed() < loads::WINDOW {
+                    window(Some(entrant))?;
+                }
                 let share = (entrant.compiler_seconds() - before) / start.elapsed().as_secs_f64();
                 anyhow::Ok(share < COMPILER_SHARE_MAX)
             };

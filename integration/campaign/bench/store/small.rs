@@ -17,6 +17,7 @@ use super::bare_small::Requests;
 use super::clients::throughput;
 use super::loads::{Load, WIDEST, WINDOW};
 use super::{BARE, BEFORE, Contest, Entrant, KAFKA, Measures, RING, bare, bare_small, fan_out};
+use crate::bench::device;
 use crate::bench::produce::{creation_commands, number};
 use crate::growth::partitions::produce;
 
@@ -26,6 +27,8 @@ const LIGHT_LOAD: Duration = Duration::from_secs(10);
 /// Time for the deferred work of earlier writes to end.
 const REST: Duration = Duration::from_secs(3);
 const TIMEOUT: Duration = Duration::from_secs(300);
+/// A median needs only a short window, and the machine's speed changes within a long one.
+const ROUND_TRIP_TURNS: usize = 4;
 const NEW_PARTITIONS: u32 = 10_000;
 
 pub(super) fn default_batches(contest: &mut Contest<'_>, load: &Load) -> Result<()> {
@@ -78,15 +81,17 @@ fn stored_batch(contest: &Contest<'_>, load: &Load) -> Result<Vec<u8>> {
 }
 
 pub(super) fn round_trip(contest: &mut Contest<'_>, load: &Load) -> Result<()> {
-    let options = contest.options;
-    contest.interleave(load.name, (&[KAFKA, BEFORE, RING, BARE], options.rounds), |entrant| {
+    let (options, window) = (contest.options, WINDOW / ROUND_TRIP_TURNS as u32);
+    let file = device::written_file(&options.scratch, bare_small::JOURNAL_BYTES)?;
+    let rounds = options.rounds * ROUND_TRIP_TURNS;
+    contest.interleave(load.name, (&[KAFKA, BEFORE, RING, BARE], rounds), |entrant| {
         let Some(entrant) = entrant else {
-            let inline = bare_small::round_trip_ms(&options.scratch, true)?;
-            let ring = bare_small::round_trip_ms(&options.scratch, false)?;
+            let inline = bare_small::round_trip_ms((&options.scratch, &file), window, true)?;
+            let ring = bare_small::round_trip_ms((&options.scratch, &file), window, false)?;
             return Ok(vec![("p50", inline), ("ring-p50", ring)]);
         };
         let pid = entrant.brokers[0].pid()?;
-        let found = load.run_on(entrant, WINDOW, &format!(" --pid {pid}"))?;
+        let found = load.run_on(entrant, window, &format!(" --pid {pid}"))?;
         let p50 = number(&found, "/latency_ms/p50")?;
         let mut measures =
             vec![("p50", p50), ("requests", number(&found, "/broker/requests_per_cpu_s")?)];
