@@ -142,7 +142,7 @@ impl Metrics {
                 )?,
                 deferred: counter(
                     "kelda_journal_deferred_appends_total",
-                    "Appends to idle logs whose segment write was left for the next sync.",
+                    "Appends whose segment write was left for the next sync because of a backlog.",
                 )?,
                 bypassed: counter(
                     "kelda_journal_bypassed_bytes_total",
@@ -150,7 +150,7 @@ impl Metrics {
                 )?,
                 segment_syncs: counter(
                     "kelda_journal_segment_syncs_total",
-                    "Segment syncs that the journals requested in order to reuse their space.",
+                    "Background syncs of segments that the journals requested.",
                 )?,
                 size: journal_size,
             },
