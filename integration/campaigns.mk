@@ -69,11 +69,12 @@ upgrade-test: setup-faults setup-clients $(BEFORE) ## Upgrade from each release 
 	done
 
 # $(call build_commit,DIRECTORY OF THE PROFILE,ENVIRONMENT) builds the target from the commit in its path.
-# RUSTFLAGS is set even if empty, so that the flags of this tree's `.cargo` do not apply.
+# An empty RUSTFLAGS keeps this tree's `.cargo` from applying to a commit that has none.
 define build_commit
 mkdir -p $(@D)/source
 git archive $* | tar -x -C $(@D)/source
-cd $(@D)/source && RUSTFLAGS="$$RUSTFLAGS" $2 $(CARGO) build $(if $(filter release,$1),--release) --locked -p broker --bin kelda --target-dir target
+cd $(@D)/source && { [ -e .cargo ] || export RUSTFLAGS="$$RUSTFLAGS"; } && \
+  $2 $(CARGO) build $(if $(filter release,$1),--release) --locked -p broker --bin kelda --target-dir target
 mv $(@D)/source/target/$1/kelda $@
 rm -rf $(@D)/source
 endef
