@@ -484,6 +484,22 @@ mod tests {
         assert_eq!(half.read_size(), 1 << 20);
     }
 
+    #[tokio::test]
+    async fn frames_of_any_size_follow_small_ones_whole() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let stream = TcpStream::connect(listener.local_addr().expect("bound")).await;
+        let (mut reader, _writer) = split(stream.expect("connected"), None);
+        let (mut peer, _) = listener.accept().await.expect("accepted");
+        for size in [1, SMALL_FRAME_BYTES, 7, READ_BYTES_MIN - 4, 7, READ_BYTES_MIN, 7, 1 << 20] {
+            let body = Vec::from_iter((0..=250).cycle().take(size));
+            let frame = [&u32::try_from(size).expect("small").to_be_bytes(), &body[..]].concat();
+            let (sent, read) = tokio::join!(peer.write_all(&frame), reader.frame(size));
+            assert!(sent.is_ok() && read.expect("a frame") == body, "{size}");
+        }
+        drop(peer);
+        assert_eq!(reader.frame(7).await.expect_err("closed").kind(), io::ErrorKind::UnexpectedEof);
+    }
+
     #[test]
     fn equal_frames_are_read_whole() {
         let mut equal = input(&[]);

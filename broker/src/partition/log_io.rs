@@ -37,7 +37,7 @@ pub(super) fn start_io(core: &Rc<Core>, partition: &Rc<Partition>, is_alone: boo
     let may_defer = core.partitions.blocking_jobs.get() >= host::blocking_jobs_max();
     let size_bytes = replica.log().size_bytes();
     core.journals.buffer(partition, replica.log_mut(), may_defer);
-    // No other append can join its frame, so the disk can write that during the rest of the pass.
+    // No other append starts in this pass, so the disk can write the frame during the rest of it.
     if is_alone
         && replica.log().written() > written
         && replica.log().written() == replica.log().staged()

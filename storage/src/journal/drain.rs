@@ -15,7 +15,7 @@ const BURST_DIVISOR: u64 = 16;
 /// A burst has ended when the rate has fallen to this fraction of its peak.
 const END_DIVISOR: u64 = 8;
 /// One sync for each millisecond, so that those of a gap tend to end before the next frame.
-const SYNCS_PER_STEP: u64 = STEP.subsec_millis() as u64;
+const SYNCS_PER_STEP: u64 = STEP.as_secs() * 1000 + STEP.subsec_millis() as u64;
 
 #[derive(Debug, Default)]
 pub(super) struct Drain {

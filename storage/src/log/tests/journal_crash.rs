@@ -301,7 +301,7 @@ impl Process<'_> {
     fn step(&mut self) -> Fallible {
         let (at, size) = (self.world.below(LOGS), self.world.below(700));
         for journal in self.journals.iter_mut().filter(|_| size % 70 == 0) {
-            DRAINS.set(DRAINS.get() + u64::from([(); 4].map(|()| journal.step()).contains(&true)));
+            DRAINS.set(DRAINS.get() + u64::from([(); 5].map(|()| journal.step()).contains(&true)));
         }
         match self.world.below(100) {
             0..=69 => self.append(at, size),

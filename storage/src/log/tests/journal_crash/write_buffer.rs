@@ -26,6 +26,19 @@ fn buffered_batches_are_replayed_after_a_process_crash() {
 }
 
 #[test]
+fn a_queued_frame_can_start_alone_unless_a_write_has_failed() {
+    for result in [Ok(()), Err(std::io::Error::other("a mark has failed"))] {
+        let mut world = World::new(1, 1 << 20);
+        let mut process = busy(&mut world);
+        process.append(0, 100);
+        let journal = &mut process.journals[0];
+        assert!(journal.buffer(&mut process.logs[0], || 0));
+        let has_succeeded = journal.write_done(0, result).is_ok();
+        assert_eq!(journal.next_frame().is_some(), has_succeeded);
+    }
+}
+
+#[test]
 fn a_burst_after_a_pause_is_buffered_before_the_next_tick() {
     let mut world = World::new(1, 1 << 20);
     let mut process = world.start(1, 16 << 20).expect("started");
