@@ -3,7 +3,6 @@
 mod batches;
 mod changed;
 mod load;
-mod replay;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -20,7 +19,6 @@ use protocol_compat::ids::{LeaderEpoch, Offset, PartitionIndex};
 use batches::{RECORD_OVERHEAD_BYTES, build, divide, record_size};
 use changed::Changed;
 use load::Load;
-use replay::replay_all;
 
 pub use load::{LoadId, Loading};
 
@@ -194,10 +192,7 @@ impl<S: Shard> Step<S> {
 }
 
 struct Slot<S: Shard> {
-    /// Change it only through [`Slot::replayed`].
     shard: S,
-    /// The clock of the newest step, until its records are replayed.
-    unreplayed: Option<Instant>,
     load: LoadId,
     leader_epoch: LeaderEpoch,
     /// Appended, not committed; oldest first.
@@ -249,7 +244,7 @@ impl<S: Shard> Runtime<S> {
                 let config = self.config;
                 if let Some(slot) = self.shards.get_mut(&partition) {
                     let mut fx = Effects::default();
-                    slot.replayed().worked(now, job, &mut fx);
+                    slot.shard.worked(now, job, &mut fx);
                     slot.absorb(now, partition, &config, fx, out);
                 }
             }
@@ -325,7 +320,7 @@ impl<S: Shard> Runtime<S> {
         }
         if let Some(slot) = self.shards.get_mut(&partition) {
             let mut fx = Effects::default();
-            slot.replayed().decide(now, token, request, &mut fx);
+            slot.shard.decide(now, token, request, &mut fx);
             slot.absorb(now, partition, &config, fx, out);
         }
     }
@@ -333,7 +328,6 @@ impl<S: Shard> Runtime<S> {
     /// Drops a shard and answers whoever waits; gives the number of its next append.
     fn unload(&mut self, partition: PartitionIndex, out: &mut Out<S>) -> u64 {
         let Some(mut slot) = self.shards.remove(&partition) else { return 0 };
-        slot.replayed();
         let code = ErrorCode::NotCoordinator;
         let steps = slot.in_flight.drain(..).chain(slot.gathering.take());
         for (token, response) in steps.flat_map(|step| step.replies) {
@@ -358,7 +352,7 @@ impl<S: Shard> Runtime<S> {
         let config = self.config;
         for (partition, slot) in &mut self.shards {
             let mut fx = Effects::default();
-            slot.replayed().metadata_changed(now, image, delta, &mut fx);
+            slot.shard.metadata_changed(now, image, delta, &mut fx);
             slot.absorb(now, *partition, &config, fx, out);
         }
     }
@@ -388,12 +382,9 @@ impl<S: Shard> Runtime<S> {
     /// As [`Self::next_deadline`], but only of the shards that have changed since the last call.
     #[doc(hidden)]
     pub fn take_changed_deadline(&mut self) -> Option<Instant> {
-        let deadlines = self.changed.partitions().iter().filter_map(|partition| {
-            let slot = self.shards.get_mut(partition)?;
-            slot.replayed();
-            slot.next_deadline()
-        });
-        let deadline = deadlines.min();
+        let slots =
+            self.changed.partitions().iter().filter_map(|partition| self.shards.get(partition));
+        let deadline = slots.filter_map(Slot::next_deadline).min();
         let has_records = |slot: &Slot<S>| slot.gathering.is_some();
         self.changed.retain(|partition| self.shards.get(partition).is_some_and(has_records));
         deadline
@@ -435,7 +426,7 @@ impl<S: Shard> Runtime<S> {
     /// The shards that serve, to tell them what changes no records.
     pub fn shards_mut(&mut self) -> impl Iterator<Item = &mut S> {
         self.changed.insert_all(self.shards.keys());
-        self.shards.values_mut().map(Slot::replayed)
+        self.shards.values_mut().map(|slot| &mut slot.shard)
     }
 
     /// This broker goes on leading a partition in a later epoch: nobody else can have written to it, so that what is loaded, or is
@@ -475,7 +466,6 @@ impl<S: Shard> Slot<S> {
     fn new(shard: S, load: Load, high_watermark: Offset) -> Self {
         Self {
             shard,
-            unreplayed: None,
             load: load.id,
             leader_epoch: load.leader_epoch,
             in_flight: VecDeque::new(),
@@ -560,15 +550,17 @@ impl<S: Shard> Slot<S> {
         if is_full || fx.transaction.is_some() {
             self.flush(now, partition, config, out);
         }
-        let is_late =
-            self.gathering.is_none() && fx.transaction.is_none() && S::may_replay_late(&fx.records);
+        let mut undo = Vec::with_capacity(fx.records.len());
         let context = ReplayContext { offset: None, producer, clock: now.clock };
-        let shard = self.replayed();
-        let mut undo = if is_late { Vec::new() } else { replay_all(shard, context, &fx.records) };
-        if let Some(marker) = end {
-            undo.extend(shard.replay_end_transaction(marker.producer_id, marker.commit));
+        for record in &fx.records {
+            match self.shard.replay(context, record) {
+                Ok(back) => undo.push(back),
+                Err(error) => tracing::error!(%error, "failed to replay a new coordinator record"),
+            }
         }
-        self.unreplayed = is_late.then_some(now.clock);
+        if let Some(marker) = end {
+            undo.extend(self.shard.replay_end_transaction(marker.producer_id, marker.commit));
+        }
         let step = self.gathering.get_or_insert_with(|| Step {
             transaction: fx.transaction,
             ..Step::new(&mut self.next_append, now.clock + config.commit_timeout)
@@ -632,7 +624,7 @@ impl<S: Shard> Slot<S> {
     ) {
         for continuation in continuations {
             let mut fx = Effects::default();
-            self.replayed().resume(now, continuation, result, &mut fx);
+            self.shard.resume(now, continuation, result, &mut fx);
             self.absorb(now, partition, config, fx, out);
         }
     }
@@ -647,17 +639,13 @@ impl<S: Shard> Slot<S> {
     ) {
         let Some(mut step) = self.gathering.take() else { return };
         let batch = build(&step.records, step.transaction, now.wall, config.compression);
-        let size = batch.as_ref().map_or(0, Bytes::len);
-        let is_too_large = size > config.batch_bytes_max && S::is_size_limited(&step.records);
-        if self.unreplayed.is_none() {
-            step.records = Vec::new();
-        }
+        let records = std::mem::take(&mut step.records);
         let append = step.append;
         self.in_flight_bytes += step.size_bytes;
         self.in_flight.push_back(step);
         match batch {
-            Ok(_) if is_too_large => {
-                tracing::warn!(%partition, size, "rejected coordinator request: its batch exceeds max.message.bytes");
+            Ok(batch) if batch.len() > config.batch_bytes_max && S::is_size_limited(&records) => {
+                tracing::warn!(%partition, size = batch.len(), "rejected coordinator request: its batch exceeds max.message.bytes");
                 self.failed(now, partition, config, append, ErrorCode::UnknownServerError, out);
             }
             Ok(batch) => {
@@ -680,10 +668,9 @@ impl<S: Shard> Slot<S> {
         out: &mut Out<S>,
     ) -> bool {
         let (high_watermark, mut has_resumed) = (self.high_watermark, false);
-        let is_committed = |step: &Step<S>| step.last_offset.is_some_and(|it| it < high_watermark);
-        while self.in_flight.front().is_some_and(is_committed) {
-            self.replayed();
-            let Some(step) = self.in_flight.pop_front() else { break };
+        let is_committed =
+            |step: &mut Step<S>| step.last_offset.is_some_and(|it| it < high_watermark);
+        while let Some(step) = self.in_flight.pop_front_if(is_committed) {
             has_resumed |= !step.continuations.is_empty();
             self.in_flight_bytes -= step.size_bytes;
             for (token, response) in step.replies {
@@ -706,7 +693,6 @@ impl<S: Shard> Slot<S> {
         out: &mut Out<S>,
     ) {
         let Some(at) = self.in_flight.iter().position(|step| step.append == append) else { return };
-        self.replayed();
         let mut lost: Vec<Step<S>> = self.in_flight.drain(at..).collect();
         self.in_flight_bytes -= lost.iter().map(|step| step.size_bytes).sum::<usize>();
         lost.extend(self.gathering.take());
@@ -741,7 +727,7 @@ impl<S: Shard> Slot<S> {
         }
         if self.shard.next_deadline().is_some_and(|at| at <= now.clock) {
             let mut fx = Effects::default();
-            self.replayed().tick(now, &mut fx);
+            self.shard.tick(now, &mut fx);
             self.absorb(now, partition, config, fx, out);
         }
     }

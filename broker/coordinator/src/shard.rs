@@ -210,13 +210,6 @@ pub trait Shard {
         false
     }
 
-    /// Whether these records may be replayed after their append has started, but before the shard's
-    /// next step. Until then, [`crate::Runtime::shard`] and its deadline lack them.
-    #[doc(hidden)]
-    fn may_replay_late(_records: &[CoordinatorRecord]) -> bool {
-        false
-    }
-
     /// Whether replies and continuations wait until the loaded records are committed.
     #[must_use]
     fn awaits_loaded_records() -> bool {

@@ -370,10 +370,7 @@ impl<S: Kind> Host for Coordinators<S> {
         self.runtime.borrow_mut().end_turn(now(core), &mut actions);
         let any = !actions.is_empty();
         self.carry_out(core, actions);
-        // After any action another pass follows, when the disk is already writing.
-        if !any {
-            core.alarms.set(Alarm::Coordinators, self.runtime.borrow_mut().take_changed_deadline());
-        }
+        core.alarms.set(Alarm::Coordinators, self.runtime.borrow_mut().take_changed_deadline());
         any
     }
 

@@ -743,10 +743,6 @@ impl Shard for GroupShard {
         api::fail(response, code)
     }
 
-    fn may_replay_late(batch: &[CoordinatorRecord]) -> bool {
-        batch.iter().all(records::is_offset_commit)
-    }
-
     /// Only offset commits: rejecting a large assignment would stall its group.
     fn is_size_limited(batch: &[CoordinatorRecord]) -> bool {
         let last = batch.last().filter(|record| record.value.is_some());

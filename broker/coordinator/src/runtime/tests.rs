@@ -127,10 +127,6 @@ impl Shard for Letters {
         true
     }
 
-    fn may_replay_late(records: &[CoordinatorRecord]) -> bool {
-        records.iter().all(|record| record.key[0].is_ascii_digit())
-    }
-
     fn refuse(_request: u8, code: ErrorCode) -> Answer {
         Answer::Failed(code)
     }
@@ -222,62 +218,6 @@ fn a_commit_needs_the_end_of_a_turn_only_if_the_shard_resumes_work() {
         let actions = story.event(Event::HighWatermark(Offset(last_offset + 1)));
         assert_eq!(actions.first(), Some(&reply(1, Answer::Ok(0))));
         assert_eq!(story.runtime.has_changes(), has_continuation);
-    }
-}
-
-#[test]
-fn a_late_record_is_replayed_after_its_append() {
-    let mut story = Story::new();
-    story.load(&[]);
-    story.ask(b'1');
-    let (append, _) = story.append();
-    story.event(Event::Appended { append, last_offset: Offset(0) });
-    assert!(story.shard().list.is_empty());
-    story.runtime.take_changed_deadline();
-    assert_eq!(story.shard().list, b"1");
-    assert!(story.runtime.shards[&P].in_flight[0].records.is_empty());
-}
-
-/// The replies and the final state after the events that are the decimal digits of `events`,
-/// from the last to the first.
-fn outcome(record: u8, events: u32) -> (Vec<Action<Answer>>, usize) {
-    let mut story = Story::new();
-    story.load(&[]);
-    let (mut replies, mut appends, mut end) = (Vec::new(), VecDeque::new(), 0);
-    for event in (0..5).map(|place| events / 10_u32.pow(place) % 10) {
-        let actions = match event {
-            0..=3 => story.ask([record, b'a', b'A', b'?'][event as usize]),
-            4 => story.event(Event::TurnEnd),
-            5 | 6 => appends.pop_front().map_or_else(Vec::new, |append| {
-                let code = ErrorCode::NotLeaderOrFollower;
-                let (appended, failed) = (
-                    Event::Appended { append, last_offset: Offset(end) },
-                    Event::AppendFailed { append, code },
-                );
-                end += 1;
-                story.event(if event == 5 { appended } else { failed })
-            }),
-            7 => story.event(Event::HighWatermark(Offset(end + 1))),
-            8 => story.event(Event::Tick),
-            _ => {
-                story.runtime.take_changed_deadline();
-                Vec::new()
-            }
-        };
-        for action in actions {
-            match action {
-                Action::Append { append, .. } => appends.push_back(append),
-                reply => replies.push(reply),
-            }
-        }
-    }
-    (replies, story.runtime.shards_mut().map(|shard| shard.list.len()).sum())
-}
-
-#[test]
-fn a_late_replay_changes_the_outcome_of_no_sequence_of_events() {
-    for events in (0..100_000).step_by(10) {
-        assert_eq!(outcome(b'1', events), outcome(b'b', events), "{events}");
     }
 }
 

@@ -21,7 +21,6 @@ use share::ShareRecord;
 use streams::StreamsRecord;
 
 pub use classic::{GroupValue, MemberValue, group_record};
-pub(super) use offset::is_offset_commit;
 pub use offset::{OffsetValue, offset_record};
 
 /// A record; `None` where it takes away.

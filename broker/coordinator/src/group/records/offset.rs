@@ -8,9 +8,6 @@ use protocol_compat::wire::{self, structures};
 use crate::record_codec::{Read, encode_version, value_reader};
 use crate::shard::CoordinatorRecord;
 
-/// The type of the keys that Kelda writes.
-const KEY_TYPE: i16 = 1;
-
 structures! {
     /// A committed offset.
     pub struct OffsetValue {
@@ -46,7 +43,7 @@ pub fn offset_record(
     value: Option<&OffsetValue>,
 ) -> CoordinatorRecord {
     let key = wire::encode(0, false, |writer| {
-        writer.put(&KEY_TYPE)?;
+        writer.put(&1_i16)?;
         writer.stored_string(Some(group))?;
         writer.stored_string(Some(topic))?;
         writer.put(&partition)
@@ -57,11 +54,6 @@ pub fn offset_record(
         None => encode_version(4, true, value),
     });
     CoordinatorRecord { key, value }
-}
-
-/// Whether [`offset_record`] has made this record from a value.
-pub(in crate::group) fn is_offset_commit(record: &CoordinatorRecord) -> bool {
-    record.value.is_some() && record.key.starts_with(&KEY_TYPE.to_be_bytes())
 }
 
 #[cfg(test)]
