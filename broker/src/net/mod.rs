@@ -22,6 +22,7 @@ pub(crate) mod peer;
 pub(crate) mod pending_produce;
 pub(crate) mod principal;
 pub mod replies;
+mod scratch;
 mod sockets;
 pub mod software;
 mod tls;

@@ -3,30 +3,15 @@
 //! Ciphertext and plaintext pass through a buffer of the thread, so an idle connection holds only
 //! the session and at most one partial record.
 
-use std::cell::RefCell;
 use std::io::{self, BufRead, IoSlice, Write};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::BytesMut;
 use rustls::pki_types::CertificateDer;
 
+use super::scratch::with_scratch;
 use crate::runtime::host::{self, TcpStream};
 use crate::runtime::out_queue::{OutQueue, Sent};
-
-/// Bytes that are encrypted or decrypted in one step. They stay in the CPU's cache.
-pub(super) const STEP_BYTES: usize = 128 << 10;
-/// rustls copies plaintext to just after a record's header. AMD's Zen 3 copies 16 times more slowly
-/// if the destination's offset in its page is a few bytes above the source's.
-const SCRATCH_OFFSET: usize = 2048;
-
-thread_local! {
-    static SCRATCH: RefCell<Box<[u8]>> = RefCell::new(vec![0; SCRATCH_OFFSET + STEP_BYTES].into());
-}
-
-/// Lends the thread's buffer of [`STEP_BYTES`].
-pub(super) fn with_scratch<R>(run: impl FnOnce(&mut [u8]) -> R) -> R {
-    SCRATCH.with_borrow_mut(|scratch| run(&mut scratch[SCRATCH_OFFSET..]))
-}
 
 /// A TLS session. After the handshake, only one thread takes the lock.
 #[derive(Clone, Debug)]
@@ -96,7 +81,7 @@ impl Tls {
         Ok(false)
     }
 
-    /// Encrypts at most [`STEP_BYTES`] for the next [`Self::flush`].
+    /// Encrypts at most [`super::scratch::STEP_BYTES`] for the next [`Self::flush`].
     pub(super) fn encrypt(&self, plaintext: &[u8]) -> io::Result<()> {
         self.lock().writer().write_all(plaintext)
     }

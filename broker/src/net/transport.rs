@@ -14,7 +14,8 @@ use tokio::time::Instant;
 
 use super::connection::{CloseReason, Peer};
 use super::context::is_produce;
-use super::tls::{self, STEP_BYTES, Tls};
+use super::scratch::{STEP_BYTES, with_scratch};
+use super::tls::Tls;
 use crate::runtime::host::{self, OwnedReadHalf, OwnedWriteHalf, TcpStream};
 use crate::runtime::out_queue::{OutQueue, Sent};
 
@@ -209,7 +210,7 @@ impl Reader {
                 && self.input.frame_size <= SMALL_FRAME_BYTES
                 && size <= READ_BYTES_MIN
             {
-                return tls::with_scratch(|scratch| {
+                return with_scratch(|scratch| {
                     let mut read = ReadBuf::new(&mut scratch[..size]);
                     ready!(Pin::new(&mut self.half).poll_read(context, &mut read))?;
                     *buffer = read.filled().into();
@@ -221,7 +222,7 @@ impl Reader {
         };
         let before = buffer.len();
         while !self.is_closed && buffer.len() == before {
-            self.is_closed = ready!(tls::with_scratch(|scratch| {
+            self.is_closed = ready!(with_scratch(|scratch| {
                 let mut records = ReadBuf::new(&mut scratch[..STEP_BYTES.min(size + TLS_OVERHEAD)]);
                 ready!(Pin::new(&mut self.half).poll_read(context, &mut records))?;
                 if records.filled().is_empty() {

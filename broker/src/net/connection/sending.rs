@@ -9,7 +9,7 @@ use super::{Connection, Sending};
 use crate::core::Core;
 use crate::net::memory::Eviction;
 use crate::net::replies::PlaceId;
-use crate::net::tls::STEP_BYTES;
+use crate::net::scratch::STEP_BYTES;
 use crate::runtime::clock::monotonic;
 use crate::runtime::out_queue::{OutQueue, Sent};
 
