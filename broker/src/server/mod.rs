@@ -530,7 +530,10 @@ async fn close_partition(
     let progress = move || shutdown.wait_for(CLOSE_STEP);
     core.shared.pool.spawn(move || directories.run_queued(directory, queued, progress));
     if let Ok(Err(error)) = closed.await {
-        tracing::error!(partition = %name, %error, "failed to close log cleanly");
+        // A line for each partition of a failed directory would bury the cause.
+        if core.shared.directories.failure(directory).is_none() {
+            tracing::error!(partition = %name, %error, "failed to close log cleanly");
+        }
         core.shared.directory_failed(directory, &error);
     }
 }

@@ -86,7 +86,9 @@ fn first_appends_to_many_partitions_stop_at_the_low_space_mark() -> Result<()> {
     let refused = count(KAFKA_STORAGE_ERROR)?;
     assert!((1..PARTITIONS).contains(&refused), "{refused} appends were refused");
     disk.make_room();
-    until("every partition accepts", || Ok(count(0)? == PARTITIONS))
+    until("every partition accepts", || Ok(count(0)? == PARTITIONS))?;
+    cluster.node(1).await_logged("too little free disk space for a journal");
+    Ok(())
 }
 
 #[test]

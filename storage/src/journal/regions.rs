@@ -50,6 +50,8 @@ pub(super) struct Regions {
     /// How many regions have been started.
     started: u64,
     growth: Growth,
+    /// Whether the log already says that the disk has no space for the file.
+    has_warned: bool,
 }
 
 impl Regions {
@@ -70,6 +72,7 @@ impl Regions {
             frame: (region_bytes, region_bytes),
             started: 0,
             growth: Growth::Unwanted,
+            has_warned: false,
         }
     }
 
@@ -163,6 +166,11 @@ impl Regions {
                 (self.file, self.growth) = (Some(file), Growth::Possible);
                 self.free.insert(0, self.count());
                 return Ok(self.layout.region_bytes as u64);
+            }
+            Ok(None) if self.file.is_none() && !self.has_warned => {
+                self.has_warned = true;
+                let path = self.path.display();
+                tracing::warn!(%path, "too little free disk space for a journal: each partition syncs its own segment until there is more");
             }
             Ok(None) => {}
             Err(error) if error.is_shortage() => {}
