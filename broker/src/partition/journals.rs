@@ -1,6 +1,6 @@
 //! The shell around a core's journals, of which each log directory has one.
 
-use std::cell::{RefCell, RefMut};
+use std::cell::RefCell;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
@@ -67,34 +67,38 @@ impl Journals {
 
     /// Journals the write that a partition's log has just completed.
     pub(super) fn append(&self, partition: &Rc<Partition>, log: &mut Log) {
-        if let Some(mut journal) = self.of(partition) {
-            journal.append(log, || Rc::downgrade(partition));
+        if let Some(index) = self.index_of(partition) {
+            self.0[index].journal.borrow_mut().append(log, || Rc::downgrade(partition));
         }
     }
 
-    /// See [`Journal::buffer`], and for `may_defer` [`Journal::defer`].
-    pub(super) fn buffer(&self, partition: &Rc<Partition>, log: &mut Log, may_defer: bool) {
-        let owner = || Rc::downgrade(partition);
-        if partition.space.has_room_for_write_buffers()
-            && let Some(mut journal) = self.of(partition)
-            && !(may_defer && journal.defer(log, owner))
+    /// Journals what a log has staged, if the write to its segment can wait. For `may_defer` see
+    /// [`Journal::defer`]. If no other partition has work (`is_alone`), the frame starts at once.
+    pub(super) fn take_staged(
+        &self,
+        core: &Core,
+        partition: &Rc<Partition>,
+        log: &mut Log,
+        (may_defer, is_alone): (bool, bool),
+    ) {
+        let Some(index) = self.index_of(partition) else { return };
+        let (hosted, owner) = (&self.0[index], || Rc::downgrade(partition));
+        let mut journal = hosted.journal.borrow_mut();
+        let is_taken = partition.space.has_room_for_write_buffers()
+            && ((may_defer && journal.defer(log, owner))
+                || journal.buffer(log, owner)
+                || (is_alone && journal.write_ahead(log, owner)));
+        if is_taken
+            && is_alone
+            && log.written() == log.staged()
+            && let Some(frame) = journal.next_frame()
         {
-            journal.buffer(log, owner);
+            hosted.submit(core, index, frame);
         }
     }
 
-    fn of(&self, partition: &Partition) -> Option<RefMut<'_, Journal<Weak<Partition>>>> {
-        let hosted = self.0.iter().find(|it| it.directory == partition.directory)?;
-        Some(hosted.journal.borrow_mut())
-    }
-
-    /// Starts the frames that are due, without the journals' other work.
-    pub(super) fn start_frames(&self, core: &Core) {
-        for (index, hosted) in self.0.iter().enumerate() {
-            if let Some(frame) = hosted.journal.borrow_mut().next_frame() {
-                hosted.submit(core, index, frame);
-            }
-        }
+    fn index_of(&self, partition: &Partition) -> Option<usize> {
+        self.0.iter().position(|it| it.directory == partition.directory)
     }
 
     /// Starts the work of all journals. Returns false if there was none.

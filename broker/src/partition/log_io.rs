@@ -36,14 +36,7 @@ pub(super) fn start_io(core: &Rc<Core>, partition: &Rc<Partition>, is_alone: boo
     let (written, was_cleaning) = (replica.log().written(), replica.log().is_cleaning());
     let may_defer = core.partitions.blocking_jobs.get() >= host::blocking_jobs_max();
     let size_bytes = replica.log().size_bytes();
-    core.journals.buffer(partition, replica.log_mut(), may_defer);
-    // No other append starts in this pass, so the disk can write the frame during the rest of it.
-    if is_alone
-        && replica.log().written() > written
-        && replica.log().written() == replica.log().staged()
-    {
-        core.journals.start_frames(core);
-    }
+    core.journals.take_staged(core, partition, replica.log_mut(), (may_defer, is_alone));
     let ticket = |kind: u16| Ticket(u64::from(partition.slot) << KIND_BITS | u64::from(kind));
     let (rounds, is_small) =
         (&core.partitions.write_rounds, replica.log().has_small_direct_write());

@@ -183,6 +183,19 @@ impl<O> Journal<O> {
         is_deferred
     }
 
+    /// As [`Journal::buffer`], but the write to the segment follows at once. It overlaps the write
+    /// of the frame if the caller submits [`Journal::next_frame`] first.
+    #[doc(hidden)]
+    pub fn write_ahead(&mut self, log: &mut Log, owner: impl Fn() -> O) -> bool {
+        let is_taken = self.in_flight.is_empty()
+            && log.write_ahead_bytes().and_then(|bytes| self.make_room(bytes)).is_some();
+        if is_taken {
+            log.write_ahead();
+            self.append(log, owner);
+        }
+        is_taken
+    }
+
     /// Call after each tick while the disk is nearly full. Deferred appends are written at once if
     /// they fit well into `free_bytes`, and otherwise stay in the journal until they do.
     pub fn note_low_space(&mut self, free_bytes: u64) {

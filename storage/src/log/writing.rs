@@ -194,6 +194,24 @@ impl Log {
         buffered.map(|appended| self.advance_written(appended)).is_some()
     }
 
+    /// The size of the staged batches, if the journal may take them just before the page cache does.
+    pub(crate) fn write_ahead_bytes(&self) -> Option<u32> {
+        let is_allowed = self.writer.may_write_ahead(self.written)
+            && self.can_write_staged()
+            && self.may_buffer()
+            && self.strategy(0) == Strategy::Journal
+            && self.writing.1.log().is_some();
+        u32::try_from(self.writer.staging.bytes()).ok().filter(|_| is_allowed)
+    }
+
+    /// Moves the batches of [`Self::write_ahead_bytes`] to the write buffer, whose write is then
+    /// the log's next work.
+    pub(crate) fn write_ahead(&mut self) {
+        if let Some(appended) = self.writer.write_ahead(self.written) {
+            self.advance_written(appended);
+        }
+    }
+
     /// Whether the next work is to write a buffer that no append has used for a whole tick.
     #[doc(hidden)]
     #[must_use]

@@ -7,6 +7,7 @@
 
 mod deferred;
 mod direct_buffer;
+mod write_ahead;
 mod write_buffer;
 
 use std::collections::BTreeMap;
@@ -64,6 +65,8 @@ struct World {
     direct: Option<(Arc<Limits>, usize)>,
     /// The percentage of turns in which appends may be deferred.
     deferred_percent: u64,
+    /// Whether the journals take small appends before the page cache does, in most turns.
+    writes_ahead: bool,
 }
 
 struct Process<'a> {
@@ -91,6 +94,7 @@ impl World {
             expected,
             direct: None,
             deferred_percent: 0,
+            writes_ahead: false,
         }
     }
 
@@ -186,7 +190,11 @@ impl Process<'_> {
         for (at, log) in self.logs.iter_mut().enumerate() {
             let (journal, percent) = (&mut self.journals[at % cores], self.world.deferred_percent);
             let defers = percent > 0 && self.world.dice.chance(percent);
-            if journal.buffer(log, || at) || (defers && journal.defer(log, || at)) {
+            let writes_ahead = self.world.writes_ahead && self.world.dice.chance(80);
+            if journal.buffer(log, || at)
+                || (defers && journal.defer(log, || at))
+                || (writes_ahead && journal.write_ahead(log, || at))
+            {
                 self.world.expected[at].before_truncation = None;
             }
         }
@@ -430,8 +438,12 @@ fn run(seed: u64) {
 }
 
 fn run_deferring(seed: u64, percent: u64) {
-    let mut world = World::new(seed, if seed.is_multiple_of(3) { 6000 } else { 60_000 });
-    world.deferred_percent = percent;
+    run_with(seed, percent, false);
+}
+
+fn run_with(seed: u64, deferred_percent: u64, writes_ahead: bool) {
+    let world = World::new(seed, if seed.is_multiple_of(3) { 6000 } else { 60_000 });
+    let mut world = World { deferred_percent, writes_ahead, ..world };
     if seed % 2 == 1 {
         let memory = [20_000, 1 << 20, 1 << 20][world.below(3)];
         world.direct = Some((Limits::new(memory), [1, 400, 800][world.below(3)]));

@@ -67,6 +67,8 @@ pub(super) struct Buffer {
     is_last: bool,
     /// The direct write should start now, so that no append has to wait for it.
     is_full: bool,
+    /// The buffer only lets the journal's write start before the write to the page cache.
+    is_transient: bool,
 }
 
 impl Buffer {
@@ -101,7 +103,7 @@ impl Writer {
     /// Whether the buffer should be written although it has room.
     pub(in crate::log) fn is_buffer_due(&self) -> bool {
         !self.staging.is_empty()
-            || self.has_last_buffer()
+            || self.buffer.as_ref().is_some_and(|it| it.is_last || it.is_transient)
             || (!self.is_deferred() && (self.is_unused() || self.has_page_cache_reader()))
     }
 
@@ -163,6 +165,7 @@ impl Writer {
             bytes: 0,
             is_last: false,
             is_full: false,
+            is_transient: false,
         });
         (buffer.appends, buffer.bytes) = (buffer.appends + 1, buffer.bytes + unit.bytes);
         if let Some(direct) = &self.direct {
@@ -175,6 +178,19 @@ impl Writer {
             if unit.chunks.len() == 1 { unit.chunks.pop()? } else { unit.chunks.concat().into() };
         self.tail.push((unit.segment, unit.position.into()), piece);
         Some((unit.end, unit.size()))
+    }
+
+    /// Whether the staged batches can pass through the buffer without a copy, and no producer
+    /// waits for them to reach the page cache.
+    pub(in crate::log) fn may_write_ahead(&self, written: Offset) -> bool {
+        self.staging.is_one_copy() && !self.is_direct() && self.early_end <= written
+    }
+
+    /// As [`Self::buffer_staged`], and makes the buffer due.
+    pub(in crate::log) fn write_ahead(&mut self, offset: Offset) -> Option<(Offset, u32)> {
+        let appended = self.buffer_staged(offset, BUFFER_BYTES_MAX)?;
+        self.buffer.as_mut()?.is_transient = true;
+        Some(appended)
     }
 
     /// As [`Self::buffer_staged`], for a deferred buffer. `epochs` are the log's, if they changed.
