@@ -40,3 +40,4 @@ mod tiered;
 mod trace;
 pub(crate) mod transactions;
 mod workload;
+mod write_ahead;

@@ -20,6 +20,7 @@ use super::registry::operated_registry;
 use super::runner::Runner;
 use super::scenario::{power_failure, random_faults};
 use super::tiered::faulty_store;
+use super::write_ahead::lone_appends;
 
 #[test]
 fn brokers_keep_what_they_acknowledged() {
@@ -318,6 +319,11 @@ fn no_stop_loses_a_record_in_the_buffer_of_a_direct_write() {
 #[test]
 fn a_waiting_fetch_of_another_core_gets_its_records_with_the_first_message() {
     Runner::new(followers_on_other_cores).run(0, None).expect("no violation");
+}
+
+#[test]
+fn a_lone_append_goes_to_the_journal_before_the_page_cache() {
+    Runner::new(lone_appends).run(0, None).expect("no violation");
 }
 
 #[test]

@@ -60,6 +60,23 @@ pub(crate) fn engine(
     }))
 }
 
+/// A write that an engine has got.
+pub(crate) struct Write {
+    pub(crate) is_durable: bool,
+    pub(crate) bytes: Vec<u8>,
+}
+
+thread_local! {
+    static WRITES: RefCell<Option<Vec<Write>>> = RefCell::default();
+}
+
+/// Returns the writes that all engines get during `run`, in their order.
+pub(crate) async fn record_writes(run: impl Future<Output = ()>) -> Vec<Write> {
+    WRITES.set(Some(Vec::new()));
+    run.await;
+    WRITES.take().unwrap_or_default()
+}
+
 #[derive(Debug)]
 struct TimedEngine {
     core: CoreId,
@@ -72,6 +89,11 @@ struct TimedEngine {
 
 impl Engine for TimedEngine {
     fn submit(&mut self, ticket: Ticket, op: Op) {
+        WRITES.with_borrow_mut(|writes| {
+            if let (Some(writes), Op::Write { file, chunks, .. }) = (writes, &op) {
+                writes.push(Write { is_durable: file.is_synchronous(), bytes: chunks.concat() });
+            }
+        });
         self.in_flight += 1;
         self.queued.push((ticket, op));
     }
