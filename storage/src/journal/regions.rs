@@ -163,14 +163,18 @@ impl Regions {
         self.growth = Growth::Postponed;
         match result.map_err(|cause| failed("allocation of", &self.path, cause)) {
             Ok(Some(file)) => {
+                if std::mem::take(&mut self.has_warned) {
+                    tracing::info!(path = %self.path.display(), "created the journal");
+                }
                 (self.file, self.growth) = (Some(file), Growth::Possible);
                 self.free.insert(0, self.count());
                 return Ok(self.layout.region_bytes as u64);
             }
             Ok(None) if self.file.is_none() && !self.has_warned => {
                 self.has_warned = true;
-                let path = self.path.display();
-                tracing::warn!(%path, "too little free disk space for a journal: each partition syncs its own segment until there is more");
+                let needed_bytes = FREE_SPACE_FACTOR * self.layout.region_position(1);
+                let directory = self.path.parent().unwrap_or(&self.path).display();
+                tracing::warn!(%directory, needed_bytes, "too little free disk space for a journal: appends stay durable, but are slower");
             }
             Ok(None) => {}
             Err(error) if error.is_shortage() => {}
