@@ -17,7 +17,7 @@ pub(super) async fn lone_appends() -> usize {
         }
     })
     .await;
-    let ahead = writes.array_windows().filter(|[frame, next]| {
+    let ahead = writes.array_windows::<2>().filter(|[frame, next]| {
         let has_batches = || frame.bytes.windows(next.bytes.len()).any(|it| it == next.bytes);
         frame.is_durable && !next.is_durable && has_batches()
     });
