@@ -68,7 +68,8 @@ impl Journals {
     /// Journals the write that a partition's log has just completed.
     pub(super) fn append(&self, partition: &Rc<Partition>, log: &mut Log) {
         if let Some(index) = self.index_of(partition) {
-            self.0[index].journal.borrow_mut().append(log, || Rc::downgrade(partition));
+            let mut journal = self.0[index].journal.borrow_mut();
+            journal.append(log, || Rc::downgrade(partition));
         }
     }
 
