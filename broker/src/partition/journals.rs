@@ -87,12 +87,10 @@ impl Journals {
         let mut journal = hosted.journal.borrow_mut();
         let is_taken = partition.space.has_room_for_write_buffers()
             && ((may_defer && journal.defer(log, owner))
-                || journal.buffer(log, owner)
-                || (is_alone && journal.write_ahead(log, owner)));
+                || journal.buffer_in_pass(log, owner, is_alone));
         if is_taken
             && is_alone
-            && log.written() == log.staged()
-            && let Some(frame) = journal.next_frame()
+            && let Some(frame) = journal.lone_frame(log)
         {
             hosted.submit(core, index, frame);
         }

@@ -76,6 +76,32 @@ impl Buffer {
         let start = aligned_start(&all);
         all.slice(start..start + count)
     }
+
+    /// As [`Self::freeze`], if nothing is stored beyond `used`. Memory on the heap can be reclaimed.
+    pub(crate) fn lend(mut self, count: usize, used: usize) -> (Bytes, Option<Lent>) {
+        self.prefix(count);
+        let Memory::Heap(memory) = self.memory else { return (self.freeze(count), None) };
+        let (start, all) = (aligned_start(&memory), Bytes::from(memory));
+        (all.slice(start..start + count), Some(Lent { all, len: self.len, used }))
+    }
+}
+
+/// The memory of a [`Buffer`] whose bytes a write may still use.
+#[derive(Debug)]
+pub(crate) struct Lent {
+    all: Bytes,
+    len: usize,
+    used: usize,
+}
+
+impl Lent {
+    /// An empty buffer in the same memory, unless that is still in use.
+    pub(crate) fn reclaim(self) -> Option<Buffer> {
+        let memory = self.all.try_into_mut().ok()?.into();
+        let mut buffer = Buffer { memory: Memory::Heap(memory), len: self.len };
+        buffer.prefix(self.used).fill(0);
+        Some(buffer)
+    }
 }
 
 /// Copies `chunks` into aligned memory, and pads them with zeros to whole blocks.

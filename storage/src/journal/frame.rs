@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::disk::aligned::{self, Buffer};
+use crate::disk::aligned::{self, Buffer, Lent};
 use crate::format::journal::{BLOCK, ENTRY_HEADER_BYTES, Entry, FRAME_HEADER_BYTES, FrameHeader};
 
 #[derive(Debug)]
@@ -17,23 +17,34 @@ fn buffer_for(len: usize, limit: usize) -> Buffer {
     Buffer::new((2 * len).next_power_of_two().clamp(BLOCK, limit))
 }
 
-/// The memory of the next small frame, which is allocated and zeroed while the disk writes the last.
+/// The memory of the last frame of one block. The next one reuses it if that write has completed,
+/// which saves zeroing the padding and keeps the block in the CPU's caches.
 #[derive(Debug, Default)]
-pub(super) struct Spare(Option<Buffer>);
+pub(super) struct Spare(Option<Lent>);
 
 impl Spare {
-    pub(super) fn prepare(&mut self, expected_bytes: usize) {
-        if self.0.is_none() && expected_bytes <= BLOCK {
-            self.0.insert(buffer_for(BLOCK, usize::MAX)).prefix(BLOCK);
-        }
-    }
-
     /// As [`FrameBuilder::new`].
     pub(super) fn start_frame(&mut self, expected_bytes: usize, limit: usize) -> FrameBuilder {
-        match self.0.take_if(|_| expected_bytes <= BLOCK) {
+        match self.0.take().filter(|_| expected_bytes <= BLOCK).and_then(Lent::reclaim) {
             Some(buffer) => FrameBuilder { buffer, len: FRAME_HEADER_BYTES, limit },
             None => FrameBuilder::new(expected_bytes, limit),
         }
+    }
+
+    /// As [`FrameBuilder::finish`].
+    pub(super) fn finish_frame(
+        &mut self,
+        mut frame: FrameBuilder,
+        salt: u64,
+        header: FrameHeader,
+    ) -> Bytes {
+        if frame.len > BLOCK || frame.buffer.len() > 2 * BLOCK {
+            return frame.finish(salt, header);
+        }
+        frame.seal(salt, header);
+        let bytes;
+        (bytes, self.0) = frame.buffer.lend(BLOCK, frame.len);
+        bytes
     }
 }
 
@@ -68,11 +79,15 @@ impl FrameBuilder {
         self.len = end;
     }
 
+    fn seal(&mut self, salt: u64, header: FrameHeader) {
+        header.seal(salt, self.buffer.prefix(self.len));
+        self.buffer.zero(self.len..self.padded_len());
+    }
+
     /// Returns the padded frame.
     pub(super) fn finish(mut self, salt: u64, header: FrameHeader) -> Bytes {
         let padded_len = self.padded_len();
-        header.seal(salt, self.buffer.prefix(self.len));
-        self.buffer.zero(self.len..padded_len);
+        self.seal(salt, header);
         self.buffer.freeze(padded_len)
     }
 }
@@ -116,16 +131,30 @@ mod tests {
     #[test]
     fn a_frame_that_outgrows_its_buffer_keeps_its_entries_and_ends_in_zeros() {
         let mut spare = Spare::default();
-        for count in [99, 98, 5, 2, 1] {
+        for count in [1, 99, 98, 5, 3, 2, 1, 6] {
             let batches: Vec<Bytes> = (1..=count).map(|fill| vec![fill; 1000].into()).collect();
             let mut frame = spare.start_frame(0, 26 * BLOCK);
-            spare.prepare(0);
             batches.chunks(1).for_each(|batch| frame.push(&ENTRY, batch, 1000));
-            let frame = frame.finish(SALT, HEADER);
+            let frame = spare.finish_frame(frame, SALT, HEADER);
             let (_, body) = frames(SALT, &frame).next().expect("a frame");
             assert!(entries(body).map(|(_, batch)| batch).eq(batches));
             assert!(frame[FRAME_HEADER_BYTES + body.len()..].iter().all(|byte| *byte == 0));
         }
+    }
+
+    #[test]
+    fn a_small_frame_reuses_the_memory_of_the_last_only_after_its_write() {
+        let mut spare = Spare::default();
+        let mut next = |batch: &'static str| {
+            let mut frame = spare.start_frame(BLOCK, 2 * BLOCK);
+            frame.push(&ENTRY, &[batch.into()], batch.len().try_into().expect("small"));
+            spare.finish_frame(frame, SALT, HEADER)
+        };
+        let in_flight = next("abc");
+        let address = next("a longer batch").as_ptr();
+        let reused = next("abc");
+        assert_eq!((reused.as_ptr(), aligned_start(&reused)), (address, 0));
+        assert!(in_flight == frame() && reused == frame());
     }
 
     #[test]

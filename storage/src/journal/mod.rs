@@ -31,7 +31,7 @@ use crate::failure::failed;
 use crate::format::journal::{
     BLOCK, ENTRY_HEADER_BYTES, Entry, FRAME_HEADER_BYTES, FrameHeader, MARKS,
 };
-use crate::log::{BUFFER_BYTES_MAX, DeferredBytes, DirectoryFailed, Log};
+use crate::log::{BUFFER_BYTES_MAX, BufferOffer, DeferredBytes, DirectoryFailed, Log};
 use crate::mutation::Safeguard;
 
 const FRAME_BYTES_MAX: usize = 1 << 20;
@@ -159,8 +159,19 @@ impl<O> Journal<O> {
     /// Takes what a log has staged and leaves the write to its segment for later, if that is
     /// worthwhile. Call before [`Log::next_io`]. Returns whether [`Log::written`] has advanced.
     pub fn buffer(&mut self, log: &mut Log, owner: impl Fn() -> O) -> bool {
+        self.buffer_in_pass(log, owner, false)
+    }
+
+    /// As [`Journal::buffer`]. A small append of a log that `is_alone` in the shell's pass is taken
+    /// even if its write must follow at once, so that [`Journal::lone_frame`] can overlap that write.
+    #[doc(hidden)]
+    pub fn buffer_in_pass(&mut self, log: &mut Log, owner: impl Fn() -> O, is_alone: bool) -> bool {
         let room = self.buffers_bytes.saturating_sub(self.deferred_bytes.get());
-        let is_buffered = log.buffer_staged(room / self.backlog.len().max(1), self.is_busy);
+        let is_buffered = log.buffer_staged(BufferOffer {
+            share_bytes: room / self.backlog.len().max(1),
+            is_busy: self.is_busy,
+            is_lone: is_alone && self.in_flight.is_empty() && self.regions.has_file(),
+        });
         if is_buffered {
             self.append(log, owner);
         }
@@ -183,17 +194,11 @@ impl<O> Journal<O> {
         is_deferred
     }
 
-    /// As [`Journal::buffer`], but the write to the segment follows at once. It overlaps the write
-    /// of the frame if the caller submits [`Journal::next_frame`] first.
+    /// The [`JournalIo::Write`] of a frame that need not wait for the end of the shell's pass,
+    /// because the journal has taken all batches of the only log with work.
     #[doc(hidden)]
-    pub fn write_ahead(&mut self, log: &mut Log, owner: impl Fn() -> O) -> bool {
-        let is_taken = self.in_flight.is_empty()
-            && log.write_ahead_bytes().and_then(|bytes| self.make_room(bytes)).is_some();
-        if is_taken {
-            log.write_ahead();
-            self.append(log, owner);
-        }
-        is_taken
+    pub fn lone_frame(&mut self, log: &Log) -> Option<(u64, Op)> {
+        (log.written() == log.staged()).then(|| self.next_frame())?
     }
 
     /// Call after each tick while the disk is nearly full. Deferred appends are written at once if
@@ -267,9 +272,6 @@ impl<O> Journal<O> {
             0 => Activity::BetweenFrames,
             _ => Activity::Writing,
         };
-        if self.queued.is_empty() && !self.in_flight.is_empty() {
-            self.spare.prepare(self.mean_frame_bytes);
-        }
         self.next_frame()
             .map(|(id, write)| JournalIo::Write(id, write))
             .or_else(|| self.next_mark())
@@ -287,9 +289,7 @@ impl<O> Journal<O> {
         FrameHeader { sequence, durable: self.durable, needed }
     }
 
-    /// As [`Journal::next_io`], but returns only the [`JournalIo::Write`] of a frame.
-    #[doc(hidden)]
-    pub fn next_frame(&mut self) -> Option<(u64, Op)> {
+    fn next_frame(&mut self) -> Option<(u64, Op)> {
         let size = self.queued.front().filter(|_| !self.has_failed)?.builder.padded_len();
         let is_complete = self.queued.len() > 1 || size >= CONCURRENT_FRAME_BYTES_MIN;
         if self.in_flight.len() >= if is_complete { FRAMES_IN_FLIGHT_MAX } else { 1 } {
@@ -297,7 +297,7 @@ impl<O> Journal<O> {
         }
         let (header, file) = (self.header(), self.regions.file()?);
         let Queued { position, builder, owners } = self.queued.pop_front()?;
-        let bytes = builder.finish(self.regions.salt(), header);
+        let bytes = self.spare.finish_frame(builder, self.regions.salt(), header);
         self.in_flight.push_back(InFlight { is_written: false, owners });
         self.mean_frame_bytes = (self.mean_frame_bytes * 7 + size) / 8;
         self.stats.frames += 1;

@@ -24,6 +24,10 @@ const FREE_SPACE_FACTOR: u64 = 20;
 /// A frame waits for at most one such write of zeros.
 const ZEROS_BYTES: usize = 256 << 10;
 
+fn free_bytes_needed(journal_bytes: u64) -> u64 {
+    journal_bytes.saturating_mul(FREE_SPACE_FACTOR)
+}
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Growth {
     /// No append has asked for space since the last attempt.
@@ -78,6 +82,10 @@ impl Regions {
 
     pub(super) fn path(&self) -> &Path {
         &self.path
+    }
+
+    pub(super) fn has_file(&self) -> bool {
+        self.file.is_some()
     }
 
     pub(super) fn file(&self) -> Option<FileRef> {
@@ -172,7 +180,7 @@ impl Regions {
             }
             Ok(None) if self.file.is_none() && !self.has_warned => {
                 self.has_warned = true;
-                let needed_bytes = FREE_SPACE_FACTOR * self.layout.region_position(1);
+                let needed_bytes = free_bytes_needed(self.layout.region_position(1));
                 let directory = self.path.parent().unwrap_or(&self.path).display();
                 tracing::warn!(%directory, needed_bytes, "too little free disk space for a journal: appends stay durable, but are slower");
             }
@@ -220,7 +228,7 @@ impl GrowJob {
 
     fn grow(self) -> io::Result<Option<FileRef>> {
         let Self { fs, checkpoints, path, file, start, end, zeroes } = self;
-        if fs.free_bytes(path.parent().unwrap_or(&path))? / FREE_SPACE_FACTOR < end {
+        if fs.free_bytes(path.parent().unwrap_or(&path))? < free_bytes_needed(end) {
             return Ok(None);
         }
         let file = file.map_or_else(|| fs.open_synchronous(&path), Ok)?;

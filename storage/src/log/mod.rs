@@ -81,5 +81,6 @@ pub use types::{
 pub use upload::{SealedSegment, SegmentIndexes, SegmentReader};
 pub(crate) use write::buffer::{BUFFER_BYTES_MAX, DeferredBytes};
 pub(crate) use write::journaled::Pin;
+pub(crate) use writing::BufferOffer;
 
 pub use crate::failure::{Damage, DirectoryFailed};

@@ -21,10 +21,25 @@ use crate::format::journal::Entry;
 use crate::format::names::LOG_SUFFIX;
 use crate::mutation::Protection;
 
+/// The terms on which a journal takes a log's staged batches before their segment does.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct BufferOffer {
+    /// The memory for this log's write buffer.
+    pub(crate) share_bytes: usize,
+    /// The journal writes so much that batches may stay in a buffer for the page cache.
+    pub(crate) is_busy: bool,
+    /// The journal would start its write at once.
+    pub(crate) is_lone: bool,
+}
+
 impl Log {
     pub(super) fn strategy(&self, buffer_bytes: usize) -> Strategy {
+        self.writer.strategy(self.write_state(), buffer_bytes)
+    }
+
+    fn write_state(&self) -> LogState {
         let is_durable = self.config.durability == Durability::Fsync;
-        self.writer.strategy(LogState { is_durable, written: self.written }, buffer_bytes)
+        LogState { is_durable, written: self.written, is_lone: false }
     }
 
     /// Whether the segment that is written to gets no more batches.
@@ -178,38 +193,20 @@ impl Log {
             && self.refusal().is_none()
     }
 
-    /// Moves what is staged to the write buffer, for which the journal has `share_bytes` of memory.
-    /// A buffer for the page cache needs a busy journal, and at first an open segment: the appends
-    /// to a closed one can be deferred instead.
-    pub(crate) fn buffer_staged(&mut self, share_bytes: usize, is_journal_busy: bool) -> bool {
+    /// Moves what is staged to the write buffer. A buffer for the page cache at first needs an open
+    /// segment: the appends to a closed one can be deferred instead.
+    pub(crate) fn buffer_staged(&mut self, offer: BufferOffer) -> bool {
         if !self.can_write_staged() {
             return false;
         }
-        let limit = self.writer.buffer_limit(share_bytes, is_journal_busy);
-        let is_allowed = limit > 0
-            && self.strategy(limit) == Strategy::Buffer
+        let limit = self.writer.buffer_limit(offer.share_bytes, offer.is_busy);
+        let how =
+            self.writer.strategy(LogState { is_lone: offer.is_lone, ..self.write_state() }, limit);
+        let is_allowed = matches!(how, Strategy::Buffer | Strategy::WriteAhead)
             && self.may_buffer()
             && (self.writer.has_buffer() || self.is_direct() || self.writing.1.log().is_some());
-        let buffered = is_allowed.then(|| self.writer.buffer_staged(self.written, limit)).flatten();
-        buffered.map(|appended| self.advance_written(appended)).is_some()
-    }
-
-    /// The size of the staged batches, if the journal may take them just before the page cache does.
-    pub(crate) fn write_ahead_bytes(&self) -> Option<u32> {
-        let is_allowed = self.writer.may_write_ahead(self.written)
-            && self.can_write_staged()
-            && self.may_buffer()
-            && self.strategy(0) == Strategy::Journal
-            && self.writing.1.log().is_some();
-        u32::try_from(self.writer.staging.bytes()).ok().filter(|_| is_allowed)
-    }
-
-    /// Moves the batches of [`Self::write_ahead_bytes`] to the write buffer, whose write is then
-    /// the log's next work.
-    pub(crate) fn write_ahead(&mut self) {
-        if let Some(appended) = self.writer.write_ahead(self.written) {
-            self.advance_written(appended);
-        }
+        let buffered = is_allowed.then(|| self.writer.buffer_staged(self.written, limit, how));
+        buffered.flatten().map(|appended| self.advance_written(appended)).is_some()
     }
 
     /// Whether the next work is to write a buffer that no append has used for a whole tick.

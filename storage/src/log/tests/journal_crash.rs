@@ -191,10 +191,10 @@ impl Process<'_> {
             let (journal, percent) = (&mut self.journals[at % cores], self.world.deferred_percent);
             let defers = percent > 0 && self.world.dice.chance(percent);
             let writes_ahead = self.world.writes_ahead && self.world.dice.chance(80);
-            if journal.buffer(log, || at)
-                || (defers && journal.defer(log, || at))
-                || (writes_ahead && journal.write_ahead(log, || at))
-            {
+            if journal.buffer(log, || at) || (defers && journal.defer(log, || at)) {
+                self.world.expected[at].before_truncation = None;
+            } else if writes_ahead && journal.buffer_in_pass(log, || at, true) {
+                write_ahead::COUNT.set(write_ahead::COUNT.get() + 1);
                 self.world.expected[at].before_truncation = None;
             }
         }
@@ -691,11 +691,16 @@ fn a_journal_reuses_its_space_and_a_clean_stop_removes_it() {
 }
 
 #[test]
-fn logs_sync_their_segments_if_the_disk_has_no_room_for_a_journal() {
+fn logs_sync_their_segments_until_the_disk_has_room_for_a_journal() {
     let mut world = World::new(1, 1 << 20);
     world.disk.set_capacity(Some(100_000));
     let mut process = world.start(1, 1 << 20).expect("started");
     process.commit(6);
     assert_eq!(process.logs[0].flushed(), Offset(6));
-    assert_eq!(world.journals(), [""; 0]);
+    assert_eq!(process.world.journals(), [""; 0]);
+    process.world.disk.set_capacity(None);
+    process.journals[0].tick();
+    process.commit(3);
+    assert_eq!(process.world.journals().len(), 1);
+    assert!(process.logs[0].flushed() < Offset(9), "the last append needed no sync");
 }

@@ -103,7 +103,8 @@ impl Writer {
     /// Whether the buffer should be written although it has room.
     pub(in crate::log) fn is_buffer_due(&self) -> bool {
         !self.staging.is_empty()
-            || self.buffer.as_ref().is_some_and(|it| it.is_last || it.is_transient)
+            || self.has_last_buffer()
+            || matches!(self.buffer, Some(Buffer { is_transient: true, .. }))
             || (!self.is_deferred() && (self.is_unused() || self.has_page_cache_reader()))
     }
 
@@ -156,6 +157,7 @@ impl Writer {
         &mut self,
         offset: Offset,
         limit: usize,
+        how: Strategy,
     ) -> Option<(Offset, u32)> {
         let mut unit = self.take_staged()?;
         let buffer = self.buffer.get_or_insert(Buffer {
@@ -168,6 +170,7 @@ impl Writer {
             is_transient: false,
         });
         (buffer.appends, buffer.bytes) = (buffer.appends + 1, buffer.bytes + unit.bytes);
+        buffer.is_transient |= how == Strategy::WriteAhead;
         if let Some(direct) = &self.direct {
             let is_early = direct.first_buffer_bytes.is_some_and(|it| it <= buffer.bytes);
             buffer.is_full |= is_early || buffer.room(limit) <= 2 * self.mean_write_bytes;
@@ -180,19 +183,6 @@ impl Writer {
         Some((unit.end, unit.size()))
     }
 
-    /// Whether the staged batches can pass through the buffer without a copy, and no producer
-    /// waits for them to reach the page cache.
-    pub(in crate::log) fn may_write_ahead(&self, written: Offset) -> bool {
-        self.staging.is_one_copy() && !self.is_direct() && self.early_end <= written
-    }
-
-    /// As [`Self::buffer_staged`], and makes the buffer due.
-    pub(in crate::log) fn write_ahead(&mut self, offset: Offset) -> Option<(Offset, u32)> {
-        let appended = self.buffer_staged(offset, BUFFER_BYTES_MAX)?;
-        self.buffer.as_mut()?.is_transient = true;
-        Some(appended)
-    }
-
     /// As [`Self::buffer_staged`], for a deferred buffer. `epochs` are the log's, if they changed.
     pub(in crate::log) fn defer_staged(
         &mut self,
@@ -201,7 +191,7 @@ impl Writer {
         total: &DeferredBytes,
     ) -> Option<(Offset, u32)> {
         debug_assert!(self.is_deferred() || !self.has_buffer());
-        let (end, size) = self.buffer_staged(offset, BUFFER_BYTES_MAX)?;
+        let (end, size) = self.buffer_staged(offset, BUFFER_BYTES_MAX, Strategy::Buffer)?;
         let deferred = self.buffer.as_mut()?.deferred.get_or_insert_with(|| {
             let total = DeferredBytes(Arc::clone(&total.0));
             Box::new(Deferred { epochs: None, total, charged: 0 })

@@ -58,6 +58,8 @@ pub(super) enum Front {
 pub(super) struct LogState {
     pub(super) is_durable: bool,
     pub(super) written: Offset,
+    /// The journal would start its write at once.
+    pub(super) is_lone: bool,
 }
 
 #[derive(Debug, Default)]
@@ -110,6 +112,7 @@ impl Writer {
             pending_bytes: self.journaled.pending_bytes(),
             has_early_response: self.early_end > log.written,
             buffer_room: if has_room { self.buffer_room(buffer_bytes) } else { 0 },
+            is_lone: log.is_lone && self.staging.is_one_copy(),
             mean_write_bytes: self.mean_write_bytes,
             direct_bytes_min: self.direct_bytes_min().filter(|_| self.paused_ticks == 0),
             is_direct: self.direct.is_some(),

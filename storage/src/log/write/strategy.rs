@@ -9,7 +9,9 @@ pub(in crate::log) enum Strategy {
     PageCache,
     /// To the journal now, and to the segment later, together with other batches.
     Buffer,
-    /// To the page cache and the journal.
+    /// To the journal, and through the write buffer to the page cache while the disk writes the frame.
+    WriteAhead,
+    /// To the page cache and then the journal.
     Journal,
     /// To the page cache, followed by a sync of the segment.
     Sync,
@@ -29,6 +31,8 @@ pub(super) struct Facts {
     pub(super) has_early_response: bool,
     /// What the write buffer may still take.
     pub(super) buffer_room: usize,
+    /// The journal can start its write at once, and the buffer can take the batches without a copy.
+    pub(super) is_lone: bool,
     pub(super) mean_write_bytes: usize,
     /// The mean size from which writes are direct; `None` if they cannot be now.
     pub(super) direct_bytes_min: Option<usize>,
@@ -47,8 +51,12 @@ pub(super) fn choose(facts: Facts) -> Strategy {
         Strategy::PageCache
     } else if facts.pending_bytes + facts.staged_bytes >= JOURNAL_BYTES_END {
         Strategy::Sync
-    } else if !facts.has_early_response && facts.staged_bytes < facts.buffer_room {
+    } else if facts.has_early_response {
+        Strategy::Journal
+    } else if facts.staged_bytes < facts.buffer_room {
         Strategy::Buffer
+    } else if facts.is_lone && !facts.is_direct {
+        Strategy::WriteAhead
     } else {
         Strategy::Journal
     }
@@ -84,6 +92,11 @@ mod tests {
             (small, Strategy::Journal),
             (Facts { buffer_room: 101, ..small }, Strategy::Buffer),
             (Facts { buffer_room: 101, has_early_response: true, ..small }, Strategy::Journal),
+            (Facts { is_lone: true, ..small }, Strategy::WriteAhead),
+            (Facts { is_lone: true, buffer_room: 101, ..small }, Strategy::Buffer),
+            (Facts { is_lone: true, has_early_response: true, ..small }, Strategy::Journal),
+            (Facts { is_lone: true, is_direct: true, ..small }, Strategy::Journal),
+            (Facts { is_lone: true, pending_bytes: 50_000, ..small }, Strategy::Sync),
             (Facts { pending_bytes: 50_000, ..small }, Strategy::Sync),
             (Facts { has_journal: false, ..small }, Strategy::PageCache),
             (Facts { mean_write_bytes: 25_000, ..small }, Strategy::Journal),

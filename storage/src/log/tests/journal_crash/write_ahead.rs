@@ -2,6 +2,11 @@
 
 use super::*;
 
+thread_local! {
+    /// The appends that the crash model has written ahead.
+    pub(super) static COUNT: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+}
+
 fn world() -> World {
     World::new(1, 1 << 20)
 }
@@ -14,7 +19,11 @@ fn quiet(world: &mut World) -> Process<'_> {
 }
 
 fn write_ahead(process: &mut Process<'_>) -> bool {
-    process.journals[0].write_ahead(&mut process.logs[0], || 0)
+    process.journals[0].buffer_in_pass(&mut process.logs[0], || 0, true)
+}
+
+fn frame(process: &mut Process<'_>) -> (u64, Op) {
+    process.journals[0].lone_frame(&process.logs[0]).expect("a frame")
 }
 
 #[test]
@@ -22,6 +31,11 @@ fn no_crash_loses_an_append_that_was_written_ahead() {
     let run = |seed: u64| run_with(seed, if seed % 7 < 2 { 40 } else { 0 }, true);
     let failed = seeds(60).filter(|seed| std::panic::catch_unwind(|| run(*seed)).is_err());
     assert_eq!(failed.take(8).collect::<Vec<_>>(), [0; 0], "failed seeds; run one with KELDA_SEED");
+    assert!(
+        COUNT.get() >= seeds(60).count() / 2,
+        "only {} appends were written ahead",
+        COUNT.get()
+    );
 }
 
 #[test]
@@ -34,7 +48,7 @@ fn the_frame_starts_first_and_the_segment_follows_without_a_tick() {
         }
         process.append(0, 100);
         assert!(write_ahead(&mut process));
-        let (id, frame) = process.journals[0].next_frame().expect("a frame");
+        let (id, frame) = frame(&mut process);
         assert_eq!((batches_in_segment(&process), process.logs[0].durable()), (3, Offset(3)));
         process.submit(Submitted::Frame(0, id), frame);
         process.finish_work().expect("durable");
@@ -53,7 +67,7 @@ fn an_append_that_would_gain_nothing_goes_to_the_page_cache_first() {
         |process| {
             process.append(0, 100);
             assert!(write_ahead(process));
-            process.journals[0].next_frame().expect("a frame");
+            frame(process);
             process.logs[0].run_blocking().expect("written");
             process.append(0, 100);
         },
@@ -72,9 +86,7 @@ fn an_acknowledged_append_survives_the_failure_of_its_write_to_the_page_cache() 
     let mut process = quiet(&mut world);
     process.append(0, 100);
     assert!(write_ahead(&mut process));
-    let Some((id, Op::Write { file, pos, chunks })) = process.journals[0].next_frame() else {
-        panic!("no frame");
-    };
+    let (id, Op::Write { file, pos, chunks }) = frame(&mut process) else { panic!("no write") };
     assert!(matches!(process.logs[0].next_io(), Some(LogIo::Write { .. })));
     process.journals[0].write_done(id, file.write_all_at(&chunks, pos)).expect("durable");
     process.journals[0].acknowledge(&mut process.logs[0]);

@@ -34,7 +34,7 @@ fn a_queued_frame_can_start_alone_unless_a_write_has_failed() {
         let journal = &mut process.journals[0];
         assert!(journal.buffer(&mut process.logs[0], || 0));
         let has_succeeded = journal.write_done(0, result).is_ok();
-        assert_eq!(journal.next_frame().is_some(), has_succeeded);
+        assert_eq!(journal.lone_frame(&process.logs[0]).is_some(), has_succeeded);
     }
 }
 
