@@ -28,6 +28,12 @@ build-optimized: ## Build target/optimized/kelda, which rebuilds quickly, for tu
 dist: $(if $(KELDA_BIN),,build) ## Build the tarball, the .deb, the wheel and the npm package in target/dist [KELDA_BIN]
 	broker/dist/build.sh "$(RELEASE_BIN)" "$(BUILD_DIR)/dist"
 
+build-pgo: ## Build the faster target/pgo/release/kelda with profile-guided optimisation; takes twice as long [PGO_PORT]
+	CARGO="$(CARGO)" broker/dist/pgo/build.sh "$(BUILD_DIR)/pgo" $(PACKAGES)
+
+dist-pgo: build-pgo ## As `dist`, with the binary of `build-pgo`
+	broker/dist/build.sh "$(BUILD_DIR)/pgo/release/kelda" "$(BUILD_DIR)/dist"
+
 help: ## List the targets
 	@echo 'Usage: make TARGET [VARIABLE=VALUE...]. See docs/development.md for the variables.'
 	@awk -F ':.* ## ' '/^##@ / { print "\n" substr($$0, 5) } \

@@ -12,11 +12,13 @@ const HOT_FUNCTIONS: &str = "hot-functions.txt";
 
 /// The option that places the hot functions together, so that a request touches fewer pages.
 fn group_hot_functions(directory: &Path) -> Option<String> {
-    let sections = |symbol| format!("    *(.text.{symbol}* .text.unlikely.{symbol}*)\n");
+    let sections =
+        |symbol| format!("    *(.text.{symbol}* .text.hot.{symbol}* .text.unlikely.{symbol}*)\n");
     let sections: String = fs::read_to_string(HOT_FUNCTIONS).ok()?.lines().map(sections).collect();
     let path = directory.join("hot.ld");
-    let script =
-        format!("SECTIONS {{\n  .text.hot : {{\n{sections}  }}\n}} INSERT BEFORE .text;\n");
+    let script = format!(
+        "SECTIONS {{\n  .text.hot : {{\n{sections}    *(.text.hot.*)\n  }}\n}} INSERT BEFORE .text;\n"
+    );
     fs::write(&path, script).ok()?;
     Some(format!("-T{}", path.to_str()?))
 }

@@ -6,27 +6,11 @@ set -euo pipefail
 fail() { echo "hot-functions.sh: $1" >&2; exit 2; }
 kelda=${1:-} port=${2:-19192}
 [[ -f $kelda && -x $kelda && $port =~ ^[1-9][0-9]*$ ]] || fail "usage: hot-functions.sh KELDA [PORT]"
-kelda=$(realpath "$kelda")
 command -v perf > /dev/null || fail "perf is not installed"
 [ "$(nm "$kelda" 2> /dev/null | grep -c ' _ZN')" -gt 0 ] || fail "$kelda has no symbols"
-export KAFKA_BOOTSTRAP_SERVERS=127.0.0.1:$port
-# The journal needs a disk, and /tmp may be in memory.
-work=$(mktemp -d -p /var/tmp)
-cat > "$work/server.properties" << END
-listeners=PLAINTEXT://127.0.0.1:$port,CONTROLLER://127.0.0.1:$((port + 1))
-controller.listener.names=CONTROLLER
-controller.quorum.voters=1@127.0.0.1:$((port + 1))
-log.dirs=$work/data
-kelda.admin.listener=
-kelda.cores=1
-END
-"$kelda" serve "$work/server.properties" > "$work/log" 2>&1 &
-broker=$!
-trap 'kill -KILL "$broker" 2> /dev/null || true; wait "$broker" 2> /dev/null || true; rm -rf "$work"' EXIT
-until grep -q '] started' "$work/log"; do
-  kill -0 "$broker" 2> /dev/null || { cat "$work/log" >&2; exit 1; }
-  sleep 0.1
-done
+# shellcheck source=broker/dist/pgo/nodes.sh
+source "$(dirname "$0")/../broker/dist/pgo/nodes.sh"
+start_nodes 1 kelda.cores=1
 
 # The compiler numbers some local symbols anew in every build.
 no_suffix='s/(\.llvm)?\.[0-9]+$//'
@@ -38,7 +22,7 @@ for load in 'commits -g 1 -n 1 -i 1' 'produce -a all -r 1 -p 1 -n 1 -i 1' \
   number=$((number + 1))
   read -ra bench <<< "bench $load --topic hot-$number -w 0 --quiet"
   "$kelda" "${bench[@]}" -d 1 > /dev/null
-  perf record -q -N -F 15000 -o "$work/perf.data" -p "$broker" -- "$kelda" "${bench[@]}" -d 8 > /dev/null
+  perf record -q -N -F 15000 -o "$work/perf.data" -p "${nodes[0]}" -- "$kelda" "${bench[@]}" -d 8 > /dev/null
   perf report -i "$work/perf.data" --no-demangle --no-children -n --sort symbol --comms core-0 \
     --dsos "$(basename "$kelda")" 2> /dev/null | awk -v load=$number '!/^#/ && NF >= 4 { print load, $2, $4 }'
 done | sed -E "$no_suffix" > "$work/sampled"

@@ -67,6 +67,65 @@ mod archives {
     }
 }
 
+mod pgo {
+    use std::fs;
+    use std::os::unix::fs::PermissionsExt;
+
+    use integration::harness::skip;
+
+    use super::*;
+
+    #[test]
+    fn the_training_loads_run() -> Result<()> {
+        if !can_isolate() {
+            skip(NO_NAMESPACES);
+            return Ok(());
+        }
+        let profiles = tempfile::tempdir()?;
+        let mut train = script("integration/packages/isolated.sh");
+        train.arg(repository().join("broker/dist/pgo/train.sh")).arg(build_kelda());
+        run(train.arg(profiles.path()).args(["19192", "20"]), LIMIT).map(drop)
+    }
+
+    #[test]
+    fn only_the_named_packages_get_the_flag() -> Result<()> {
+        for (package, name, expected) in [
+            ("storage", "storage", "rustc -Cflag"),
+            ("broker", "kelda", "rustc -Cflag"),
+            ("broker", "build_script_build", "rustc"),
+            ("stor", "stor", "rustc"),
+            ("", "", "rustc"),
+        ] {
+            let mut wrapper = Command::new(repository().join("broker/dist/pgo/rustc.sh"));
+            wrapper.envs([("PGO_PACKAGES", "broker storage"), ("PGO_FLAG", "-Cflag")]);
+            wrapper.envs([("CARGO_PKG_NAME", package), ("CARGO_CRATE_NAME", name)]);
+            assert_eq!(run(wrapper.args(["echo", "rustc"]), LIMIT)?.trim(), expected, "{name}");
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn a_failed_training_leaves_no_instrumented_binary() -> Result<()> {
+        let dir = tempfile::tempdir()?;
+        let program = |name: &str, text: &str| -> Result<_> {
+            let path = dir.path().join(name);
+            fs::write(&path, format!("#!/bin/sh\n{text}\n"))?;
+            fs::set_permissions(&path, fs::Permissions::from_mode(0o755))?;
+            Ok(path)
+        };
+        fs::create_dir(dir.path().join("release"))?;
+        let kelda = program("release/kelda", "echo the broker failed; exit 1")?;
+        program("rustc", "echo LLVM version: 22.1")?;
+        program("llvm-profdata", "echo LLVM version 22.1")?;
+        let path = format!("{}:{}", dir.path().display(), std::env::var("PATH")?);
+        let mut build = Command::new(repository().join("broker/dist/pgo/build.sh"));
+        let output = build.arg(dir.path()).env("CARGO", "true").env("PATH", path).output()?;
+        assert!(String::from_utf8(output.stderr)?.contains("the broker failed"));
+        assert!(!output.status.success() && !kelda.exists());
+        Ok(())
+    }
+}
+
 mod manual {
     use integration::harness::skip;
 

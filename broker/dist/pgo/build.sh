@@ -1,0 +1,43 @@
+#!/usr/bin/env bash
+# Builds DIRECTORY/release/kelda with profile-guided optimisation: see docs/development.md.
+#
+#   build.sh DIRECTORY [CARGO_BUILD_ARGUMENT...]    PGO_PORT is the first of train.sh's ports
+set -euo pipefail
+fail() { echo "build.sh: $1" >&2; exit 2; }
+[ -n "${1:-}" ] || fail "usage: build.sh DIRECTORY [CARGO_BUILD_ARGUMENT...]"
+here=$(dirname "$(realpath "$0")") target=$(realpath -m "$1") arguments=("${@:2}")
+kelda=$target/release/kelda profiles=$target/profiles
+read -ra cargo <<< "${CARGO:-cargo}"
+cd "$here/../../.."
+
+# The format of a profile depends on the compiler's version of LLVM.
+llvm=$(rustc -vV | sed -n 's/^LLVM version: //p')
+PATH=$(rustc --print target-libdir)/../bin:$PATH
+if ! [[ $(llvm-profdata merge --version 2>&1) == *"LLVM version ${llvm%%.*}."* ]]; then
+  fail "needs llvm-profdata ${llvm%%.*}: run \`rustup component add llvm-tools\`, or put it on PATH"
+fi
+
+# Only the crates whose code train.sh covers. The compiler would optimise others for size.
+export PGO_PACKAGES='broker kelda-coordinator protocol-compat storage tokio'
+
+# Cargo does not see the wrapper's flag, so it must be told to compile those crates again.
+build() {
+  local packages
+  read -ra packages <<< "$PGO_PACKAGES"
+  "${cargo[@]}" clean --quiet --release --target-dir "$target" "${packages[@]/#/--package=}"
+  PGO_FLAG=$1 RUSTC_WRAPPER=$here/rustc.sh "${cargo[@]}" build --release --target-dir "$target" \
+    --config profile.release.package.kelda-coordinator.opt-level=3 "${arguments[@]}" --bin kelda
+}
+
+# A failed run must not leave the slow, instrumented program in the place of the result.
+trap 'rm -f "$kelda"' EXIT
+rm -rf "$profiles"
+mkdir -p "$profiles"
+build "-Cprofile-generate=$profiles"
+echo "build.sh: running the training loads" >&2
+"$here/train.sh" "$kelda" "$profiles" "${PGO_PORT:-19192}"
+# A function that never ran is left out, so that it is compiled as usual instead of as cold code.
+llvm-profdata merge --sparse --output "$profiles/kelda.profdata" "$profiles"/*.profraw
+build "-Cprofile-use=$profiles/kelda.profdata"
+trap - EXIT
+echo "build.sh: built $kelda" >&2
