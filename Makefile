@@ -29,9 +29,9 @@ dist: $(if $(KELDA_BIN),,build) ## Build the tarball, the .deb, the wheel and th
 	broker/dist/build.sh "$(RELEASE_BIN)" "$(BUILD_DIR)/dist"
 
 build-pgo: ## Build the faster target/pgo/release/kelda with profile-guided optimisation; takes twice as long [PGO_PORT]
-	CARGO="$(CARGO)" broker/dist/pgo/build.sh "$(BUILD_DIR)/pgo" $(PACKAGES)
+	CARGO="$(CARGO)" exec broker/dist/pgo/build.sh "$(BUILD_DIR)/pgo" $(PACKAGES)
 
-dist-pgo: build-pgo ## As `dist`, with the binary of `build-pgo`
+dist-pgo: build-pgo ## Package the binary of `build-pgo` in target/dist [PGO_PORT]
 	broker/dist/build.sh "$(BUILD_DIR)/pgo/release/kelda" "$(BUILD_DIR)/dist"
 
 help: ## List the targets

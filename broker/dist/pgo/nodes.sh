@@ -11,7 +11,7 @@ export KAFKA_BOOTSTRAP_SERVERS=127.0.0.1:$port XDG_CONFIG_HOME=$work
 
 # Starts nodes on two ports each, from $port on: start_nodes COUNT [SETTING...]
 start_nodes() {
-  local id voters=
+  local id deadline=$((SECONDS + 120)) voters=
   for ((id = 0; id < $1; id++)); do voters+=,$id@127.0.0.1:$((port + 2 * id + 1)); done
   for ((id = 0; id < $1; id++)); do
     printf '%s\n' "node.id=$id" "controller.quorum.voters=${voters#,}" controller.listener.names=CONTROLLER \
@@ -23,7 +23,9 @@ start_nodes() {
   done
   until [ "$(cat "$work"/*.log | grep -c '] started')" -ge "$1" ]; do
     for id in "${!nodes[@]}"; do
-      kill -0 "${nodes[id]}" 2> /dev/null || { cat "$work/$id.log" >&2; exit 1; }
+      if ((SECONDS < deadline)) && kill -0 "${nodes[id]}" 2> /dev/null; then continue; fi
+      echo "node $id did not start:" | cat - "$work/$id.log" >&2
+      exit 1
     done
     sleep 0.1
   done

@@ -105,7 +105,11 @@ mod pgo {
     }
 
     #[test]
-    fn a_failed_training_leaves_no_instrumented_binary() -> Result<()> {
+    fn a_slip_keeps_the_last_binary_and_a_failed_training_leaves_none() -> Result<()> {
+        if !can_isolate() {
+            skip(NO_NAMESPACES);
+            return Ok(());
+        }
         let dir = tempfile::tempdir()?;
         let program = |name: &str, text: &str| -> Result<_> {
             let path = dir.path().join(name);
@@ -118,10 +122,19 @@ mod pgo {
         program("rustc", "echo LLVM version: 22.1")?;
         program("llvm-profdata", "echo LLVM version 22.1")?;
         let path = format!("{}:{}", dir.path().display(), std::env::var("PATH")?);
-        let mut build = Command::new(repository().join("broker/dist/pgo/build.sh"));
-        let output = build.arg(dir.path()).env("CARGO", "true").env("PATH", path).output()?;
-        assert!(String::from_utf8(output.stderr)?.contains("the broker failed"));
-        assert!(!output.status.success() && !kelda.exists());
+        for ((name, value), expected, is_kept) in [
+            (("PGO_PORT", "65535"), "PGO_PORT must be", true),
+            (("CARGO_BUILD_TARGET", "aarch64-unknown-linux-gnu"), "another target", true),
+            (("PGO_PORT", "19192"), "the broker failed", false),
+        ] {
+            let mut build = script("integration/packages/isolated.sh");
+            build.arg(repository().join("broker/dist/pgo/build.sh")).arg(dir.path());
+            let output =
+                build.envs([("CARGO", "true"), ("PATH", &path), (name, value)]).output()?;
+            let errors = String::from_utf8(output.stderr)?;
+            assert!(!output.status.success() && errors.contains(expected), "{errors}");
+            assert_eq!(kelda.exists(), is_kept, "{errors}");
+        }
         Ok(())
     }
 }

@@ -95,3 +95,26 @@ fn an_acknowledged_append_survives_the_failure_of_its_write_to_the_page_cache() 
     world.disk = world.disk.power_loss(PowerLoss::DropUnsynced);
     assert_eq!(batches_in_segment(&world.start(1, 0).expect("started")), 4);
 }
+
+#[test]
+fn an_append_that_a_full_journal_declines_is_durable_only_after_a_sync() {
+    let mut world = world();
+    let mut process = world.start(1, 256 << 10).expect("started");
+    process.commit(3);
+    loop {
+        process.append(0, 100);
+        assert!(write_ahead(&mut process));
+        let (journal, log) = (&mut process.journals[0], &mut process.logs[0]);
+        let Some((id, Op::Write { file, pos, chunks })) = journal.lone_frame(log) else { break };
+        journal.write_done(id, file.write_all_at(&chunks, pos)).expect("durable");
+        journal.acknowledge(log);
+        log.run_blocking().expect("written");
+    }
+    let end = process.logs[0].written();
+    process.journals[0].acknowledge(&mut process.logs[0]);
+    assert_eq!(process.logs[0].durable(), Offset(end.0 - 1));
+    process.logs[0].run_blocking().expect("synced");
+    assert_eq!(process.logs[0].flushed(), end);
+    world.disk = world.disk.power_loss(PowerLoss::DropUnsynced);
+    assert_eq!(world.start(1, 0).expect("started").logs[0].written(), end);
+}
