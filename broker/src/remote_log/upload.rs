@@ -2,10 +2,8 @@
 
 use std::cell::Cell;
 use std::io;
-use std::pin::pin;
 use std::sync::{Arc, Mutex};
 
-use futures_util::{StreamExt, stream};
 use kelda_objects::{Payload, PutMode};
 use kelda_tiered::rules::{Limits, Tiers};
 use kelda_tiered::{History, Indexes, Manifest, Record, Segment, SegmentId, State, layout};
@@ -19,6 +17,7 @@ use super::stats::{Count, count};
 use super::{backup, deletion, lock, metadata};
 use crate::partition::read_error::report_io;
 use crate::runtime::background::Background;
+use crate::runtime::concurrent;
 
 /// The concurrent uploads of one partition, so that small segments keep up despite the latency.
 const CONCURRENT: usize = 8;
@@ -109,29 +108,19 @@ async fn upload_all(handle: &Handle, tiered: &Tiered, segments: Vec<SealedSegmen
         upload.is_stored = retry(handle, FAILED, attempt).await.is_some();
         upload
     };
-    let (sender, mut stored) = tokio::sync::mpsc::channel(CONCURRENT);
-    let store = async move {
-        let mut uploads = pin!(stream::iter(segments).map(copy).buffered(CONCURRENT));
-        while let Some(upload) = uploads.next().await {
-            let _ = sender.send(upload).await;
+    let commit = async |uploads: Vec<Upload>| {
+        let ready = uploads.iter().take_while(|it| it.is_stored && !is_cancelled.get()).count();
+        let (ready, abandoned) = uploads.split_at(ready);
+        if !finish(handle, tiered, ready).await || !abandoned.is_empty() {
+            is_cancelled.set(true);
+        }
+        // No COPY_SEGMENT_FINISHED was sent for these, so no replica can rely on their objects.
+        discard(handle, abandoned.iter().filter_map(|it| it.started.as_ref())).await;
+        for upload in uploads {
+            tiered.uploads.borrow_mut().remove(&upload.id);
         }
     };
-    let finish = async {
-        let mut uploads = Vec::new();
-        while stored.recv_many(&mut uploads, CONCURRENT).await > 0 {
-            let ready = uploads.iter().take_while(|it| it.is_stored && !is_cancelled.get()).count();
-            let (ready, abandoned) = uploads.split_at(ready);
-            if !finish(handle, tiered, ready).await || !abandoned.is_empty() {
-                is_cancelled.set(true);
-            }
-            // No COPY_SEGMENT_FINISHED was sent for these, so no replica can rely on their objects.
-            discard(handle, abandoned.iter().filter_map(|it| it.started.as_ref())).await;
-            for upload in uploads.drain(..) {
-                tiered.uploads.borrow_mut().remove(&upload.id);
-            }
-        }
-    };
-    tokio::join!(store, finish);
+    concurrent::pipeline(CONCURRENT, segments, copy, commit).await;
     !is_cancelled.get()
 }
 
