@@ -22,6 +22,7 @@ use crate::core::Core;
 use crate::partition::Partition;
 use crate::runtime::backoff::Backoff;
 use crate::runtime::clock::monotonic;
+use crate::runtime::host;
 use crate::runtime::log_limiter::Quiet;
 
 /// An idle partition is visited within this time.
@@ -244,6 +245,7 @@ pub(super) async fn retry<T>(
     let (mut backoff, mut failures) = (Backoff::default(), 0_u32);
     let mut has_store_failed = false;
     loop {
+        host::start_step().await;
         let result = step().await;
         if has_store_failed && result.is_ok() {
             handle.storage.retries.note_success();

@@ -19,7 +19,7 @@ use super::pushes::followers_on_other_cores;
 use super::registry::operated_registry;
 use super::runner::Runner;
 use super::scenario::{power_failure, random_faults};
-use super::tiered::faulty_store;
+use super::tiered::{backlog_with_late_steps, faulty_store};
 use super::write_ahead::lone_appends;
 
 #[test]
@@ -37,6 +37,11 @@ fn both_tiers_keep_what_was_acknowledged() {
         let is_due = summaries.len() >= if case == Case::RemoteFetch { 10 } else { 500 };
         assert!(!is_due || !counts.is_empty(), "no seed reached {case:?}");
     }
+}
+
+#[test]
+fn a_backlog_of_uploads_finishes_although_its_steps_overtake_each_other() {
+    Runner::new(backlog_with_late_steps).run_all(seeds(0..4));
 }
 
 #[test]

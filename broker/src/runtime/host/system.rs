@@ -104,6 +104,9 @@ pub(crate) fn finish_job(deliver: impl FnOnce() + 'static) {
     deliver();
 }
 
+/// Precedes each attempt of a background step. The simulation lets other steps overtake some.
+pub(crate) async fn start_step() {}
+
 /// Runs a blocking job on a new low-priority thread.
 pub(crate) fn spawn_low_priority(job: impl FnOnce() + Send + 'static) -> io::Result<()> {
     let thread = std::thread::Builder::new().name("slow".to_owned()).stack_size(1 << 20);

@@ -72,6 +72,8 @@ pub(in crate::sim) struct Conditions {
     pub may_refuse: Condition,
     /// Any two queued jobs share their syncs.
     pub sync_groups: Condition,
+    /// Some steps of background tasks start late.
+    pub late_steps: Condition,
 }
 
 pub(in crate::sim) struct Machine {

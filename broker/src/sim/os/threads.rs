@@ -20,6 +20,7 @@ use super::process::Process;
 use crate::core::Core;
 use crate::runtime::host::system;
 use crate::runtime::pool::{Pool, PoolThreads};
+use crate::sim::random;
 
 type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 
@@ -83,6 +84,15 @@ pub(crate) fn sync_group_min() -> usize {
     let shares =
         Process::try_current().is_some_and(|it| it.machine.conditions.sync_groups.is_held());
     if shares { 2 } else { system::sync_group_min() }
+}
+
+pub(crate) async fn start_step() {
+    let is_late =
+        Process::try_current().is_some_and(|it| it.machine.conditions.late_steps.is_held());
+    if is_late && random::one_in(8) {
+        random::pause(1..400).await;
+    }
+    system::start_step().await;
 }
 
 /// A job runs in one step, so its result waits for as long as its IO would have taken.

@@ -8,6 +8,7 @@ use std::time::Duration;
 use kafka_protocol::messages::elect_leaders_request::TopicPartitions;
 use kafka_protocol::messages::{ElectLeadersRequest, TopicName};
 use kelda_client::client::text;
+use kelda_tiered::record::TOPIC;
 use protocol_compat::ids::BrokerId;
 use tokio::task::{JoinSet, spawn_local};
 use tokio::time::{Instant, sleep};
@@ -23,18 +24,20 @@ use super::model::LogModel;
 use super::node::Stop;
 use super::operator::{Operator, Procedure};
 use super::os::bucket::Fault;
+use super::os::machine::Hold;
 use super::random;
 use super::scenario::await_health;
-use super::workload::{UNCLEAN, Workload, delete_records};
+use super::workload::{BACKLOG, UNCLEAN, Workload, delete_records};
 
 /// Longer than a broker's lease on the store, and than a segment lingers after its deletion.
 const LONG_OUTAGE: Duration = Duration::from_secs(65);
+/// Fills about 200 segments, of which a partition uploads eight at once.
+const BACKLOG_RECORDS: usize = 1000;
 const PROCEDURES: [Procedure; 3] =
     [Procedure::RollingRestart, Procedure::MovedPartition, Procedure::ClockAhead];
 
-/// Returns the number of committed records.
-pub(super) async fn faulty_store() -> usize {
-    let durability = if random::one_in(5) { Durability::PageCache } else { Durability::Fsync };
+/// Starts a cluster and its clients, and waits for the topic of the remote log metadata.
+async fn start(durability: Durability) -> Rc<Workload> {
     let cluster = Cluster::start_tiered(durability);
     await_health(&cluster).await;
     let start = Instant::now();
@@ -42,13 +45,19 @@ pub(super) async fn faulty_store() -> usize {
     spawn_local(checks::watch(Rc::clone(&workload)));
     eventually("no service at first", async || {
         workload.served_since(start, None)?;
-        let image = cluster.metadata.image();
-        ensure!(image.topics().by_name(kelda_tiered::record::TOPIC).is_some(), "no metadata topic");
+        ensure!(cluster.metadata.image().topics().by_name(TOPIC).is_some(), "no metadata topic");
         Ok(())
     })
     .await;
     await_health(&cluster).await;
+    workload
+}
 
+/// Returns the number of committed records.
+pub(super) async fn faulty_store() -> usize {
+    let durability = if random::one_in(5) { Durability::PageCache } else { Durability::Fsync };
+    let workload = start(durability).await;
+    let _late = random::one_in(4).then(|| delay_steps(&workload.cluster));
     let mut store_faults = JoinSet::new();
     for _ in 0..random::within(1..4) {
         store_faults.spawn_local(store_fault());
@@ -68,7 +77,7 @@ pub(super) async fn faulty_store() -> usize {
             Operator::new(&workload).perform(random::pick(&PROCEDURES)).await;
         }
         1 | 2 if long_outage.is_none() => unclean_election(&workload).await,
-        _ => node_faults(&cluster).await,
+        _ => node_faults(&workload.cluster).await,
     }
     store_faults.join_all().await;
     if let Some(outage) = long_outage {
@@ -76,6 +85,22 @@ pub(super) async fn faulty_store() -> usize {
         outage.await.expect("no panic");
     }
     finish(&workload).await
+}
+
+/// A leader uploads the backlog of an outage, while the steps of its uploads overtake each other.
+pub(super) async fn backlog_with_late_steps() -> usize {
+    let workload = start(Durability::Fsync).await;
+    let log = workload.create_private_topic(BACKLOG).await;
+    let outage = Fault::Outage.condition().hold();
+    workload.produce(&log, BACKLOG_RECORDS).await;
+    workload.share(log);
+    let _late = delay_steps(&workload.cluster);
+    drop(outage);
+    finish(&workload).await
+}
+
+fn delay_steps(cluster: &Cluster) -> [Hold; 3] {
+    cluster.nodes.each_ref().map(|node| node.machine.conditions.late_steps.hold())
 }
 
 pub(super) async fn store_fault() {

@@ -33,6 +33,8 @@ pub(super) const CHURN: &str = "churn";
 pub(super) const RETAINED: &str = "retained";
 /// A tiered topic with two replicas, of which one suffices to commit.
 pub(super) const UNCLEAN: &str = "unclean";
+/// A tiered topic that gets many segments while the store is down.
+pub(super) const BACKLOG: &str = "backlog";
 pub(super) const TIERED_SEGMENT_BYTES: usize = 600;
 
 /// Larger than all other topics together.
