@@ -52,7 +52,7 @@ pub(crate) async fn pipeline<T, R>(
     let first = async move {
         // An item waits for room before it runs, and not with its result.
         let run = async |item| Some((sender.reserve().await.ok()?, run(item).await));
-        let mut results = pin!(stream::iter(items).map(|item| run(item)).buffered(limit));
+        let mut results = pin!(stream::iter(items).map(run).buffered(limit));
         while let Some((room, result)) = results.next().await.flatten() {
             room.send(result);
         }
