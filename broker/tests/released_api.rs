@@ -22,3 +22,8 @@ mod generated_504feda;
 #[allow(warnings, unused_qualifications, clippy::all, reason = "generated, and never called")]
 #[path = "generated/released_api_fba3144.rs"]
 mod generated_fba3144;
+
+#[rustfmt::skip]
+#[allow(warnings, unused_qualifications, clippy::all, reason = "generated, and never called")]
+#[path = "generated/released_api_4f824556.rs"]
+mod generated_4f824556;

@@ -6,9 +6,10 @@ use integration::harness::{Broker, wait_for};
 use integration::wire::batch::Batch;
 use integration::wire::{await_leaders, create_named};
 use protocol_compat::ErrorCode;
+use serde_json::{Value, json};
 
 use super::life::{commit, offset_of, write};
-use super::{LIMIT, Site, committed};
+use super::{LIMIT, Site, committed, kelda};
 
 const ARCHIVES: [&str; 2] = ["mirror-source.tar.gz", "mirror.tar.gz"];
 const TOPICS: [&str; 2] = ["orders", "promoted"];
@@ -72,4 +73,126 @@ fn continues(release: Release) -> Result<()> {
 #[test]
 fn a_mirror_of_fba3144_continues() -> Result<()> {
     continues(Release("fba3144"))
+}
+
+#[test]
+fn a_mirror_of_4f824556_continues() -> Result<()> {
+    continues(Release("4f824556"))
+}
+
+/// The phases of a whole mirror, by their names in the status. [`continues`] has `mirroring`.
+const PHASES: [&str; 5] = ["promoting", "promoted", "failed_over", "preparing_return", "returning"];
+
+fn archives_of(phase: &str) -> [String; 2] {
+    [format!("mirror-{phase}-source.tar.gz"), format!("mirror-{phase}.tar.gz")]
+}
+
+fn is_in_phase(mirror: &Site, phase: &str) -> bool {
+    mirror.status()["topics"][0]["phase"] == phase
+}
+
+#[track_caller]
+fn await_phase(mirror: &Site, phase: &str) {
+    let found = wait_for(LIMIT, || is_in_phase(mirror, phase).then_some(()));
+    assert!(found.is_some(), "not {phase}: {}", mirror.status());
+}
+
+/// Starts a change without its command, which would wait for the source.
+fn start_change(mirror: &Site, change: &Value) {
+    let response = mirror.client().call(1, &controller::mirror::request("old", change));
+    assert_eq!(response.responses[0].error_code, 0, "{response:?}");
+}
+
+/// The source stops first, so that a phase which waits for it cannot end.
+fn record_phase(release: Release, phase: &str) -> Result<()> {
+    let mut sites = unstarted();
+    sites.iter_mut().for_each(|site| site.broker.start_again());
+    let [source, mirror] = &mut sites;
+    create_named(&mut source.client(), "orders", 1, &[]);
+    write(source, "orders", &["first", "second"]);
+    commit(source, "readers", 1);
+    mirror.run("mirror create old");
+    mirror.await_copy();
+    assert!(wait_for(LIMIT, || offset_of(mirror, "readers")).is_some());
+    if phase != "promoting" {
+        let is_failover = phase == "failed_over";
+        mirror.run(match is_failover {
+            true => "mirror failover old --apply",
+            false => "mirror promote old --quiet 0.2s",
+        });
+        write(mirror, "orders", &["local"]);
+    }
+    if phase.contains("return") {
+        mirror.run("mirror return old --prepare");
+        let has_returned =
+            || (committed(&mut source.client(), "orders", 0).len() == 3).then_some(());
+        assert!(wait_for(LIMIT, has_returned).is_some());
+    }
+    source.broker.stop();
+    if phase == "promoting" {
+        start_change(mirror, &json!({"op": "promote", "quiet_ms": 200, "timeout_ms": 600_000}));
+    } else {
+        write(mirror, "orders", &["last"]);
+        commit(mirror, "readers", 4);
+    }
+    if phase == "returning" {
+        start_change(mirror, &json!({"op": "return", "is_final": true}));
+    }
+    await_phase(mirror, phase);
+    mirror.broker.stop();
+    let mut all = sites.iter().zip(archives_of(phase));
+    all.try_for_each(|(site, archive)| release.pack(&archive, &site.broker.data(), &[]))
+}
+
+/// Takes the mirror from its stored phase to the next one in which both sides have the same records.
+fn continues_in_phase(release: Release, phase: &str) -> Result<()> {
+    if release.is_recording() {
+        record_phase(release, phase)?;
+    }
+    let mut sites = unstarted();
+    for (site, archive) in sites.iter().zip(archives_of(phase)) {
+        release.unpack(&archive, &site.broker.data())?;
+    }
+    let [source, mirror] = &mut sites;
+    mirror.broker.start_again();
+    await_leaders(&mut mirror.client(), "orders", 1);
+    assert!(is_in_phase(mirror, phase), "not {phase}: {}", mirror.status());
+    let all = ["first", "second", "local", "last"];
+    let stored = if phase == "promoting" { &all[..2] } else { &all[..] };
+    assert_eq!(mirror.client().read_committed("orders", 0), stored, "{phase}");
+    source.broker.start_again();
+    await_leaders(&mut source.client(), "orders", 1);
+
+    let (kept, offset) = match phase {
+        "promoting" => {
+            await_phase(mirror, "promoted");
+            mirror.run("mirror return old");
+            (stored, 1)
+        }
+        "failed_over" => {
+            // The command refuses until the source has responded.
+            let resync = || kelda(&mirror.address(), "mirror resync old --topics .*").status;
+            assert!(wait_for(LIMIT, || resync().success().then_some(())).is_some());
+            mirror.run("mirror resync old --topics .* --apply");
+            (&all[..2], 1)
+        }
+        "returning" => (stored, 4),
+        _ => {
+            mirror.run("mirror return old");
+            (stored, 4)
+        }
+    };
+    await_phase(mirror, "mirroring");
+    assert_eq!(offset_of(source, "readers"), Some(offset), "{phase}");
+    write(source, "orders", &["new"]);
+    mirror.await_copy();
+    assert_eq!(source.client().read_committed("orders", 0), [kept, &["new"]].concat(), "{phase}");
+    let [theirs, ours] = sites.each_ref().map(|it| committed(&mut it.client(), "orders", 0));
+    assert_eq!(ours, theirs, "{phase}");
+    Ok(())
+}
+
+#[test]
+fn a_mirror_of_4f824556_continues_in_each_phase() -> Result<()> {
+    PHASES.into_iter().try_for_each(|phase| continues_in_phase(Release("4f824556"), phase))
 }

@@ -50,3 +50,8 @@ fn a_profile_of_504feda_logs_in() -> Result<()> {
 fn a_profile_of_fba3144_logs_in() -> Result<()> {
     logs_in(Release("fba3144"))
 }
+
+#[test]
+fn a_profile_of_4f824556_logs_in() -> Result<()> {
+    logs_in(Release("4f824556"))
+}

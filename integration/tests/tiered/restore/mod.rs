@@ -137,6 +137,13 @@ impl Single {
         Ok(client)
     }
 
+    /// The time of a state that has all earlier changes, and no later one.
+    fn state_time(&self) -> Result<String> {
+        await_backup(&self.cluster)?;
+        let time = now_ms().to_string();
+        await_backup(&self.cluster).map(|()| time)
+    }
+
     fn back_up_and_destroy(&mut self) -> Result<()> {
         await_backup(&self.cluster)?;
         destroy(&mut self.cluster);

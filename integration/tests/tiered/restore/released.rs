@@ -10,7 +10,9 @@ use integration::wire::batch::Record;
 use integration::wire::transactions::{self, Generation, Transactional};
 use serde_json::{Value, json};
 
-use super::{COMPACTED, Single, assert_has, await_backup, await_uploads, kelda, put, values};
+use super::{
+    COMPACTED, Single, assert_has, await_backup, await_uploads, kelda, put, restore, values,
+};
 use crate::tiered::tiers::{EARLIEST, TIERED, await_local_start, expect, fill, offset};
 
 const BUCKET: &str = "bucket.tar.gz";
@@ -116,4 +118,90 @@ fn a_bucket_of_504feda_serves_its_node_and_a_restore() -> Result<()> {
 #[test]
 fn a_bucket_of_fba3144_serves_its_node_and_a_restore() -> Result<()> {
     opens_whole(Release("fba3144"))
+}
+
+#[test]
+fn a_bucket_of_4f824556_serves_its_node_and_a_restore() -> Result<()> {
+    opens_whole(Release("4f824556"))
+}
+
+const STATES: &str = "bucket-states.tar.gz";
+const STATES_NODE: &str = "bucket-states-node.tar.gz";
+const TIMES: &str = "bucket-states.json";
+
+/// A node whose backup keeps its states for a century.
+fn with_states() -> Single {
+    Single::unstarted(&[
+        ("log.retention.ms", "-1"),
+        ("kelda.backup.retention.ms", "3155760000000"),
+        ("kelda.backup.include.all.topics", "true"),
+    ])
+}
+
+/// Records three states: the first, a later one with deletions, and the newest. A restore of the
+/// first has abandoned the timeline of the second.
+fn record_states(release: Release) -> Result<()> {
+    let mut it = with_states();
+    it.cluster.start_all();
+    let mut client = it.create("events", &TIERED)?;
+    fill(&mut client, "events", 104)?;
+    fill(&mut it.create("plain", &[])?, "plain", 10)?;
+    put(&mut it.create("table", &COMPACTED)?, "table", "first", Some("first"))?;
+    await_uploads(&mut client, "events", 104)?;
+    let first = it.state_time()?;
+
+    put(&mut client, "table", "abandoned", Some("abandoned"))?;
+    fill(&mut client, "events", 204)?;
+    await_uploads(&mut client, "events", 204)?;
+    assert_eq!(client.delete_records("events", 0, 150), (0, 150));
+    let abandoned = it.state_time()?;
+    it.back_up_and_destroy()?;
+
+    it.restore(&["--at", &first])?;
+    let mut client = it.node().connect();
+    retry_write(|| put(&mut client, "table", "newest", Some("newest")))?;
+    await_backup(&it.cluster)?;
+    it.router.delete("plain")?;
+    await_backup(&it.cluster)?;
+    it.node().stop();
+    fs::write(release.file(TIMES), format!("{:#}\n", json!([first, abandoned])))?;
+    release.pack(STATES, &it.bucket.root(), &[])?;
+    release.pack(STATES_NODE, &it.node().data(), &[])
+}
+
+/// The release's node continues its backup first, so that its pruning must spare every state.
+fn keeps_its_states(release: Release) -> Result<()> {
+    if release.is_recording() {
+        record_states(release)?;
+    }
+    let [first, abandoned]: [String; 2] = serde_json::from_value(release.json(TIMES)?)?;
+    let mut it = with_states();
+    release.unpack(STATES, &it.bucket.root())?;
+    release.unpack(STATES_NODE, &it.node().data())?;
+    it.cluster.start_all();
+    await_backup(&it.cluster)?;
+    assert_eq!(values(&it.router, "table")?, ["first", "newest"]);
+    assert_has(&restore(it.node(), &["--list"])?, "  plain");
+    let address = it.node().address();
+    restore(it.node(), &["--topic", "plain", "--as", "undeleted", "--apply", "-b", &address])?;
+    expect(&mut it.node().connect(), "undeleted", 0..10)?;
+
+    for (flags, events, table) in [
+        (&[][..], 0..104, &["first", "newest"][..]),
+        (&["--at", &abandoned], 150..204, &["first", "abandoned"]),
+        (&["--at", &first], 0..104, &["first"]),
+    ] {
+        it.back_up_and_destroy()?;
+        it.restore(flags)?;
+        let mut client = it.node().connect();
+        expect(&mut client, "events", events.clone())?;
+        assert_eq!(offset(&mut client, "events", EARLIEST)?, events.start, "{flags:?}");
+        assert_eq!(values(&it.router, "table")?, table, "{flags:?}");
+    }
+    expect(&mut it.node().connect(), "plain", 0..10)
+}
+
+#[test]
+fn a_bucket_of_4f824556_keeps_its_earlier_states_and_timelines() -> Result<()> {
+    keeps_its_states(Release("4f824556"))
 }
