@@ -53,11 +53,16 @@ pub async fn read_messages(
         trim(&mut reads, planned.iter().map(limit), rules.max_bytes);
         // The first message has room whatever the limits.
         let mut room = (rules.max_bytes as usize).max(1);
+        let mut has_skipped = false;
         for (planned, read) in planned.iter_mut().zip(&mut reads) {
+            let offset = planned.partition.fetch_offset;
             convert(core, version, planned, read, rules, &mut room).await;
+            has_skipped |= planned.partition.fetch_offset != offset;
         }
         let has_news = |read: &Read| read.error != ErrorCode::None || read.messages.is_some();
-        if reads.iter().any(has_news) || Instant::now() >= deadline {
+        // Only skipped batches justify another wait. At the same offsets, `read_enough` may return
+        // without yielding, as it does for `min_bytes` 0, and the loop would hold the core.
+        if !has_skipped || reads.iter().any(has_news) || Instant::now() >= deadline {
             reads.rotate_right(turn);
             return reads;
         }

@@ -491,3 +491,23 @@ fn up_converted_messages_must_fit_max_message_bytes() {
     assert!(message.len() < 1000);
     assert_eq!(produce(&mut client, 1, &topic, &message).0, 10);
 }
+
+/// The wait exceeds the client's timeout, so a broker that holds the request fails the test.
+#[test]
+fn an_idle_fetch_without_min_bytes_returns_at_once() {
+    let mut client = connect();
+    let topic = create_topic(&mut client, "old-idle", 1);
+    assert_eq!(client.produce(&topic, 0, Batch::value("read").bytes()).error_code, 0);
+    for version in 0..=3 {
+        for min_bytes in [0, -1, i32::MIN] {
+            let mut body = [-1, 600_000, min_bytes].map(i32::to_be_bytes).concat();
+            if version == 3 {
+                body.extend(LARGE.to_be_bytes());
+            }
+            body.extend(one(&topic, 0, &[&1_i64.to_be_bytes(), &LARGE.to_be_bytes()]));
+            let response = ask(&mut client, 1, version, &body);
+            let no_error_and_no_messages = of(&[&[0; 2], &1_i64.to_be_bytes(), &[0; 4]]);
+            assert!(response.ends_with(&no_error_and_no_messages), "v{version}: {response:?}");
+        }
+    }
+}
