@@ -7,6 +7,7 @@ use kelda_client::history::{COPIES_TAG, SERIES_TAG};
 use kelda_client::report::{ACTIVITY_TAG, HEALTH_TAG, MIRROR_TAG, TIMELINE_TAG};
 
 use super::describe_cluster;
+use crate::authorization::rules::report::refuse_oversized;
 use crate::core::Core;
 use crate::health;
 use crate::mirror::{MirrorQuery, check, report};
@@ -18,6 +19,10 @@ pub(super) async fn describe(
     context: &Context,
     request: DescribeClusterRequest,
 ) -> DescribeClusterResponse {
+    // Without an authorizer, no rule has screened the request.
+    if let Some(response) = refuse_oversized(&request) {
+        return response;
+    }
     let mut response = describe_cluster::handle(core, context, &request);
     let (wanted, tags) = (&request.unknown_tagged_fields, &mut response.unknown_tagged_fields);
     if wanted.contains_key(&ACTIVITY_TAG) {

@@ -25,6 +25,7 @@ mod old_versions;
 mod produce;
 mod quotas;
 mod recreated;
+mod reports;
 mod sessions;
 mod share_fetch;
 mod share_groups;

@@ -26,6 +26,9 @@ impl Rule for m::DescribeClusterRequest {
             let response = Self::Response::default().with_error_code(CLUSTER_DENIED);
             return Verdict::Deny(response.with_error_message(needs(caller, Alter)));
         }
+        if let Some(response) = super::report::refuse_oversized(self) {
+            return Verdict::Deny(response);
+        }
         super::report::remove_denied(caller, self);
         let wants_operations = self.include_cluster_authorized_operations;
         Verdict::amend(move |caller, response: &mut Self::Response| {

@@ -10,7 +10,7 @@ pub(crate) mod inter_broker;
 mod metadata;
 mod offsets;
 pub(crate) mod partitions;
-mod report;
+pub(crate) mod report;
 mod security;
 mod share;
 pub(crate) mod streams;
