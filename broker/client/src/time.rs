@@ -25,8 +25,30 @@ pub fn parse(text: &str) -> Result<i64, String> {
     })
 }
 
+/// Refuses a duration such as `8,760h`. ISO 8601 reads its comma as a decimal point, but the user
+/// may mean a thousands separator.
+pub(crate) fn check_comma(text: &str) -> Result<(), String> {
+    let count_digits =
+        |part: &mut dyn Iterator<Item = u8>| part.take_while(u8::is_ascii_digit).count();
+    let separates_thousands = |(at, _): &(usize, _)| {
+        count_digits(&mut text[..*at].bytes().rev()) > 0
+            && count_digits(&mut text[at + 1..].bytes()) == 3
+    };
+    let is_duration = || text.to_ascii_lowercase().parse::<Span>().is_ok();
+    match text.match_indices(',').find(separates_thousands).filter(|_| is_duration()) {
+        Some((at, _)) => {
+            let (before, after) = (&text[..at], &text[at + 1..]);
+            Err(format!(
+                "{text} is ambiguous: write {before}{after}, or {before}.{after} for a fraction"
+            ))
+        }
+        None => Ok(()),
+    }
+}
+
 /// Parses an ISO 8601 duration such as `P1DT2H`, or a short one such as `30m` or `1.5d`.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
+    check_comma(text)?;
     let lower = text.to_ascii_lowercase();
     let span =
         lower.parse::<Span>().and_then(|it| it.to_duration(SpanRelativeTo::days_are_24_hours()));
@@ -44,6 +66,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
 
 /// Parses a time, an age such as `2h`, or milliseconds, to milliseconds since the epoch.
 pub fn parse_instant(text: &str) -> Result<i64, String> {
+    check_comma(text)?;
     let before_now = || {
         let age = i64::try_from(parse_duration(text).ok()?.as_millis()).ok()?;
         Some(Timestamp::now().as_millisecond() - age)
@@ -139,6 +162,23 @@ mod tests {
         }
         for text in ["", "P", "5", "P5M", "PTx", "-5s", "PT1é"] {
             assert!(parse_duration(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_comma_that_may_separate_thousands_is_refused_with_both_readings() {
+        for text in ["8,760h", "604,800s", "PT2,160H", "1d, 1,000 min", "1,000ms"] {
+            for result in [parse_duration(text).map(drop), parse_cutoff(text).map(drop)] {
+                assert!(result.is_err_and(|it| it.contains("is ambiguous")), "{text}");
+            }
+        }
+        let expected = "8,760h is ambiguous: write 8760h, or 8.760h for a fraction";
+        assert_eq!(parse_duration("8,760h"), Err(expected.to_owned()));
+        for text in ["1,000d", "1,000,000s", "1,00,000s", "8 760h", "8'760h", "8_760h", "8, 760h"] {
+            assert!(parse_duration(text).is_err(), "{text}");
+        }
+        for (text, seconds) in [("1,5h", 5_400), ("1,25h", 4_500), ("1h, 100s", 3_700)] {
+            assert_eq!(parse_duration(text), Ok(Duration::from_secs(seconds)), "{text}");
         }
     }
 }

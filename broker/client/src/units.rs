@@ -4,7 +4,7 @@
 
 use std::borrow::Cow;
 
-use crate::time::parse_duration;
+use crate::time::{check_comma, parse_duration};
 
 const BYTE_UNITS: [(&str, u64); 5] =
     [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10), ("B", 1)];
@@ -82,6 +82,7 @@ pub fn plain<'a>(name: &str, value: &'a str) -> Result<Cow<'a, str>, String> {
             Err(invalid("`min` for minutes, or days such as 90d for months"))
         }
         Unit::Time(ms) => {
+            check_comma(text).map_err(|reason| format!("{name}={reason}"))?;
             let nanos = parse_duration(text).map(|it| it.as_nanos());
             let nanos = nanos.map_err(|_| invalid("a duration such as 500ms, 30min, 12h or 7d"))?;
             let step = u128::from(ms) * 1_000_000;

@@ -118,3 +118,27 @@ fn a_syntax_error_in_a_json_file_has_its_cause_and_its_line() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn a_duration_with_a_thousands_separator_changes_nothing() -> Result<()> {
+    let broker = Broker::start_kind(Kind::Kelda, &[]);
+    create_named(&mut broker.connect(), "t", 1, &[]);
+    let kelda =
+        |words: &str, input: &[u8]| run(&format!("kelda {words} -b {}", broker.address()), input);
+    kelda("produce t --json", br#"{"ts": 1000000000000, "payload": "old"}"#)?;
+    let before = kelda("topic describe t", b"")?;
+    for words in [
+        "config set -t t retention.ms=8,760h",
+        "topic alter t -c retention.ms=604,800s",
+        "topic trim t --before 2,160h --execute",
+    ] {
+        let refused = output(&format!("kelda {words} -b {}", broker.address()))?;
+        assert!(
+            !refused.status.success() && errors(&refused).contains("is ambiguous"),
+            "{refused:?}"
+        );
+    }
+    assert_eq!(kelda("topic describe t", b"")?, before);
+    assert_eq!(kelda("consume t -e", b"")?, b"old\n");
+    Ok(())
+}
