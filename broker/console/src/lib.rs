@@ -44,6 +44,12 @@ pub trait Backend: Send + Sync {
     /// Checks a password, and returns the name of its principal and the longest session. May block.
     fn log_in(&self, user: &str, password: &str, client: SocketAddr) -> Option<(String, Duration)>;
 
+    /// A digest of all that decides whether this user's password is accepted. A session ends when
+    /// the digest changes. Every page calls this, so it must not block.
+    fn credentials_digest(&self, _user: &str) -> Vec<u8> {
+        Vec::new()
+    }
+
     /// Connects to the broker at `HOST:PORT` as `User:{user}`, whose browser is at `client`.
     ///
     /// # Errors

@@ -179,12 +179,15 @@ impl Console {
                 let fields = Query::new("", &body.map_err(|it| Problem::invalid(it.to_string()))?);
                 let next = login::destination(fields.get("next")).to_owned();
                 let (backend, address) = (Arc::clone(&self.backend), visitor.address);
+                // Read first, so that a change during the check also ends the session.
+                let digest = backend.credentials_digest(fields.get("user"));
                 let check =
                     move || backend.log_in(fields.get("user"), fields.get("password"), address);
                 return Ok(
                     match on_thread(&self.logins, address.ip().to_string(), check).await? {
                         Some((name, limit)) => {
-                            redirect(&self.sessions().open(&name, limit, Instant::now()), &next)
+                            let token = self.sessions().open(&name, digest, limit, Instant::now());
+                            redirect(&token, &next)
                         }
                         None => form(frame, StatusCode::FORBIDDEN, &next, true),
                     },
@@ -204,7 +207,8 @@ impl Console {
                 return Err(Problem::new(status, "Not supported", "This page can only be read."));
             }
         }
-        let session = self.sessions().user(token, Instant::now()).map(str::to_owned);
+        let digest_of = |user: &str| self.backend.credentials_digest(user);
+        let session = self.sessions().user(token, digest_of, Instant::now());
         frame.user = session
             .map(User::Session)
             .or_else(|| access::user(&self.settings, logins, visitor, headers));

@@ -91,7 +91,7 @@ pub(crate) struct Sasl {
     pub(crate) frame_bytes_max: usize,
     /// The time for one exchange: `kelda.authentication.timeout.ms`.
     pub(super) timeout: Duration,
-    built_from: BTreeMap<String, String>,
+    pub(super) built_from: BTreeMap<String, String>,
 }
 
 impl ListenerSecurity {

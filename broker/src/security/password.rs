@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use kelda_client::clock::wall_clock;
 use kelda_sasl::{ClientConfig, Credentials, Identity, Mechanism, ServerStep};
+use sha2::{Digest, Sha256};
 
 use super::listener::{ListenerSecurity, Sasl};
 use super::{Security, is_of_broker};
@@ -56,6 +57,26 @@ impl Security {
         }
         let client = |it| Some(messages(&ClientConfig::with_password(it, user, password).ok()?));
         self.log_in(&WITH_PASSWORD, client, stored)
+    }
+
+    /// A digest of all that [`Self::check_password`] reads for a user: the SCRAM credentials, and
+    /// the listeners' SASL settings, which hold the users of PLAIN.
+    pub(crate) fn credentials_digest(&self, user: &str, stored: &dyn Credentials) -> Vec<u8> {
+        let mut digest = Sha256::new();
+        let mut add = |field: &[u8]| {
+            digest.update(field.len().to_be_bytes());
+            digest.update(field);
+        };
+        for listener in self.of_clients() {
+            for (name, value) in sasl_login(&listener).into_iter().flat_map(|it| &it.built_from) {
+                add(name.as_bytes());
+                add(value.as_bytes());
+            }
+        }
+        for mechanism in WITH_PASSWORD {
+            add(&stored.scram(mechanism, user).map(|it| it.stored_key).unwrap_or_default());
+        }
+        digest.finalize().to_vec()
     }
 
     /// As [`Self::check_password`], for a delegation token.

@@ -120,6 +120,11 @@ impl Backend for Broker {
         login
     }
 
+    fn credentials_digest(&self, user: &str) -> Vec<u8> {
+        let Some(shared) = self.shared.upgrade() else { return Vec::new() };
+        shared.security.credentials_digest(user, &Stored(&shared.controller.image()))
+    }
+
     fn connect(&self, user: &str, client: SocketAddr, broker: &str) -> io::Result<UnixStream> {
         let shared = self.shared.upgrade().ok_or_else(|| io::Error::other("the broker stopped"))?;
         relay::connect(&shared, (Principal::user(user), self.power), client, broker)

@@ -3,10 +3,12 @@
 use std::io::{Read, Write};
 
 use anyhow::Result;
-use integration::harness::http;
+use integration::harness::{eventually, http};
+use kelda_client::Security;
 
-use super::node::{Node, Pki, assert_fails, password};
+use super::node::{Node, Pki, alter, assert_fails, password};
 use super::{contains_all, log_in, page};
+use crate::tools::input::run;
 
 #[test]
 fn without_authentication_only_a_local_browser_is_served() -> Result<()> {
@@ -75,6 +77,54 @@ fn a_scram_user_logs_in_and_out() -> Result<()> {
         page(&admin, &cookie, "/topics", status)?;
     }
     Ok(())
+}
+
+#[test]
+fn a_session_ends_with_its_users_password() -> Result<()> {
+    let listeners = ["PLAINTEXT", "SASL_PLAINTEXT", "CONTROLLER", "SASL_SSL"];
+    let pki = Pki::new()?;
+    let mut node = Node::new(1, &pki, &listeners)?;
+    node.set(&[("listener.name.sasl_plaintext.sasl.enabled.mechanisms", "SCRAM-SHA-512")]);
+    node.set(&[
+        ("sasl.enabled.mechanisms", "PLAIN,SCRAM-SHA-512"),
+        ("kelda.console.actions", "on"),
+    ]);
+    node.start()?;
+    let (admin, address) = (node.address("admin"), node.address("PLAINTEXT"));
+    let kelda =
+        |words: &str, input: &str| run(&format!("kelda {words} -b {address}"), input.as_bytes());
+    let session = |user: &str, password: &str| {
+        kelda(&format!("user create {user}"), password)?;
+        eventually(|| log_in(&admin, user, password))
+    };
+    let ends = |cookie: &str| {
+        eventually(|| contains_all(&page(&admin, cookie, "/topics", 403)?, &["Log in"]))
+    };
+    let alice = log_in(&admin, "alice", &password("alice"))?;
+    let (carol, dave) = (session("carol", "first")?, session("dave", "first")?);
+    page(&admin, &carol, "/topics", 200)?;
+
+    // The session is not used between the deletion and the new account, which has the same password.
+    kelda("user delete carol", "")?;
+    let again = session("carol", "first")?;
+    ends(&carol)?;
+    let headers = [("Origin", &*format!("http://{admin}")), ("Cookie", &carol)];
+    let response = http::send(&admin, "POST /console/actions/topic/create", &headers, "name=late")?;
+    assert_eq!(
+        (response.status, kelda("topic list", "")?.windows(4).any(|it| it == b"late")),
+        (403, false)
+    );
+    page(&admin, &again, "/topics", 200)?;
+    kelda("user delete carol", "")?;
+    ends(&again)?;
+
+    for cookie in [&alice, &dave] {
+        page(&admin, cookie, "/topics", 200)?;
+    }
+    // Only the removed listener has the users of PLAIN.
+    let change = [("listeners", &*node.list(&listeners[..3]))];
+    alter(&mut node.connect("PLAINTEXT", &Security::default())?, &change)?;
+    ends(&alice)
 }
 
 #[test]
