@@ -8,7 +8,7 @@
 //! | `leases/GENERATION-BROKER.TERM` | A broker's heartbeat | [`owner`] |
 //! | `metadata/EPOCH-OFFSET[.TIME]` | Topics, configs, quotas, and optionally ACLs and users | [`metadata`] |
 //! | `positions/BROKER`, `positions/BROKER.base` | The offsets of the partitions that a broker has led | [`positions`] |
-//! | `states/BROKER-TIME[.base]` | Those offsets at earlier times | [`states`] |
+//! | `states/BROKER-TIME[.base]` | Those offsets at earlier times, and their retention | [`states`] |
 //! | `logs/TOPICID/PARTITION/` | The copy of a partition that is not tiered | [`copy`] |
 //! | `deleted/TIME-TOPICID` | Deleted topics whose objects may still exist | [`deleted`] |
 //! | `topics/ID/PARTITION` | What the replicas of a restored topic write | [`restore::topic`] |

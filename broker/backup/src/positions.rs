@@ -42,6 +42,8 @@ structures! {
     pub(crate) struct Stored {
         time: Timestamp,
         partitions: BTreeMap<Key, Position>,
+        /// The retention of the earlier states, or 0 if the writer knew none.
+        @0 retention_ms: i64,
     }
 }
 
@@ -55,6 +57,7 @@ pub struct Positions {
     /// Whether each save also keeps a state, and whether the states have the current base.
     keeps_states: bool,
     has_kept_base: bool,
+    retention_ms: i64,
     /// The next save does not vouch for the entries that have not changed.
     is_incomplete: bool,
 }
@@ -80,6 +83,14 @@ impl Positions {
     /// Makes each save keep the positions as an earlier state, too.
     pub fn keep_states(&mut self) {
         self.keeps_states = true;
+    }
+
+    /// Keeps states if the retention is above 0, and stores it for [`states::retention_ms`].
+    pub fn set_retention_ms(&mut self, retention_ms: i64) {
+        self.keeps_states = retention_ms > 0;
+        self.has_kept_base &= self.keeps_states;
+        self.retention_ms =
+            if retention_ms == states::UNKNOWN_RETENTION { 0 } else { retention_ms };
     }
 
     /// Makes the next save keep the time of the last. A partition that has closed since then may
@@ -141,6 +152,7 @@ impl Positions {
             self.recent.time = now;
         }
         self.recent.partitions.retain(exists);
+        self.recent.retention_ms = self.retention_ms;
         // This object overrides the base, so it must never be the older one.
         format::put(store, &key, &self.recent).await?;
         if self.keeps_states {

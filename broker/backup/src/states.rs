@@ -8,7 +8,11 @@ use std::collections::BTreeMap;
 use kelda_objects::Store;
 use protocol_compat::ids::{BrokerId, Timestamp};
 
-use crate::{Error, format};
+use crate::positions::Stored;
+use crate::{Error, format, intact};
+
+/// The retention of states that do not name theirs. It keeps them all.
+pub(crate) const UNKNOWN_RETENTION: i64 = i64::MAX;
 
 pub(crate) fn key(store: &Store, broker: BrokerId, time: Timestamp, extension: &str) -> String {
     format::key(store, &format!("states/{broker}-{:020}{extension}", time.0))
@@ -39,6 +43,21 @@ pub(crate) async fn times(store: &Store) -> Result<Vec<Timestamp>, Error> {
     let mut times = Vec::from_iter(all.flat_map(|(_, series)| series).map(|it| it.0));
     times.sort_unstable();
     Ok(times)
+}
+
+/// The longest retention that any broker's newest state names. It is 0 if the bucket has no state,
+/// and `i64::MAX` if no state names one, because an earlier release wrote them.
+///
+/// # Errors
+/// A request failed.
+pub async fn retention_ms(store: &Store) -> Result<i64, Error> {
+    let (all, mut longest) = (list(store).await?, 0);
+    let recent = all.iter().filter(|((_, is_recent), _)| *is_recent);
+    for (_, key) in recent.filter_map(|(_, series)| series.last()) {
+        let stored = intact(format::get::<Stored>(store, key).await, &mut Vec::new())?;
+        longest = longest.max(stored.map_or(0, |it| it.retention_ms));
+    }
+    Ok(if longest == 0 && !all.is_empty() { UNKNOWN_RETENTION } else { longest })
 }
 
 /// Deletes the positions that no state from `since` on needs. Without a time it deletes all.

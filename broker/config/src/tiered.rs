@@ -68,6 +68,8 @@ pub struct TieredConfig {
     pub backup_includes_all_topics: bool,
     /// `kelda.backup.retention.ms`.
     pub backup_retention_ms: i64,
+    /// Whether that setting is absent, so that a broker keeps the retention of the bucket.
+    pub inherits_backup_retention: bool,
     /// `rlmm.config.remote.log.metadata.topic.num.partitions`.
     pub metadata_partitions: i32,
     /// `rlmm.config.remote.log.metadata.topic.replication.factor`, if set. Kafka's default is 3.
@@ -106,6 +108,7 @@ impl TieredConfig {
             backup_interval,
             backup_includes_all_topics,
             backup_retention_ms: settings.int(BACKUP_RETENTION),
+            inherits_backup_retention: settings.explicit_value(BACKUP_RETENTION).is_none(),
             backup_includes_security: settings.flag("kelda.backup.include.security"),
             metadata_partitions: parsed(settings, PARTITIONS).unwrap_or(50),
             metadata_replication_factor: parsed(settings, REPLICATION_FACTOR),

@@ -95,7 +95,7 @@ pub(super) async fn delete(
     segments: &[Segment],
 ) -> Result<(), Error> {
     let delete = async {
-        if !may_write(core) && storage.config().backup_retention_ms > 0 {
+        if !may_write(core) && storage.backup_retention_ms() > 0 {
             return Err(Error::Cancelled);
         }
         let readable = segments.iter().filter(|it| it.state != State::DeleteStarted);

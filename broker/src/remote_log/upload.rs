@@ -146,7 +146,7 @@ async fn finish(handle: &Handle, tiered: &Tiered, uploads: &[Upload]) -> bool {
     let deleted: Vec<&Segment> = segments().filter(is_deleted).collect();
     drop(catalog);
     // Otherwise a retained state may need them, and the deletion that has begun removes them later.
-    if storage.config().backup_retention_ms == 0 {
+    if storage.backup_retention_ms() == 0 {
         discard(handle, deleted.into_iter()).await;
     }
     is_finished

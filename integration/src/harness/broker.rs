@@ -583,11 +583,19 @@ impl Broker {
 
     /// Changes a setting for the next start.
     pub fn set(&self, name: &str, value: &str) {
+        self.replace_setting(name, &format!("{name}={value}\n"));
+    }
+
+    /// Removes a setting for the next start.
+    pub fn unset(&self, name: &str) {
+        self.replace_setting(name, "");
+    }
+
+    fn replace_setting(&self, name: &str, line: &str) {
         let text = fs::read_to_string(self.settings()).expect("server.properties");
         let others = text.lines().filter(|line| line.split('=').next() != Some(name));
         let others = others.collect::<Vec<_>>().join("\n");
-        fs::write(self.settings(), format!("{others}\n{name}={value}\n"))
-            .expect("server.properties");
+        fs::write(self.settings(), format!("{others}\n{line}")).expect("server.properties");
     }
 
     /// Formats its log directories.

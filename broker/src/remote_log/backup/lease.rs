@@ -18,7 +18,7 @@ use kelda_tiered::record::TOPIC;
 use protocol_compat::ids::{BrokerId, Uuid};
 use tokio::time::{sleep, timeout};
 
-use super::LOG_INTERVAL;
+use super::{LOG_INTERVAL, retention};
 use crate::core::Core;
 use crate::remote_log::{RemoteStorage, lock};
 use crate::runtime::clock::monotonic;
@@ -104,7 +104,14 @@ impl Broker {
         // A hung request must leave time for another attempt before the lease ends.
         let limit = if had_lease { INTERVAL_MAX } else { LEASE_MAX * RENEWALS };
         let timed_out = |_| Error::Failed("the lease renewal timed out".into());
-        let result = timeout(limit, holder.renew(self, duration)).await.map_err(timed_out)?;
+        let renew = async {
+            let owner = holder.renew(self, duration).await?;
+            if owner.is_some() {
+                retention::refresh(&self.storage).await?;
+            }
+            Ok(owner)
+        };
+        let result = timeout(limit, renew).await.map_err(timed_out)?;
         let owner = match result {
             Err(error @ (Error::Foreign(_) | Error::Restored | Error::SecondCopy)) => {
                 *lock(&backup.lease) = None;

@@ -4,6 +4,7 @@
 mod backlog;
 mod lease;
 mod logs;
+mod retention;
 mod round;
 pub(super) mod schemas;
 
@@ -45,6 +46,7 @@ pub(super) struct Backup {
     /// When the last round began that saved the positions.
     surveyed: Mutex<Instant>,
     schemas: tokio::sync::Mutex<schemas::Stored>,
+    inherited: Mutex<retention::Inherited>,
     is_urgent: AtomicBool,
     /// The last renewal of the lease failed.
     is_refused: AtomicBool,
@@ -66,6 +68,7 @@ impl Default for Backup {
             completed,
             surveyed,
             schemas,
+            inherited: Mutex::default(),
             is_urgent,
             is_refused,
             errors,
@@ -113,7 +116,7 @@ pub(crate) fn expedite(shared: &Shared) {
 
 /// The time of the oldest state that must stay restorable; `None` without a retention.
 pub(super) fn retained_since(core: &Core, storage: &RemoteStorage) -> Option<Timestamp> {
-    let retention_ms = Some(storage.config().backup_retention_ms).filter(|it| *it > 0)?;
+    let retention_ms = Some(storage.backup_retention_ms()).filter(|it| *it > 0)?;
     let now = core.wall_clock().0.saturating_sub(core.known_clock_doubt_ms());
     let since = Timestamp(now.saturating_sub(retention_ms));
     Some(since).filter(|_| !Protection::RetainedStates.is_disabled())
@@ -122,7 +125,7 @@ pub(super) fn retained_since(core: &Core, storage: &RemoteStorage) -> Option<Tim
 /// Waits until the backup has the partition's current position, unless it keeps deleted objects.
 pub(super) async fn await_positions(handle: &Handle) -> Result<(), super::error::Error> {
     let (start, config) = (monotonic(), handle.storage.config());
-    if config.backup_interval.is_none() || config.backup_retention_ms > 0 {
+    if config.backup_interval.is_none() || handle.storage.backup_retention_ms() > 0 {
         return Ok(());
     }
     expedite(&handle.core.shared);

@@ -128,7 +128,7 @@ impl Job {
 
     /// Expired objects stay for up to a tenth of the retention.
     fn full_interval(&self) -> Duration {
-        match self.storage.config().backup_retention_ms.unsigned_abs() {
+        match self.storage.backup_retention_ms().unsigned_abs() {
             0 => FULL_INTERVAL,
             ms => Duration::from_millis(ms / 10).min(FULL_INTERVAL),
         }
@@ -240,9 +240,7 @@ impl Job {
         if !core.shared.controller.image().has_same_content(&self.image) {
             positions.keep_time();
         }
-        if self.storage.config().backup_retention_ms > 0 {
-            positions.keep_states();
-        }
+        positions.set_retention_ms(self.storage.backup_retention_ms());
         positions.save(self.storage.store(), core.shared.node_id(), &self.image, now).await
     }
 
@@ -256,14 +254,18 @@ impl Job {
             if self.pruned.is_none() {
                 owner.prune(store).await?;
             }
-            states::prune(store, since, check_lease).await?;
+            // Without any retention, only an explicit 0 deletes states: another broker may have just
+            // written the first ones.
+            if since.is_some() || !self.storage.config().inherits_backup_retention {
+                states::prune(store, since, check_lease).await?;
+            }
             self.leftovers.prune(store, &self.image, check_lease).await?;
             // Another broker may have written a tombstone.
             (self.pruned, self.collect_at) = (Some(now), Some(Timestamp(0)));
         }
         let time = self.earliest_now();
         if self.collect_at.is_some_and(|at| at <= time) {
-            let retention_ms = since.map_or(0, |_| self.storage.config().backup_retention_ms);
+            let retention_ms = since.map_or(0, |_| self.storage.backup_retention_ms());
             let collect = self.collector.collect(
                 (store, owner),
                 &self.image,

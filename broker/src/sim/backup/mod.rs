@@ -390,7 +390,16 @@ impl Operator {
         self.site.set_writing(false);
         self.site.await_backup().await;
         random::pause(0..8000).await;
-        let later = self.site.topics.replace(topics);
+        let later = self.site.topics.borrow().clone();
+        if random::one_in(2) {
+            // A site without the setting comes in between, and must delete no state.
+            let settings = self.settings.clone();
+            self.settings.retain(|it| !it.starts_with("kelda.backup.retention.ms="));
+            self.lose_site(None).await;
+            self.site.await_backup().await;
+            self.settings = settings;
+        }
+        self.site.topics.replace(topics);
         // Records that were in flight at that time may be in the state.
         for (name, history) in self.site.topics.borrow_mut().iter_mut() {
             history.sent.extend(later.get(name).into_iter().flat_map(|it| &it.sent));

@@ -205,3 +205,18 @@ fn keeps_its_states(release: Release) -> Result<()> {
 fn a_bucket_of_4f824556_keeps_its_earlier_states_and_timelines() -> Result<()> {
     keeps_its_states(Release("4f824556"))
 }
+
+/// The states of this release do not name their retention.
+#[test]
+fn a_node_without_the_retention_keeps_all_states_of_4f824556() -> Result<()> {
+    let (release, mut it) = (Release("4f824556"), with_states());
+    let [first, _]: [String; 2] = serde_json::from_value(release.json(TIMES)?)?;
+    release.unpack(STATES, &it.bucket.root())?;
+    it.node().unset("kelda.backup.retention.ms");
+    it.restore(&[])?;
+    it.back_up_and_destroy()?;
+    it.restore(&["--at", &first])?;
+    assert_eq!(values(&it.router, "table")?, ["first"]);
+    assert!(it.node().has_logged("this broker keeps them indefinitely"), "{}", it.node().log());
+    expect(&mut it.node().connect(), "plain", 0..10)
+}

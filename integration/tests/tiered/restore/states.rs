@@ -182,9 +182,7 @@ fn a_node_goes_back_to_the_time_before_a_mistake() -> Result<()> {
     put(&mut it.create("table", &COMPACTED)?, "table", "k", Some("right"))?;
     // With all topics in the backup, the active segment is uploaded too.
     await_uploads(&mut client, "events", 104)?;
-    await_backup(&it.cluster)?;
-    let time = now_ms().to_string();
-    await_backup(&it.cluster)?;
+    let time = it.state_time()?;
     put(&mut client, "table", "k", Some("wrong"))?;
     fill(&mut client, "events", 204)?;
     await_uploads(&mut client, "events", 204)?;
@@ -298,4 +296,34 @@ fn the_requests_of_an_idle_broker_do_not_grow_with_its_partitions() -> Result<()
         })?;
     }
     Ok(())
+}
+
+#[test]
+fn a_node_without_the_retention_keeps_earlier_states_until_it_is_set_to_0() -> Result<()> {
+    let mut it = Single::start(&RETAINED);
+    let mut client = it.create("events", &TIERED)?;
+    put(&mut it.create("table", &COMPACTED)?, "table", "early", Some("early"))?;
+    let early = it.state_time()?;
+    put(&mut client, "table", "late", Some("late"))?;
+    fill(&mut client, "events", 104)?;
+    await_uploads(&mut client, "events", 104)?;
+    let late = it.state_time()?;
+    it.back_up_and_destroy()?;
+
+    it.node().unset(RETAINED[0].0);
+    it.restore(&["--at", &early])?;
+    assert_eq!(values(&it.router, "table")?, ["early"]);
+    it.router.delete("events")?;
+    it.router.delete("table")?;
+    await_backup(&it.cluster)?;
+    it.back_up_and_destroy()?;
+    it.restore(&["--at", &late])?;
+    assert_eq!(values(&it.router, "table")?, ["early", "late"]);
+    expect(&mut it.node().connect(), "events", 0..104)?;
+    assert!(it.node().has_logged("this broker keeps them for 3600000 ms"), "{}", it.node().log());
+
+    it.node().stop();
+    it.node().set(RETAINED[0].0, "0");
+    it.cluster.start_all();
+    eventually(|| it.backup_objects("states").is_empty().then_some(()).context("states remain"))
 }
