@@ -1,4 +1,4 @@
-# The campaigns and benchmarks that take too long for `make test`. The Makefile includes this file.
+# The campaigns and benchmarks that take too long for `make test-all`. The Makefile includes this file.
 
 ROUNDS ?= 200
 SEEDS ?= 10000
@@ -15,7 +15,7 @@ campaign_in = KELDA_BIN="$(call broker_in,$1)" "$(BUILD_DIR)/$(1:dev=debug)/camp
 CAMPAIGN = $(call campaign_in,$(CAMPAIGN_PROFILE))
 BENCHMARK = $(call campaign_in,$(BENCH_PROFILE))
 LIVE_TESTS = integration/test.sh --workspace --test live --
-SIM_TESTS = $(CARGO) test --profile sim --locked -p broker -p controller -p storage --lib --
+SIM_TESTS = $(CARGO) test --profile sim --locked -p broker -p controller -p kelda-coordinator -p storage --lib --
 
 .PHONY: campaign-binaries bench-binaries
 campaign-binaries bench-binaries: setup-faults
@@ -84,31 +84,41 @@ $(BUILD_DIR)/released/%/kelda:
 
 ##@ Simulation and fuzzing
 
-sim: sim-brokers sim-tiered sim-backup sim-registry sim-mirror sim-isolation ## Simulate logs, transactions, replicas, quorums and whole nodes [SEEDS]
-	KELDA_SEEDS=$(SEEDS) $(SIM_TESTS) power_loss journal_crash compaction_model
-	KELDA_SEEDS=0-$(SEEDS) $(SIM_TESTS) transactions_are_atomic replica::sim
-	KELDA_SEEDS=0-$(SEEDS) $(SIM_TESTS) quorums_agree controllers_fail_over
+# SEEDS is a count, or FIRST-END. `tests/tidy.rs` checks that these targets have every simulation.
+sim: sim-storage sim-groups sim-quorum sim-scripts sim-brokers sim-tiered sim-backup sim-registry sim-mirror sim-isolation ## Run every simulation [SEEDS]
+
+sim-storage: ## Simulate crashes of logs, journals and log directories [SEEDS]
+	KELDA_SEEDS=$(SEEDS) $(SIM_TESTS) power_loss journal_crash directory_crash compaction_model copy_model
+
+sim-groups: ## Simulate the coordinators of groups and transactions [SEEDS]
+	KELDA_SEEDS=$(SEEDS) $(SIM_TESTS) classic_histories consumer_histories streams_histories transactions_are_atomic
+
+sim-quorum: ## Simulate replicas, the metadata quorum and controller failovers [SEEDS]
+	KELDA_SEEDS=$(SEEDS) $(SIM_TESTS) replicas_agree quorums_agree controllers_fail_over
+
+sim-scripts: ## Simulate three nodes in each scripted scenario [SEEDS]
+	KELDA_SEEDS=$(SEEDS) $(SIM_TESTS) sim::scripts --nocapture
 
 sim-brokers: ## Simulate three nodes under compound faults [SEEDS]
-	KELDA_SEEDS=0-$(SEEDS) $(SIM_TESTS) brokers_keep --nocapture
+	KELDA_SEEDS=$(SEEDS) $(SIM_TESTS) brokers_keep the_same_seed --nocapture
 
 sim-tiered: ## Simulate three nodes with a faulty object store [SEEDS]
-	KELDA_SEEDS=0-$(SEEDS) $(SIM_TESTS) both_tiers_keep a_backlog_of_uploads --nocapture
+	KELDA_SEEDS=$(SEEDS) $(SIM_TESTS) both_tiers_keep a_backlog_of_uploads --nocapture
 
 sim-backup: ## Simulate an operator who clones, loses and restores clusters [SEEDS]
-	KELDA_SEEDS=0-$(SEEDS) $(SIM_TESTS) the_bucket_keeps --nocapture
+	KELDA_SEEDS=$(SEEDS) $(SIM_TESTS) the_bucket_keeps --nocapture
 
 sim-registry: ## Simulate the schema registry under faults and restores [SEEDS]
-	KELDA_SEEDS=0-$(SEEDS) $(SIM_TESTS) no_schema_id_gets --nocapture
+	KELDA_SEEDS=$(SEEDS) $(SIM_TESTS) no_schema_id_gets --nocapture
 
 sim-mirror: ## Simulate two clusters with a mirror between them [SEEDS]
-	KELDA_SEEDS=0-$(SEEDS) $(SIM_TESTS) a_mirror_is_a_prefix --nocapture
+	KELDA_SEEDS=$(SEEDS) $(SIM_TESTS) a_mirror_is_a_prefix --nocapture
 
 sim-isolation: ## Simulate slow and stalled parties beside a bystander [SEEDS]
-	KELDA_SEEDS=0-$(SEEDS) $(SIM_TESTS) a_bystander_keeps --nocapture
+	KELDA_SEEDS=$(SEEDS) $(SIM_TESTS) a_bystander_keeps --nocapture
 
 sim-mutations: ## Disable each safeguard in turn; the simulation must find the fault
-	KELDA_SIM_MUTATIONS=all $(SIM_TESTS) a_disabled_safeguard --nocapture
+	KELDA_SIM_MUTATIONS=all $(SIM_TESTS) sim::mutations an_early_acknowledgement --nocapture
 
 # A zstd stream may ask for a window of 128 MiB.
 fuzz: ## Fuzz each parser; needs nightly Rust and cargo-fuzz [TIME]

@@ -416,10 +416,7 @@ fn features() -> Vec<messages::broker_registration_request::Feature> {
 
 #[test]
 fn controllers_fail_over_and_lose_nothing() {
-    let given = std::env::var("KELDA_SEEDS").ok();
-    let range = given.as_deref().and_then(|text| text.split_once('-'));
-    let range = range.and_then(|(from, to)| Some(from.parse().ok()?..to.parse().ok()?));
-    for seed in range.unwrap_or(0..60_u64) {
+    for seed in storage::testkit::seeds(0..60) {
         let run = || {
             let mut cluster = Cluster::new(seed);
             cluster.run(1_000);

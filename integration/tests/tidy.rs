@@ -1,5 +1,7 @@
 //! Rules of the tree that no compiler checks: who may depend on whom, sizes of files, names that must not be there, APIs with tests.
 
+#[path = "tidy/campaigns.rs"]
+mod campaigns;
 #[path = "tidy/storage_layers.rs"]
 mod storage_layers;
 
@@ -13,18 +15,31 @@ use integration::harness::repository;
 use protocol_compat::api_table::TABLE;
 use protocol_compat::system_topics;
 
-/// Files that are tracked, or would be if added now.
+/// The files below a directory, without those of git, cargo and `make run`.
+fn files_below(directory: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(directory).expect("a directory").flatten();
+    let is_source =
+        |name: &str| !matches!(name, ".git" | "target") && !name.starts_with("kelda-data");
+    let entries = entries.filter(|it| is_source(&it.file_name().to_string_lossy()));
+    let below = |path: PathBuf| if path.is_dir() { files_below(&path) } else { vec![path] };
+    entries.flat_map(|it| below(it.path())).collect()
+}
+
+/// Files that are tracked, or would be if added now. A source archive has no git repository.
 fn tracked(endings: &[&str]) -> Vec<PathBuf> {
     let root = repository();
     let listed = Command::new("git")
         .current_dir(&root)
         .args(["ls-files", "--cached", "--others", "--exclude-standard"])
-        .output()
-        .expect("git runs");
-    assert!(listed.status.success(), "git ls-files: {}", String::from_utf8_lossy(&listed.stderr));
-    String::from_utf8_lossy(&listed.stdout)
-        .lines()
-        .map(|line| root.join(line))
+        .output();
+    let files = match listed.ok().filter(|it| it.status.success() && !it.stdout.is_empty()) {
+        Some(it) => {
+            String::from_utf8_lossy(&it.stdout).lines().map(|line| root.join(line)).collect()
+        }
+        None => files_below(&root),
+    };
+    files
+        .into_iter()
         .filter(|path| path.is_file())
         .filter(|path| {
             endings.is_empty()

@@ -16,6 +16,8 @@ pub mod prefetch;
 pub mod set_aside;
 mod small_files;
 mod syncs;
+#[cfg(any(test, feature = "testkit"))]
+pub mod testkit;
 pub mod unreadable;
 pub mod unsynced_topics;
 

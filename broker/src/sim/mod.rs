@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! runner     one child process for each seed
+//! mutations  the planted faults, each with its scenario and its symptoms
 //! scenario   rounds of faults (faults, damage), each followed by checks
 //! exhaustion scripted runs without descriptors or disk space
 //! isolation  slow parties beside a bystander; peer_clock is a scripted run with a wrong clock
@@ -26,6 +27,7 @@ mod faults;
 mod isolation;
 mod mirror;
 mod model;
+mod mutations;
 mod node;
 mod operator;
 pub(crate) mod os;
@@ -35,6 +37,7 @@ mod random;
 mod registry;
 mod runner;
 mod scenario;
+mod scripts;
 mod tests;
 mod tiered;
 mod trace;

@@ -10,8 +10,7 @@ use std::sync::Mutex;
 use std::sync::mpsc;
 use std::time::Duration;
 
-use storage::mutation::{Protection, Safeguard};
-
+use super::mutations::Mutation;
 use super::operator::Procedure;
 use super::os::{interpose, process};
 use super::{coverage, trace};
@@ -20,64 +19,6 @@ const CHILD_SEED: &str = "KELDA_SIM_CHILD_SEED";
 const DISABLE: &str = "KELDA_SIM_DISABLE";
 /// Only a deadlock or an endless loop takes this much real time.
 const CHILD_TIMEOUT: Duration = Duration::from_secs(600);
-
-/// A switch of [`storage::mutation`].
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Mutation {
-    Safeguard(Safeguard),
-    Protection(Protection),
-}
-
-impl fmt::Debug for Mutation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Safeguard(safeguard) => fmt::Debug::fmt(safeguard, f),
-            Self::Protection(protection) => fmt::Debug::fmt(protection, f),
-        }
-    }
-}
-
-impl Mutation {
-    fn apply(self) {
-        match self {
-            Self::Safeguard(safeguard) => safeguard.disable(),
-            Self::Protection(protection) => protection.disable(),
-        }
-    }
-}
-
-pub(super) const MUTATIONS: [Mutation; 30] = [
-    Mutation::Safeguard(Safeguard::TopicIdentity),
-    Mutation::Safeguard(Safeguard::CrashElection),
-    Mutation::Safeguard(Safeguard::EmptyVoter),
-    Mutation::Safeguard(Safeguard::DamageDetection),
-    Mutation::Safeguard(Safeguard::CheckpointOrder),
-    Mutation::Safeguard(Safeguard::StallDetection),
-    Mutation::Safeguard(Safeguard::JournalAcknowledgement),
-    Mutation::Protection(Protection::UniqueIds),
-    Mutation::Protection(Protection::ProofOfDeletion),
-    Mutation::Protection(Protection::FileProvenance),
-    Mutation::Protection(Protection::RepairBudget),
-    Mutation::Protection(Protection::CompactionAgreement),
-    Mutation::Protection(Protection::ClockAgreement),
-    Mutation::Protection(Protection::QuorumIdentity),
-    Mutation::Protection(Protection::UploadBeforeDeletion),
-    Mutation::Protection(Protection::SilenceTimeouts),
-    Mutation::Protection(Protection::ArrivalCharging),
-    Mutation::Protection(Protection::OwnerFairness),
-    Mutation::Protection(Protection::EarlyRelease),
-    Mutation::Protection(Protection::ExclusivePrefix),
-    Mutation::Protection(Protection::Timelines),
-    Mutation::Protection(Protection::Refill),
-    Mutation::Protection(Protection::PartitionDates),
-    Mutation::Protection(Protection::ConsistentPlan),
-    Mutation::Protection(Protection::SchemasFirst),
-    Mutation::Protection(Protection::RetainedStates),
-    Mutation::Protection(Protection::OverlapCheck),
-    Mutation::Protection(Protection::PromotionWait),
-    Mutation::Protection(Protection::OffsetsBehindRecords),
-    Mutation::Protection(Protection::RewindFirst),
-];
 
 /// The choices that an environment variable names, with commas between them, or `all`.
 pub(super) fn selection<T: Copy + fmt::Debug>(variable: &str, choices: &[T]) -> Option<Vec<T>> {
@@ -161,7 +102,7 @@ fn run_child<F: Future<Output = usize> + 'static>(seed: u64, scenario: fn() -> F
     let (running, ended) = mpsc::channel::<()>();
     let simulate = move || {
         let _running = running;
-        selection(DISABLE, &MUTATIONS).into_iter().flatten().for_each(Mutation::apply);
+        selection(DISABLE, &Mutation::all()).into_iter().flatten().for_each(Mutation::apply);
         process::simulate(seed, async move {
             report(0, &format!("{} records{}", scenario().await, coverage::summary()))
         });

@@ -87,7 +87,9 @@ fn make_targets() -> Result<()> {
     let makefile = fs::read_to_string(repository().join("Makefile"))?;
     let campaigns = fs::read_to_string(repository().join("integration/campaigns.mk"))?;
     let lines: Vec<_> = makefile.lines().chain(campaigns.lines()).collect();
-    let rules = lines.windows(2).filter(|it| !it[0].starts_with('\t') && it[1].starts_with('\t'));
+    // A target without a recipe has a help text.
+    let is_rule = |it: &&[&str]| it[1].starts_with('\t') || it[0].contains(" ## ");
+    let rules = lines.windows(2).filter(|it| !it[0].starts_with('\t')).filter(is_rule);
     let targets =
         rules.filter_map(|it| it[0].split_once(':')).flat_map(|(names, _)| names.split(' '));
     includes_released("make-targets", targets.map(str::to_owned))

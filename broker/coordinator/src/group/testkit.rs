@@ -1,6 +1,5 @@
 //! A shard on the runtime, with a log that commits at once, a clock that a test moves, and a cluster that it changes.
 
-use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,6 +12,7 @@ use protocol_compat::batch::{BatchBuilder, BatchOptions, NewRecord, records};
 use protocol_compat::ids::{LeaderEpoch, Offset, Timestamp, TopicId, Uuid};
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{RngCore, SeedableRng};
+use storage::testkit::seeds;
 
 use super::api::{CommitPartition, CommitTopic, OffsetCommit};
 use super::records::offset::OffsetValue;
@@ -312,14 +312,6 @@ impl Cluster {
 
 /// Histories of a usual run.
 const SEEDS: u64 = 1_000;
-
-/// `KELDA_SEEDS=FIRST-END`, or those of a usual run.
-pub fn seeds(usual: Range<u64>) -> Range<u64> {
-    let given = std::env::var("KELDA_SEEDS").ok();
-    let given = given.as_deref().and_then(|text| text.split_once('-'));
-    let number = |text: &str| text.parse::<u64>().expect("KELDA_SEEDS=FIRST-END");
-    given.map_or(usual, |(first, end)| number(first)..number(end))
-}
 
 /// Runs a history for each seed, and says how to run the one that fails again.
 pub fn each_seed(name: &str, run: fn(u64)) {

@@ -2,7 +2,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use kelda_coordinator::group::testkit::seeds;
+use storage::testkit::seeds;
 
 use super::{Planted, Sim};
 

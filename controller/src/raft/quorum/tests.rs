@@ -3,20 +3,13 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use protocol_compat::ids::Uuid;
+use storage::testkit::seeds;
 
 use super::messages::Fetch;
 use super::sim::{Planted, Sim};
 use super::*;
 
 const STEPS: u64 = 2_000;
-
-/// `KELDA_SEEDS=FROM-TO`, or a few.
-fn seeds() -> std::ops::Range<u64> {
-    let given = std::env::var("KELDA_SEEDS").ok();
-    let range = given.as_deref().and_then(|text| text.split_once('-'));
-    let range = range.and_then(|(from, to)| Some(from.parse().ok()?..to.parse().ok()?));
-    range.unwrap_or(0..300)
-}
 
 fn replica(id: i32) -> Replica {
     Replica { id: BrokerId(id), directory: None }
@@ -192,7 +185,7 @@ fn a_recovering_voter_does_not_fetch_from_a_deposed_leader() {
 
 #[test]
 fn quorums_agree_under_faults() {
-    for seed in seeds() {
+    for seed in seeds(0..300) {
         let run = || Sim::new(seed, Planted::Nothing).run(STEPS);
         assert!(catch_unwind(run).is_ok(), "seed {seed}");
     }

@@ -12,9 +12,10 @@ use protocol_compat::compression::Codec;
 use protocol_compat::ids::{Offset, Timestamp};
 
 use super::compaction::{MAP_BYTES, Pairs, Seen, config, order};
-use super::power_loss::{Dice, seeds};
+use super::power_loss::Dice;
 use super::testkit::{T, marker};
 use crate::log::{CleaningOutcome, CleanupPolicy, LogConfig, StageOutcome};
+use crate::testkit::seeds;
 
 const KEYS: u64 = 9;
 const DELETE_RETENTION_MS: i64 = 20;
@@ -322,7 +323,7 @@ fn run(seed: u64) {
 
 #[test]
 fn compaction_model_loses_nothing_and_leaves_nothing() {
-    for seed in seeds(100) {
+    for seed in seeds(0..100) {
         let result = std::panic::catch_unwind(|| run(seed));
         if result.is_err() {
             panic!(

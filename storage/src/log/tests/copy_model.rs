@@ -9,6 +9,7 @@ use super::power_loss::Dice;
 use super::testkit::{T, marker};
 use crate::copy::LogCopy;
 use crate::log::ReadError;
+use crate::testkit::seeds;
 
 /// Copies one slice as a move does. Returns false if the move has to start again.
 fn step(copy: &mut LogCopy, source: &mut T) -> bool {
@@ -85,6 +86,9 @@ fn run(seed: u64) -> bool {
 
 #[test]
 fn a_copy_is_refused_or_equals_its_source() {
-    let completed = (0..1_000).filter(|seed| run(*seed)).count();
-    assert!((100..900).contains(&completed), "{completed} copies were completed");
+    let seeds = seeds(0..1_000);
+    let (count, completed) = (seeds.clone().count(), seeds.filter(|seed| run(*seed)).count());
+    // A replay of a few seeds may have only one outcome.
+    let has_both_outcomes = (count / 10..count * 9 / 10).contains(&completed);
+    assert!(has_both_outcomes || count < 100, "{completed} of {count} copies were completed");
 }

@@ -12,11 +12,12 @@ use protocol_compat::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId};
 
 use super::compaction::{Pairs, order};
 use super::node::{Fallible, NOW, Node, ROOT, config, formatted};
-use super::power_loss::{Dice, seeds};
+use super::power_loss::Dice;
 use super::testkit::{DIR, marker};
 use crate::disk::FileSystem;
 use crate::disk::sim::{Call, Fault, PowerLoss, SimDisk};
 use crate::log::{CleanupPolicy, Durability, LogConfig, LogIo, OfflineDir};
+use crate::testkit::seeds;
 
 struct Workload {
     dice: Dice,
@@ -199,7 +200,7 @@ fn run(seed: u64) {
 
 #[test]
 fn no_crash_or_shortage_looks_like_damage_or_loses_anything() {
-    let failed = seeds(100).filter(|seed| std::panic::catch_unwind(|| run(*seed)).is_err());
+    let failed = seeds(0..100).filter(|seed| std::panic::catch_unwind(|| run(*seed)).is_err());
     assert_eq!(failed.take(8).collect::<Vec<_>>(), [0; 0], "failed seeds; run one with KELDA_SEED");
 }
 

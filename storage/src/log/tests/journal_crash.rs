@@ -17,7 +17,7 @@ use protocol_compat::batch::BatchIter;
 use protocol_compat::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition, Uuid};
 
 use super::node::{Fallible, Harm, NOW, ROOT, config, files_in, formatted, open_dir};
-use super::power_loss::{Dice, seeds};
+use super::power_loss::Dice;
 use super::testkit::{DIR, Limits, Spec, batch};
 use crate::dirs::LogDir;
 use crate::disk::sim::{Call, Fault, Latency, PowerLoss, SimDisk, SimEngine};
@@ -27,6 +27,7 @@ use crate::format::names::{EPOCH_CHECKPOINT, LOG_SUFFIX, MANIFEST};
 use crate::journal::{GrowJob, Journal, JournalIo, replay};
 use crate::log::{LeaderAppend, Log, LogConfig, LogError, LogIo, LogJob, OfflineDir};
 use crate::log::{Lookup, PendingRead, ReadError, ScrubCursor};
+use crate::testkit::seeds;
 
 const LOGS: usize = 3;
 
@@ -510,14 +511,14 @@ fn appends_after_a_failed_sync_of_recovery_are_durable() {
 
 #[test]
 fn no_crash_loses_a_journaled_record_or_restores_a_truncated_one() {
-    let failed = seeds(60).filter(|seed| std::panic::catch_unwind(|| run(*seed)).is_err());
+    let failed = seeds(0..60).filter(|seed| std::panic::catch_unwind(|| run(*seed)).is_err());
     assert_eq!(failed.take(8).collect::<Vec<_>>(), [0; 0], "failed seeds; run one with KELDA_SEED");
 }
 
 #[test]
 fn no_crash_loses_a_deferred_append() {
     let run = |seed: u64| run_deferring(seed, if seed % 5 < 2 { 100 } else { 80 });
-    let failed = seeds(60).filter(|seed| std::panic::catch_unwind(|| run(*seed)).is_err());
+    let failed = seeds(0..60).filter(|seed| std::panic::catch_unwind(|| run(*seed)).is_err());
     assert_eq!(failed.take(8).collect::<Vec<_>>(), [0; 0], "failed seeds; run one with KELDA_SEED");
 }
 

@@ -23,6 +23,7 @@ use crate::disk::{Completion, Engine, FileSystem, Op, Ticket};
 use crate::log::{
     Durability, LeaderAppend, Log, LogConfig, LogIo, LogJob, OpenArgs, ReadError, StageOutcome,
 };
+use crate::testkit::seeds;
 
 const WRITE: Ticket = Ticket(1);
 const SYNC: Ticket = Ticket(2);
@@ -515,18 +516,6 @@ fn run(seed: u64, planted: Planted, with_failures: bool) {
     world.clean_stop();
 }
 
-fn number(name: &str) -> Option<u64> {
-    std::env::var(name).ok().and_then(|text| text.parse().ok())
-}
-
-/// The seeds that the environment asks for, else the first `count`.
-pub(super) fn seeds(count: u64) -> std::ops::Range<u64> {
-    match number("KELDA_SEED") {
-        Some(seed) => seed..seed + 1,
-        None => 0..number("KELDA_SEEDS").unwrap_or(count),
-    }
-}
-
 /// The first seed that fails, with why.
 fn first_failure(
     seeds: impl Iterator<Item = u64>,
@@ -548,8 +537,9 @@ fn first_failure(
 
 #[test]
 fn power_loss_takes_nothing_that_was_acknowledged() {
+    let seeds = seeds(0..300);
     for with_failures in [false, true] {
-        let found = first_failure(seeds(300), Planted::None, with_failures);
+        let found = first_failure(seeds.clone(), Planted::None, with_failures);
         if let Some((seed, why)) = found {
             panic!(
                 "seed {seed}, syncs fail: {with_failures}: {why}\nagain: KELDA_SEED={seed} cargo test -p storage power_loss_takes"

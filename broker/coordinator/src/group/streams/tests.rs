@@ -10,7 +10,7 @@ use protocol_compat::ids::PartitionIndex;
 use super::heartbeat::task_ids;
 use super::*;
 use crate::group::classic::text;
-use crate::group::testkit::{Random, Story, seeds};
+use crate::group::testkit::{Random, Story};
 use crate::group::{GroupRequestBody, GroupResponse};
 
 /// Histories of a usual run.
@@ -304,7 +304,7 @@ impl History {
 
 #[test]
 fn streams_histories_keep_every_task_with_one_owner() {
-    for seed in seeds(0..SEEDS) {
+    for seed in storage::testkit::seeds(0..SEEDS) {
         let run = std::panic::catch_unwind(|| {
             let mut history = History::new(seed);
             for _ in 0..EVENTS {

@@ -187,7 +187,7 @@ fn run(seed: u64) {
 
 #[test]
 fn no_crash_loses_an_append_in_the_buffer_of_a_direct_write() {
-    let failed = seeds(40).filter(|seed| std::panic::catch_unwind(|| run(*seed)).is_err());
+    let failed = seeds(0..40).filter(|seed| std::panic::catch_unwind(|| run(*seed)).is_err());
     assert_eq!(failed.take(8).collect::<Vec<_>>(), [0; 0], "failed seeds; run one with KELDA_SEED");
 }
 

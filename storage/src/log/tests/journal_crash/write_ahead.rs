@@ -29,13 +29,10 @@ fn frame(process: &mut Process<'_>) -> (u64, Op) {
 #[test]
 fn no_crash_loses_an_append_that_was_written_ahead() {
     let run = |seed: u64| run_with(seed, if seed % 7 < 2 { 40 } else { 0 }, true);
-    let failed = seeds(60).filter(|seed| std::panic::catch_unwind(|| run(*seed)).is_err());
+    let seeds = seeds(0..60);
+    let failed = seeds.clone().filter(|seed| std::panic::catch_unwind(|| run(*seed)).is_err());
     assert_eq!(failed.take(8).collect::<Vec<_>>(), [0; 0], "failed seeds; run one with KELDA_SEED");
-    assert!(
-        COUNT.get() >= seeds(60).count() / 2,
-        "only {} appends were written ahead",
-        COUNT.get()
-    );
+    assert!(COUNT.get() >= seeds.count() / 2, "only {} appends were written ahead", COUNT.get());
 }
 
 #[test]

@@ -1,0 +1,198 @@
+//! The planted faults: each switch of [`storage::mutation`], the scenario that finds it, and how.
+
+use std::fmt;
+
+use storage::mutation::Protection::*;
+use storage::mutation::Safeguard::*;
+use storage::mutation::{Protection, Safeguard};
+
+use self::Mutation::{Protection as P, Safeguard as S};
+use self::Runs::{Always, OnRequest};
+use self::Scenario::*;
+
+/// A switch of [`storage::mutation`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Mutation {
+    Safeguard(Safeguard),
+    Protection(Protection),
+}
+
+impl fmt::Debug for Mutation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            S(safeguard) => fmt::Debug::fmt(safeguard, f),
+            P(protection) => fmt::Debug::fmt(protection, f),
+        }
+    }
+}
+
+impl Mutation {
+    pub(super) fn all() -> Vec<Self> {
+        let mut all = Vec::from_iter(TABLE.iter().map(|row| row.0));
+        all.dedup();
+        all
+    }
+
+    pub(super) fn apply(self) {
+        match self {
+            S(safeguard) => safeguard.disable(),
+            P(protection) => protection.disable(),
+        }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Scenario {
+    RandomFaults,
+    /// Random faults rarely cut the power of all nodes during a sync of the journal.
+    PowerFailure,
+    Tiered,
+    Isolation,
+    Backup,
+    Registry,
+    Mirror,
+    /// The crash model of `storage`, whose own tests plant the fault.
+    CrashModel,
+}
+
+/// Whether a fault is planted without `KELDA_SIM_MUTATIONS`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Runs {
+    Always,
+    OnRequest,
+}
+
+/// A fault, its scenario, and the symptoms that count. A switch also changes the schedule, so any
+/// other violation proves nothing. `PROCEDURE: TEXT` counts only after that procedure of the operator.
+type Row = (Mutation, Scenario, Runs, &'static [&'static str]);
+
+#[rustfmt::skip]
+const TABLE: &[Row] = &[
+    (S(TopicIdentity), RandomFaults, Always, &["/churn-"]),
+    (S(CrashElection), RandomFaults, OnRequest, &["no service with two nodes", "below the high watermark"]),
+    (S(EmptyVoter), RandomFaults, OnRequest, &["committed metadata was overwritten"]),
+    (S(DamageDetection), RandomFaults, OnRequest, &["is lost", "returned", "a transaction that was", "replicas are wrong"]),
+    (S(CheckpointOrder), RandomFaults, OnRequest, &["deleted records returned", "a transaction that was"]),
+    (S(StallDetection), RandomFaults, OnRequest, &["a hung disk keeps leading"]),
+    (S(JournalAcknowledgement), PowerFailure, Always, &["is lost", "below the high watermark", "is damaged"]),
+    (P(DirectAcknowledgement), CrashModel, Always, &["record is lost"]),
+    (P(UniqueIds), RandomFaults, OnRequest, &["Restore: issued twice", "LostMetadata: issued twice"]),
+    (P(UniqueIds), Registry, Always, &["has two schemas"]),
+    (P(ProofOfDeletion), RandomFaults, OnRequest, &["ForeignDirectory: deleted without proof"]),
+    (P(FileProvenance), RandomFaults, OnRequest, &["MoveWithoutDotFiles: is lost", "StaleRestore: passes verification"]),
+    (P(RepairBudget), RandomFaults, OnRequest, &["SmallDisk: unexplained", "BadSector: unexplained", "SlowRepair: blocks failover"]),
+    (P(CompactionAgreement), RandomFaults, OnRequest, &["LongAbsence: a transaction that was", "LongAbsence: a deleted key"]),
+    (P(ClockAgreement), RandomFaults, OnRequest, &["ClockAhead: is lost", "Retention: expires early", "ClockBack: does not time out"]),
+    (P(QuorumIdentity), RandomFaults, OnRequest, &["LateDisks: spliced"]),
+    (P(UploadBeforeDeletion), Tiered, Always, &["is in neither tier"]),
+    (P(SilenceTimeouts), Isolation, Always, &["does not finish", "does not arrive"]),
+    (P(ArrivalCharging), Isolation, Always, &["is not served"]),
+    (P(OwnerFairness), Isolation, Always, &["is not served"]),
+    (P(EarlyRelease), Isolation, Always, &["is not served"]),
+    (P(ExclusivePrefix), Backup, Always, &["a second copy writes"]),
+    (P(Timelines), Backup, OnRequest, &["are mixed", "needs is gone"]),
+    (P(Refill), Backup, OnRequest, &["the plan hides the loss"]),
+    (P(PartitionDates), Backup, OnRequest, &["the plan hides the loss"]),
+    (P(ConsistentPlan), Backup, OnRequest, &["an intact bucket has damage"]),
+    (P(SchemasFirst), Backup, OnRequest, &["is restored without schema"]),
+    (P(RetainedStates), Backup, OnRequest, &["is gone"]),
+    (P(OffsetsBehindRecords), Mirror, Always, &["the pipeline skips"]),
+    (P(OverlapCheck), Mirror, OnRequest, &["the copy is spliced"]),
+    (P(PromotionWait), Mirror, OnRequest, &["a promotion loses", "the pipeline skips"]),
+    (P(RewindFirst), Mirror, OnRequest, &["a local group skips"]),
+];
+
+/// `Protection` is not exhaustive for this crate, so the test reads the variants in the source.
+#[test]
+fn every_switch_has_a_row() {
+    let source = include_str!("../../../storage/src/mutation.rs");
+    let bodies = source.split("pub enum ").skip(1).filter_map(|it| it.split("\n}").next());
+    let lines = bodies.flat_map(|body| body.lines().skip(1)).map(str::trim);
+    let mut switches = Vec::from_iter(lines.filter_map(|it| it.strip_suffix(',')));
+    switches.retain(|it| !it.starts_with("//"));
+    let mut rows = Vec::from_iter(Mutation::all().iter().map(|it| format!("{it:?}")));
+    switches.sort_unstable();
+    rows.sort_unstable();
+    assert_eq!(rows, switches);
+
+    let crash_model = include_str!("../../../storage/src/log/tests/journal_crash.rs");
+    for (mutation, _, _, symptoms) in TABLE.iter().filter(|row| row.1 == CrashModel) {
+        let parts =
+            [format!("{mutation:?}.disable()"), format!("should_panic = {:?}", symptoms[0])];
+        let has_parts = |test: &str| parts.iter().all(|part| test.contains(part));
+        assert!(crash_model.split("#[test]").any(has_parts), "storage does not plant {mutation:?}");
+    }
+}
+
+/// Builds without debug assertions cannot disable safeguards.
+#[cfg(debug_assertions)]
+mod detection {
+    use storage::testkit::seeds;
+
+    use super::super::backup::operated_backup;
+    use super::super::cluster::Durability;
+    use super::super::isolation::bystander_beside_parties;
+    use super::super::mirror::two_clusters;
+    use super::super::registry::operated_registry;
+    use super::super::runner::{Runner, selection};
+    use super::super::scenario::{power_failure, random_faults};
+    use super::super::tiered::faulty_store;
+    use super::*;
+
+    fn shows(violation: &str, symptom: &str) -> bool {
+        match symptom.split_once(": ") {
+            Some((procedure, text)) => {
+                violation.contains(&format!("with {procedure},")) && violation.contains(text)
+            }
+            None => violation.contains(symptom),
+        }
+    }
+
+    /// Plants each selected fault of a scenario until a seed shows its symptom, and passes without it.
+    fn assert_detected(scenario: Scenario, runner: &Runner) {
+        let selected = selection("KELDA_SIM_MUTATIONS", &Mutation::all());
+        let is_selected = |(mutation, own, runs, _): &&Row| {
+            *own == scenario
+                && selected.as_ref().map_or(*runs == Always, |it| it.contains(mutation))
+        };
+        let is_missed = |&&(mutation, _, _, symptoms): &&Row| {
+            let found = seeds(0..2000).find_map(|seed| {
+                let violation = runner.run(seed, Some(mutation)).err()?;
+                let is_symptom = symptoms.iter().any(|symptom| shows(&violation, symptom));
+                (is_symptom && runner.run(seed, None).is_ok()).then_some((seed, violation))
+            });
+            if let Some((seed, violation)) = &found {
+                println!("without {mutation:?}, seed {seed} fails {violation}");
+            }
+            found.is_none()
+        };
+        let missed = TABLE.iter().filter(is_selected).filter(is_missed);
+        let missed = Vec::from_iter(missed.map(|row| row.0));
+        assert!(missed.is_empty(), "no seed fails without {missed:?}");
+    }
+
+    /// One test for each scenario, because a seed's process runs its scenario by the test's name.
+    macro_rules! tests {
+        ($($test:ident: $scenario:ident => $run:expr,)*) => {
+            $(#[test]
+            fn $test() {
+                assert_detected($scenario, &Runner::new($run));
+            })*
+
+            // A scenario without a test does not compile.
+            const _: fn(Scenario) = |scenario| match scenario {
+                $($scenario)|* | CrashModel => {}
+            };
+        };
+    }
+
+    tests! {
+        a_disabled_safeguard_is_detected: RandomFaults => random_faults,
+        a_disabled_safeguard_of_the_journal_is_detected: PowerFailure => || power_failure(Durability::Fsync),
+        a_disabled_safeguard_of_local_retention_is_detected: Tiered => faulty_store,
+        a_disabled_safeguard_of_admission_is_detected: Isolation => bystander_beside_parties,
+        a_disabled_safeguard_of_the_backup_is_detected: Backup => operated_backup,
+        a_schema_id_that_is_issued_again_is_detected: Registry => operated_registry,
+        a_disabled_safeguard_of_the_mirror_is_detected: Mirror => two_clusters,
+    }
+}
