@@ -12,12 +12,13 @@ UNLINTED = *.rs *.md $(addprefix docker/etc/confluent/docker/,configure ensure l
 
 ##@ Build
 
+# With these features, the tests reuse the whole build.
 # target/release/kelda links to this binary until `make build` replaces it.
-run: ## Build with less optimisation and start a broker [FILE]
-	$(CARGO) build --profile quick $(PACKAGES) --bin kelda
+run: ## Build as for the tests, with little optimisation, and start a broker [FILE]
+	$(CARGO) build $(PACKAGES) --features integration/live --bin kelda
 	@mkdir -p "$(BUILD_DIR)/release"
-	@test -e "$(BUILD_DIR)/release/kelda" || ln -sf ../quick/kelda "$(BUILD_DIR)/release/kelda"
-	exec $(if $(FILE),,env KELDA_CONSOLE_ACTIONS="$${KELDA_CONSOLE_ACTIONS:-loopback}") "$(BUILD_DIR)/quick/kelda" serve $(FILE)
+	@link="$(BUILD_DIR)/release/kelda"; if [ -L "$$link" ] || [ ! -e "$$link" ]; then ln -sf ../debug/kelda "$$link"; fi
+	exec $(if $(FILE),,env KELDA_CONSOLE_ACTIONS="$${KELDA_CONSOLE_ACTIONS:-loopback}") "$(BUILD_DIR)/debug/kelda" serve $(FILE)
 
 build: ## Build the optimised target/release/kelda
 	$(CARGO) build --release $(PACKAGES) --bin kelda
@@ -61,8 +62,11 @@ advisories: ## Check the dependencies against the RustSec database, which it dow
 
 ##@ Tests
 
-test: ## Run all tests [KELDA_TEST_JOBS]
+test: ## Run the tests that need no root and no system package, or the selected jobs [KELDA_TEST_JOBS]
 	integration/test.sh
+
+test-all: ## Install the prerequisites, and run every test [KELDA_TEST_JOBS]
+	KELDA_TEST_JOBS="$${KELDA_TEST_JOBS:-.}" integration/test.sh
 
 test-quick: ## Run the short tests that need no Java, browser, download or root [KELDA_TEST_JOBS]
 	integration/test.sh --quick
@@ -93,8 +97,9 @@ install-test: setup-packages ## Install and run the last commit with `cargo inst
 helm-test: $(if $(KELDA_BIN),,build) setup-packages setup-kubernetes ## Test the Helm chart against a Kubernetes control plane
 	KELDA_BIN="$(RELEASE_BIN)" integration/packages/chart.sh
 
-setup: ## Install the prerequisites of `verify` and `test` in advance
-	integration/setup.sh lint runner faults clients packages browser minio azurite downloads
+setup: ## Install the prerequisites of `verify` and `test-all` in advance
+	integration/setup.sh lint
+	KELDA_TEST_JOBS=. integration/test.sh --setup
 
 setup-faults setup-clients setup-packages setup-kubernetes: ## Install one group of prerequisites
 	integration/setup.sh $(@:setup-%=%)

@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
 # Installs what the make targets need, unless it is already installed:
-# setup.sh [--system | --downloads] GROUP...
+# setup.sh [--system | --downloads | --missing] GROUP...
 #
 # A group has system packages, downloads into $KELDA_CACHE (default: ~/.cache/kelda), or both. An
-# option installs only one kind.
+# option installs only one kind. `--missing` installs nothing: it prints "GROUP REMEDY" for each group
+# that lacks a system package, or a program that this script does not install.
 #
 #   lint       shellcheck and cargo-deny for `make verify`
 #   advisories cargo-deny, from source if necessary
@@ -14,7 +15,9 @@
 #   releases   kafka, its earlier releases, and the plugins for metrics and tiered storage
 #   apps       kafka, and the Java programs in apps/
 #   stock      the stock clients in compat/, and their compilers
-#   kcat, openssl
+#   librdkafka one of them, which needs no system package
+#   javaclient java, and the Java clients of compat/
+#   kcat, openssl, ss
 #   kdc        MIT Kerberos
 #   oidc       the OpenID Connect provider
 #   samples    the programs that load the shipped samples, such as Prometheus
@@ -33,57 +36,32 @@ set -euo pipefail
 cd "$(dirname "$0")"
 PATH=$PATH:/usr/sbin:/sbin
 
-missing=() is_updated=false
+cache=${KELDA_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/kelda}
+# The programs of each group that comes from conda-forge, and their packages.
+declare -A conda_programs=([minio]=minio [seaweedfs]=weed [kubernetes]="helm etcd kube-apiserver kube-controller-manager")
+declare -A conda_packages=([minio]=minio-server=2025.01.20 [seaweedfs]=seaweedfs=4.18
+  [kubernetes]="kubernetes-server=1.34.3 etcd=3.4.16 kubernetes-helm=4.2.0")
+
 need() { command -v "$1" > /dev/null || missing+=("$2"); }
 
+# Installs the missing packages that apt has. Their recommended packages would start daemons.
 install_missing() {
-  [ ${#missing[@]} -gt 0 ] || return 0
-  local apt=(env DEBIAN_FRONTEND=noninteractive apt-get -qq)
-  [ "$EUID" -eq 0 ] || apt=(sudo "${apt[@]}")
-  if command -v apt-get > /dev/null && command -v "${apt[0]}" > /dev/null; then
-    echo "setup.sh: installing ${missing[*]}" >&2
-    if $is_updated || "${apt[@]}" update; then is_updated=true; fi
-    if "${apt[@]}" install -y "$@" "${missing[@]}" > /dev/null; then return; fi
-  fi
-  echo "setup.sh: cannot install system packages. Run this as root (or install your" >&2
-  echo "distribution's equivalents), then retry: apt-get install ${missing[*]}" >&2
-  exit 1
-}
-
-# The programs that load the shipped samples. Their recommended packages would start daemons.
-install_sample_tools() {
-  local missing=() root=(env)
-  need prometheus prometheus
-  need systemd-analyze systemd
-  need script bsdutils
-  docker compose version &> /dev/null || need docker-compose docker-compose
-  install_missing --no-install-recommends
+  local root=(env) apt package available=()
+  [ "$EUID" -eq 0 ] || root=(sudo)
+  apt=("${root[@]}" env DEBIAN_FRONTEND=noninteractive apt-get -qq)
+  command -v apt-get > /dev/null && command -v "${root[0]}" > /dev/null || return 1
+  echo "setup.sh: installing ${missing[*]}" >&2
+  "${root[@]}" true || return 1
+  "${apt[@]}" update || true
+  for package in "${missing[@]}"; do
+    if "${apt[@]}" install --simulate "$package" &> /dev/null; then available+=("$package"); fi
+  done
+  "${apt[@]}" install -y --no-install-recommends "${available[@]}" > /dev/null || return 1
   # The package starts a service. The tests run their own server.
-  if [ "${missing[0]:-}" = prometheus ]; then
-    [ "$EUID" -eq 0 ] || root=(sudo)
+  if [[ " ${available[*]} " = *" prometheus "* ]]; then
     "${root[@]}" update-rc.d prometheus disable
     "${root[@]}" invoke-rc.d prometheus stop
   fi
-  # Newer distributions package promtool separately.
-  missing=()
-  need promtool promtool
-  install_missing --no-install-recommends
-}
-
-# MIT Kerberos. The packages' services do not run without a realm; the tests start their own KDC.
-install_kdc() {
-  local missing=()
-  need krb5kdc krb5-kdc
-  need kadmin.local krb5-admin-server
-  need kinit krb5-user
-  install_missing --no-install-recommends
-}
-
-install_browser() {
-  local missing=()
-  need chromium chromium
-  need chromedriver chromium-driver
-  install_missing --no-install-recommends
 }
 
 # Sequential, because Maven's local repository does not support concurrent writers.
@@ -103,11 +81,10 @@ download_jars() {
     kafka/tiered.sh fetch
     kafka/tiered.sh plugin
   fi
-  if wants stock downloads; then
-    for folder in java tools; do compat/compat.sh --installed "$folder"; done
-  fi
+  if wants javaclient stock downloads; then compat/compat.sh --installed java; fi
+  if wants stock downloads; then compat/compat.sh --installed tools; fi
   if wants apps downloads; then
-    # `make test` does not run the applications that have a check.py.
+    # `make test-all` does not run the applications that have a check.py.
     for folder in apps/*/; do
       [ -e "$folder/check.py" ] || ./java.sh "$(basename "$folder")" --version
     done
@@ -119,10 +96,11 @@ download_clients() {
   download_jars &
   jars=$!
   if wants stock downloads; then
-    for folder in python node kcat go rust; do
+    for folder in python node kcat go; do
       compat/compat.sh --installed "$folder" || status=1
     done
   fi
+  if wants librdkafka stock downloads; then compat/compat.sh --installed rust || status=1; fi
   if wants stock downloads; then packages/python-tools.sh || status=1; fi
   if wants oidc downloads; then oidc/oidc.sh || status=1; fi
   wait "$jars"
@@ -131,46 +109,43 @@ download_clients() {
 
 # conda-forge has a binary. Building from source takes minutes, so only CI falls back to that.
 install_cargo_deny() {
-  local prefix=${KELDA_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/kelda}/cargo-deny version=0.19.0
+  local prefix=$cache/cargo-deny version=0.19.0
   if command -v cargo-deny > /dev/null || [ -x "$prefix/bin/cargo-deny" ]; then return; fi
   if command -v micromamba > /dev/null \
     && micromamba create -qy -p "$prefix" -c conda-forge "cargo-deny=$version"; then return; fi
   [ -z "${CI:-}" ] || cargo install --locked --debug --root "$prefix" "cargo-deny@$version"
 }
 
-install_kubernetes() {
-  local prefix=${KELDA_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/kelda}/kubernetes
-  local programs=(helm etcd kube-apiserver kube-controller-manager)
-  if PATH=$prefix/bin:$PATH hash "${programs[@]}" 2> /dev/null; then return; fi
-  if ! command -v micromamba > /dev/null; then
-    echo "setup.sh: install micromamba, or put these on PATH: ${programs[*]}" >&2
-    exit 1
-  fi
-  micromamba create -qy -p "$prefix" -c conda-forge \
-    kubernetes-server=1.34.3 etcd=3.4.16 kubernetes-helm=4.2.0
+# Whether a group from conda-forge is installed, or its programs are on PATH: has_conda_group GROUP
+has_conda_group() {
+  local programs
+  read -ra programs <<< "${conda_programs[$1]}"
+  PATH=$cache/$1/bin:$PATH hash "${programs[@]}" 2> /dev/null
 }
 
-# install_s3_server DIRECTORY PROGRAM PACKAGE
-install_s3_server() (
-  cache=${KELDA_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/kelda}
+# Prints the remedy if a group from conda-forge cannot be installed: conda_remedy GROUP
+conda_remedy() {
+  has_conda_group "$1" || command -v micromamba > /dev/null \
+    || echo "install micromamba, or put on PATH: ${conda_programs[$1]}"
+}
+
+install_conda_group() (
   mkdir -p "$cache"
   # Test processes run this concurrently.
   exec 9> "$cache/$1.lock"
   flock 9
-  if PATH=$cache/$1/bin:$PATH hash "$2" 2> /dev/null; then return; fi
-  if ! command -v micromamba > /dev/null; then
-    echo "setup.sh: install micromamba, or put this on PATH: $2" >&2
-    exit 1
-  fi
-  micromamba create -qy -p "$cache/$1" -c conda-forge "$3"
+  if has_conda_group "$1"; then return; fi
+  remedy=$(conda_remedy "$1")
+  [ -z "$remedy" ] || { echo "setup.sh: $remedy" >&2; exit 1; }
+  read -ra packages <<< "${conda_packages[$1]}"
+  micromamba create -qy -p "$cache/$1" -c conda-forge "${packages[@]}"
 )
 
-install_system_packages() {
+# Sets missing to the Debian packages that the wanted groups lack.
+find_missing() {
+  missing=()
   if wants lint; then need shellcheck shellcheck; fi
-  if wants runner; then
-    need jq jq
-    need ss iproute2
-  fi
+  if wants ss clients; then need ss iproute2; fi
   if wants runner faults; then need setpriv util-linux; fi
   if wants faults; then
     compgen -G '/usr/lib*/faketime/libfaketimeMT.so.1' > /dev/null \
@@ -184,7 +159,7 @@ install_system_packages() {
       need iptables iptables
     fi
   fi
-  if wants java kafka releases apps stock clients debezium; then
+  if wants java javaclient kafka releases apps stock clients debezium; then
     need javac default-jdk-headless
     need mvn maven
   fi
@@ -194,7 +169,6 @@ install_system_packages() {
   fi
   if wants stock clients; then
     need go golang-go
-    need g++ g++
     pkg-config --exists openssl 2> /dev/null || missing+=(pkg-config libssl-dev)
   fi
   if wants stock clients clickhouse debezium quix; then
@@ -214,20 +188,63 @@ install_system_packages() {
   if wants debezium; then
     compgen -G '/usr/lib/postgresql/*/bin/initdb' > /dev/null || need initdb postgresql
   fi
-  install_missing
-  if wants samples clients; then install_sample_tools; fi
-  if wants kdc clients; then install_kdc; fi
-  if wants browser; then install_browser; fi
+  if wants samples clients; then
+    need prometheus prometheus
+    # Newer distributions package promtool separately.
+    ! command -v prometheus > /dev/null || need promtool promtool
+    need systemd-analyze systemd
+    need script bsdutils
+    docker compose version &> /dev/null || need docker-compose docker-compose
+  fi
+  # These services do not run without a realm; the tests start their own KDC.
+  if wants kdc clients; then
+    need krb5kdc krb5-kdc
+    need kadmin.local krb5-admin-server
+    need kinit krb5-user
+  fi
+  if wants browser; then
+    need chromium chromium
+    need chromedriver chromium-driver
+  fi
+  [ ${#missing[@]} -eq 0 ] || mapfile -t missing < <(printf '%s\n' "${missing[@]}" | sort -u)
+}
+
+package_remedy() { echo "run as root, or install your distribution's equivalents: apt-get install ${missing[*]}"; }
+
+install_system_packages() {
+  local tried=
+  find_missing
+  # One package can show the need for another.
+  while [ ${#missing[@]} -gt 0 ] && [ "${missing[*]}" != "$tried" ] && install_missing; do
+    tried=${missing[*]}
+    find_missing
+  done
+  [ ${#missing[@]} -eq 0 ] || { echo "setup.sh: system packages are missing; $(package_remedy)" >&2; exit 1; }
+}
+
+# Prints what the user must do before a group can be used, if anything: remedy GROUP
+remedy() {
+  local wanted=" $1 " version
+  find_missing
+  if [ ${#missing[@]} -gt 0 ]; then
+    package_remedy
+  elif [ -n "${conda_programs[$1]:-}" ]; then
+    conda_remedy "$1"
+  elif wants stock; then
+    # From 1.21 on, go downloads the version that go.mod names. Debian 12 has 1.19.
+    version=$(GOTOOLCHAIN=local go version | cut -d ' ' -f 3)
+    printf '%s\n' go1.21 "$version" | sort -CV || echo "put Go 1.21 or later on PATH, instead of $version"
+  fi
 }
 
 download() {
   download_clients > /dev/null
   if wants lint; then install_cargo_deny; fi
   if wants advisories; then CI=true install_cargo_deny; fi
-  if wants minio; then install_s3_server minio minio minio-server=2025.01.20; fi
   if wants azurite; then azurite/azurite.sh; fi
-  if wants seaweedfs; then install_s3_server seaweedfs weed seaweedfs=4.18; fi
-  if wants kubernetes; then install_kubernetes; fi
+  for group in "${!conda_programs[@]}"; do
+    if wants "$group"; then install_conda_group "$group"; fi
+  done
 }
 
 # Whether any of these groups was named.
@@ -238,12 +255,16 @@ wants() {
 }
 
 only=
-case ${1:-} in --system | --downloads) only=$1; shift ;; esac
+case ${1:-} in --system | --downloads | --missing) only=$1; shift ;; esac
 wanted=" $* "
 known=" lint advisories runner faults java kafka releases apps stock kcat openssl kdc oidc samples clients"
-known+=" downloads gssapi packages kubernetes minio azurite seaweedfs browser clickhouse debezium quix "
+known+=" librdkafka javaclient ss downloads gssapi packages kubernetes minio azurite seaweedfs browser clickhouse debezium quix "
 for group in "$@"; do
   [[ $known = *" $group "* ]] || { echo "setup.sh: unknown group $group" >&2; exit 2; }
 done
+if [ "$only" = --missing ]; then
+  for group in "$@"; do remedy "$group" | sed "s/^/$group /"; done
+  exit
+fi
 [ "$only" = --downloads ] || install_system_packages
 [ "$only" = --system ] || download

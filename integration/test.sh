@@ -1,12 +1,15 @@
 #!/usr/bin/env bash
 # Runs the tests.
 #
-#   test.sh                 all tests, as concurrent jobs (see README.md)
-#   test.sh --quick         the short jobs that need no Java, browser, download or root
-#   test.sh --unit          the jobs that need no broker process either
+#   test.sh                 the jobs that need no root and no system package (see README.md)
+#   test.sh --quick         those of them that are short, and need no download
+#   test.sh --unit          the jobs that start no broker process
+#   test.sh --list          prints the names of the jobs that `test.sh` would run
+#   test.sh --setup         installs what those jobs need, and runs nothing
 #   test.sh ARGUMENTS...    `cargo test ARGUMENTS...`, one binary at a time
 #
-# KELDA_TEST_JOBS is a regular expression that selects jobs by name, such as '^protocol/'.
+# KELDA_TEST_JOBS is a regular expression that selects from all jobs by name, such as '^protocol/'.
+# Only with it does this script install system packages.
 # KELDA_TEST_REPEAT is a number of seconds for which each job then repeats its short tests.
 # KELDA_TEST_TIMEOUT is the number of seconds that a job may run without output.
 # KELDA_TEST_BESIDE is a command that gets the CPU time that the jobs leave idle, and must succeed.
@@ -28,7 +31,7 @@ work=$(mktemp -d -t kelda-tests.XXXXXX)
 mkdir "$work/tmp"
 # Some tests run commands as another user.
 chmod go+x "$work"
-touch "$work"/{failed,cargo.log,phases,unit,busy,waiting,sensitive}
+touch "$work"/{failed,cargo.log,artifacts,omitted,phases,unit,busy,waiting,sensitive}
 
 clean_up() {
   local group
@@ -107,23 +110,27 @@ run_cargo() {
     || echo "cargo test $*" >> "$work/failed"
 }
 
-set_up() {
-  integration/setup.sh --system "${groups[@]}"
+# Finds the jobs, and installs their system packages if it may. sudo needs the foreground.
+check_jobs() {
+  find_needs
+  # check_needs reports what is still missing.
+  [ -z "${KELDA_TEST_JOBS:-}" ] || phase "system packages" integration/setup.sh --system "${groups[@]}" || true
+  check_needs
+}
+
+download() {
   integration/setup.sh --downloads "${groups[@]}" \
     || echo "test.sh: a download failed; the tests that need it will retry" >&2
 }
 
 run_jobs() {
   local setup beside
-  integration/setup.sh runner
-  find_needs
-  # sudo can ask for a password only in the foreground.
-  [ "$EUID" -eq 0 ] || phase "system packages" integration/setup.sh --system "${groups[@]}"
-  in_background set-up set_up
+  check_jobs
+  in_background downloads download
   setup=$!
   phase build build
   use_kelda
-  [ -n "$mode${KELDA_TEST_JOBS:-}" ] || phase "doc tests" run_cargo --workspace --doc
+  if select_job doctests; then phase "doc tests" run_cargo --workspace --doc; fi
   wait "$setup"
   phase "sensitive jobs" run_sensitive_jobs
   if [ -n "${KELDA_TEST_BESIDE:-}" ]; then
@@ -171,8 +178,19 @@ case $mode in
     run_jobs
     print_times "${ticks[@]}"
     ;;
+  --list)
+    find_needs
+    grep -v '@3$' "$work/selected"
+    exit
+    ;;
+  --setup)
+    check_jobs
+    integration/setup.sh --downloads "${groups[@]}"
+    exit
+    ;;
   *)
-    integration/setup.sh runner faults clients
+    integration/setup.sh --system runner faults clients \
+      || echo "test.sh: continuing; the tests that need these packages will fail" >&2
     if [ -z "${KELDA_BIN:-}" ]; then
       # Naming a test enables the features of the dev-dependencies. Without them, cargo would build
       # every crate once for this binary and again for the tests.
@@ -196,9 +214,12 @@ grep -alZ '^test result: FAILED' "$work"/*.log \
 grep -ah '^TIMEOUT ' "$work"/*.log || true
 sed 's/^/FAILED /' "$work/failed"
 [ ! -s "$work/failed" ] || echo "The logs are in $work"
+grep -ah '^SKIPPED ' "$work"/*.log || true
+[ ! -s "$work/omitted" ] || print_omitted
 awk -v broken="$(wc -l < "$work/failed")" '
   /^test result: / { passed += $4; failed += $6; ignored += $8 }
-  /^SKIPPED / { skipped++; print }
+  /^SKIPPED [0-9]+ in job / { ignored += $2; next }
+  /^SKIPPED / { skipped++ }
   END {
     if (failed < broken) failed = broken
     printf "%d passed, %d failed, %d skipped\n", passed - skipped, failed, skipped + ignored

@@ -13,6 +13,7 @@ installed() {
   local folder=$here/$1 sum dir
   sum=$(cd "$folder" && find . -type f -print0 | sort -z | xargs -0 sha256sum | sha256sum | cut -c1-12)
   dir=$cache/compat-$1-$sum
+  [ ! -x "$folder/variant" ] || dir+=$("$folder/variant")
   if [ ! -e "$dir/complete" ]; then
     mkdir -p "$cache"
     exec 7> "$cache/.compat-$1.lock"; flock 7

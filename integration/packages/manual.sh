@@ -38,8 +38,8 @@ section() { awk -v start="$2" '/^#+ / && !in_block { is_wanted = $0 == start } /
 
 readme() {
   ln -s "$docs"/../{Makefile,integration} .
-  mkdir -p target/quick
-  ln -s "$KELDA_BIN" target/quick/kelda
+  mkdir -p target/debug
+  ln -s "$KELDA_BIN" target/debug/kelda
   unset CARGO_TARGET_DIR MAKEFLAGS MAKELEVEL
   CARGO=true follow "$docs/../README.md"
 }

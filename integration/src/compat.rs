@@ -252,7 +252,7 @@ fn differences() -> Result<String> {
          Sequences avoid the listed differences that have no pattern. A share session \
          holds one partition at a time.\n\n\
          ```sh\n\
-         make differential                # seeds 0 to 1999; make test runs the first 40\n\
+         make differential                # seeds 0 to 1999; make test-all runs the first 40\n\
          make differential SEQUENCES=17   # one seed, printing every request and response\n\
          ```\n",
     );
@@ -281,7 +281,7 @@ pub fn page() -> Result<String> {
          differences from Apache Kafka 4.4.0. `make compat-docs` generates it from test data.\n\n\
          ## Clients\n\n\
          The [compatibility suite](../integration/compat/README.md) runs the same checks with each \
-         unmodified client against Kelda and Kafka. `make test` runs it against Kelda.\n\n\
+         unmodified client against Kelda and Kafka. `make test-all` runs it against Kelda.\n\n\
          | | Client | Tested version |\n| --- | --- | --- |\n",
     );
     let mut both = Vec::new();
