@@ -28,11 +28,10 @@ pub fn parse(text: &str) -> Result<i64, String> {
 /// Refuses a duration such as `8,760h`. ISO 8601 reads its comma as a decimal point, but the user
 /// may mean a thousands separator.
 pub(crate) fn check_comma(text: &str) -> Result<(), String> {
-    let count_digits =
-        |part: &mut dyn Iterator<Item = u8>| part.take_while(u8::is_ascii_digit).count();
     let separates_thousands = |(at, _): &(usize, _)| {
-        count_digits(&mut text[..*at].bytes().rev()) > 0
-            && count_digits(&mut text[at + 1..].bytes()) == 3
+        let before = text[..*at].bytes().rev().take_while(u8::is_ascii_digit);
+        let after = text[at + 1..].bytes().take_while(u8::is_ascii_digit);
+        after.count() == 3 && before.max().is_some_and(|digit| digit > b'0')
     };
     let is_duration = || text.to_ascii_lowercase().parse::<Span>().is_ok();
     match text.match_indices(',').find(separates_thousands).filter(|_| is_duration()) {
@@ -177,7 +176,9 @@ mod tests {
         for text in ["1,000d", "1,000,000s", "1,00,000s", "8 760h", "8'760h", "8_760h", "8, 760h"] {
             assert!(parse_duration(text).is_err(), "{text}");
         }
-        for (text, seconds) in [("1,5h", 5_400), ("1,25h", 4_500), ("1h, 100s", 3_700)] {
+        for (text, seconds) in
+            [("1,5h", 5_400), ("1,25h", 4_500), ("0,500h", 1_800), ("1h, 100s", 3_700)]
+        {
             assert_eq!(parse_duration(text), Ok(Duration::from_secs(seconds)), "{text}");
         }
     }

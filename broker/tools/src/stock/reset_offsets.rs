@@ -234,7 +234,12 @@ impl Reset {
 /// The time of so long ago: `PT1H`.
 fn duration(text: &str) -> Result<i64, Refusal> {
     let duration = Some(text).filter(|text| text.starts_with(['P', 'p']));
-    let duration = duration.and_then(|text| time::parse_duration(text).ok());
+    // Java reads a comma in the seconds as a decimal point, and accepts none in other units.
+    let as_java_reads = |text: &str| match text.ends_with(['S', 's']) {
+        true => text.replace(',', "."),
+        false => text.to_owned(),
+    };
+    let duration = duration.and_then(|text| time::parse_duration(&as_java_reads(text)).ok());
     duration.map(ago).ok_or_else(|| {
         let why = "Text cannot be parsed to a Duration";
         Refusal::Told("java.time.format.DateTimeParseException", why.to_owned())
@@ -254,4 +259,14 @@ fn datetime(text: &str) -> Result<i64, Refusal> {
     let time = Some(text).filter(|text| text.contains('.'));
     let time = time.and_then(|text| time::parse(text).ok());
     time.ok_or_else(|| wrong(format!("Unparseable date: \"{text}\"")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::duration;
+
+    #[test]
+    fn a_comma_in_the_seconds_is_a_decimal_point_as_in_java() {
+        assert!(duration("PT1,500S").is_ok() && duration("PT8,760H").is_err());
+    }
 }
