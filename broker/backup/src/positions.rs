@@ -12,6 +12,7 @@ use protocol_compat::wire::structures;
 use storage::log::Log;
 
 use crate::owner::Owner;
+use crate::states::Retention;
 use crate::{Error, format, intact, states};
 
 /// The latest leader epochs of a log that are recorded. All those from the last remote record on
@@ -42,8 +43,9 @@ structures! {
     pub(crate) struct Stored {
         time: Timestamp,
         partitions: BTreeMap<Key, Position>,
-        /// The retention of the earlier states, or 0 if the writer knew none.
+        /// The fields of a [`Retention`]. Earlier releases write neither.
         @0 retention_ms: i64,
+        @1 retention_set_at: Timestamp,
     }
 }
 
@@ -57,7 +59,7 @@ pub struct Positions {
     /// Whether each save also keeps a state, and whether the states have the current base.
     keeps_states: bool,
     has_kept_base: bool,
-    retention_ms: i64,
+    retention: Retention,
     /// The next save does not vouch for the entries that have not changed.
     is_incomplete: bool,
 }
@@ -85,12 +87,10 @@ impl Positions {
         self.keeps_states = true;
     }
 
-    /// Keeps states if the retention is above 0, and stores it for [`states::retention_ms`].
-    pub fn set_retention_ms(&mut self, retention_ms: i64) {
-        self.keeps_states = retention_ms > 0;
+    /// Keeps states if the retention is above 0, and stores it in them.
+    pub fn set_retention(&mut self, retention: Retention) {
+        (self.keeps_states, self.retention) = (retention.ms > 0, retention);
         self.has_kept_base &= self.keeps_states;
-        self.retention_ms =
-            if retention_ms == states::UNKNOWN_RETENTION { 0 } else { retention_ms };
     }
 
     /// Makes the next save keep the time of the last. A partition that has closed since then may
@@ -152,7 +152,10 @@ impl Positions {
             self.recent.time = now;
         }
         self.recent.partitions.retain(exists);
-        self.recent.retention_ms = self.retention_ms;
+        if self.keeps_states {
+            (self.recent.retention_ms, self.recent.retention_set_at) =
+                (self.retention.ms, self.retention.set_at);
+        }
         // This object overrides the base, so it must never be the older one.
         format::put(store, &key, &self.recent).await?;
         if self.keeps_states {

@@ -11,8 +11,53 @@ use protocol_compat::ids::{BrokerId, Timestamp};
 use crate::positions::Stored;
 use crate::{Error, format, intact};
 
-/// The retention of states that do not name theirs. It keeps them all.
-pub(crate) const UNKNOWN_RETENTION: i64 = i64::MAX;
+/// How far back a broker looks for an intact state.
+const DAMAGED_MAX: usize = 8;
+
+/// How long the states stay. The default keeps none.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub struct Retention {
+    /// When a broker last had the value in its settings. The later value counts, so a broker that
+    /// only passes one on follows the others.
+    pub(crate) set_at: Timestamp,
+    pub(crate) ms: i64,
+}
+
+impl Retention {
+    /// The value of a broker's own setting.
+    #[must_use]
+    pub fn new(ms: i64, now: Timestamp) -> Self {
+        Self { set_at: now, ms }
+    }
+
+    /// `i64::MAX` if the value is unknown, which keeps every state.
+    #[must_use]
+    pub fn ms(self) -> i64 {
+        self.ms
+    }
+
+    /// The most recently set retention in the brokers' newest intact states. It is unknown for a
+    /// state of an earlier release.
+    ///
+    /// # Errors
+    /// A request failed.
+    pub async fn read(store: &Store) -> Result<Self, Error> {
+        let mut latest = Self::default();
+        for (_, series) in list(store).await?.iter().filter(|((_, is_recent), _)| *is_recent) {
+            let mut own = series.last().map(|(time, _)| Self::new(i64::MAX, *time));
+            for (_, key) in series.iter().rev().take(DAMAGED_MAX) {
+                let stored = intact(format::get::<Stored>(store, key).await, &mut Vec::new())?;
+                let Some(Stored { retention_ms, retention_set_at, .. }) = stored else { continue };
+                if retention_ms > 0 {
+                    own = Some(Self::new(retention_ms, retention_set_at));
+                }
+                break;
+            }
+            latest = latest.max(own.unwrap_or_default());
+        }
+        Ok(latest)
+    }
+}
 
 pub(crate) fn key(store: &Store, broker: BrokerId, time: Timestamp, extension: &str) -> String {
     format::key(store, &format!("states/{broker}-{:020}{extension}", time.0))
@@ -45,21 +90,6 @@ pub(crate) async fn times(store: &Store) -> Result<Vec<Timestamp>, Error> {
     Ok(times)
 }
 
-/// The longest retention that any broker's newest state names. It is 0 if the bucket has no state,
-/// and `i64::MAX` if no state names one, because an earlier release wrote them.
-///
-/// # Errors
-/// A request failed.
-pub async fn retention_ms(store: &Store) -> Result<i64, Error> {
-    let (all, mut longest) = (list(store).await?, 0);
-    let recent = all.iter().filter(|((_, is_recent), _)| *is_recent);
-    for (_, key) in recent.filter_map(|(_, series)| series.last()) {
-        let stored = intact(format::get::<Stored>(store, key).await, &mut Vec::new())?;
-        longest = longest.max(stored.map_or(0, |it| it.retention_ms));
-    }
-    Ok(if longest == 0 && !all.is_empty() { UNKNOWN_RETENTION } else { longest })
-}
-
 /// Deletes the positions that no state from `since` on needs. Without a time it deletes all.
 ///
 /// # Errors
@@ -77,4 +107,41 @@ pub async fn prune(
     }
     may_write()?;
     Ok(store.delete(&keys).await?)
+}
+
+#[cfg(test)]
+mod tests {
+    use kelda_objects::{PutMode, StoreConfig};
+
+    use super::*;
+
+    async fn put(store: &Store, broker: i32, time: i64, (retention_ms, set_at): (i64, i64)) {
+        let stored =
+            Stored { retention_ms, retention_set_at: Timestamp(set_at), ..Stored::default() };
+        format::put(store, &key(store, BrokerId(broker), Timestamp(time), ""), &stored)
+            .await
+            .unwrap();
+    }
+
+    #[tokio::test]
+    async fn the_retention_that_was_set_last_counts() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = &Store::open(&StoreConfig::directory(directory.path())).unwrap();
+        let read = async || Retention::read(store).await.unwrap().ms();
+        assert_eq!(read().await, 0);
+        put(store, 9, 10, (3, 10)).await;
+        assert_eq!(read().await, 3);
+        // An earlier release has run since, with a value that its states do not name.
+        put(store, 1, 20, (0, 0)).await;
+        assert_eq!(read().await, i64::MAX);
+        put(store, 1, 30, (700, 30)).await;
+        assert_eq!(read().await, 700);
+        // Broker 2 passes that value on after broker 1 has lowered it.
+        put(store, 1, 40, (5, 40)).await;
+        put(store, 2, 50, (700, 30)).await;
+        assert_eq!(read().await, 5);
+        let damaged = key(store, BrokerId(1), Timestamp(60), "");
+        store.put(&damaged, bytes::Bytes::from_static(b"x"), PutMode::Overwrite).await.unwrap();
+        assert_eq!(read().await, 5);
+    }
 }

@@ -23,6 +23,7 @@ use super::plan::{Findings, LogPlan};
 use super::survey::{Source, no_state};
 use super::{Downloads, Event, Options, Restore, cluster};
 use crate::metadata::Defaults;
+use crate::states::Retention;
 use crate::{Error, copy, deleted, format};
 
 const CONCURRENT_REQUESTS: usize = 16;
@@ -106,14 +107,17 @@ pub async fn plan(
     {
         return Err(no_state());
     }
-    if state.at.is_none() && restore.tiered.backup_retention_ms == 0 {
+    let has_retention = match restore.tiered.inherits_backup_retention {
+        true => Retention::read(&restore.store).await?.ms() > 0,
+        false => restore.tiered.backup_retention_ms > 0,
+    };
+    if state.at.is_none() && !has_retention {
         findings.notes.push(
             "without kelda.backup.retention.ms, the cluster may delete records during their restore".into(),
         );
     }
     for (name, id, time) in deleted::read_all(&restore.store).await? {
-        if name == topic && id != wanted[0].name.topic_id && restore.tiered.backup_retention_ms > 0
-        {
+        if name == topic && id != wanted[0].name.topic_id && has_retention {
             let note = format!(
                 "another topic of this name was deleted: restore that with --at {}",
                 time.0

@@ -107,7 +107,7 @@ impl Broker {
         let renew = async {
             let owner = holder.renew(self, duration).await?;
             if owner.is_some() {
-                retention::refresh(&self.storage).await?;
+                retention::load(&self.storage).await?;
             }
             Ok(owner)
         };

@@ -16,7 +16,7 @@ use kelda_backup::{Error, states};
 use kelda_config::topic::is_retention_paused;
 use protocol_compat::ids::Timestamp;
 
-use super::{LOG_INTERVAL, logs, retained_since};
+use super::{LOG_INTERVAL, logs, retained_since, retention};
 use crate::core::Core;
 use crate::remote_log::{RemoteStorage, lock, may_write};
 use crate::runtime::background::Background;
@@ -135,6 +135,7 @@ impl Job {
     }
 
     async fn round(&mut self, now: Instant) -> Result<(), Error> {
+        retention::refresh(&self.storage).await?;
         let (owner, time) = (self.storage.backup.owner(), self.core.wall_clock());
         let owner = owner.ok_or(Error::Cancelled)?;
         let begins = has_passed(self.interval, self.begun, now);
@@ -240,7 +241,7 @@ impl Job {
         if !core.shared.controller.image().has_same_content(&self.image) {
             positions.keep_time();
         }
-        positions.set_retention_ms(self.storage.backup_retention_ms());
+        positions.set_retention(retention::of_state(&self.storage, now));
         positions.save(self.storage.store(), core.shared.node_id(), &self.image, now).await
     }
 

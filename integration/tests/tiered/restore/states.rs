@@ -287,7 +287,9 @@ fn the_requests_of_an_idle_broker_do_not_grow_with_its_partitions() -> Result<()
             (0..5).try_for_each(|_| await_backup(&cluster))?;
             let requests = proxy.requests().split_off(before);
             let is_own = |it: &&String| {
-                ["leases", "owners", "metadata", "positions"].iter().any(|name| it.contains(name))
+                ["leases", "owners", "metadata", "positions", "states"]
+                    .iter()
+                    .any(|name| it.contains(name))
                     && it.contains("kelda-backup")
             };
             ensure!(requests.iter().all(|it| is_own(&it)), "{requests:?}");
@@ -326,4 +328,30 @@ fn a_node_without_the_retention_keeps_earlier_states_until_it_is_set_to_0() -> R
     it.node().set(RETAINED[0].0, "0");
     it.cluster.start_all();
     eventually(|| it.backup_objects("states").is_empty().then_some(()).context("states remain"))
+}
+
+#[test]
+fn a_broker_without_the_retention_spares_the_states_that_the_others_begin_later() -> Result<()> {
+    let bucket = Bucket::new();
+    let mut cluster = Cluster::start(&bucket.settings(&[&FREQUENT[..], &RETAINED[1..]].concat()));
+    await_backup(&cluster)?;
+    for id in [1, 2] {
+        cluster.node(id).stop();
+        cluster.node(id).set(RETAINED[0].0, RETAINED[0].1);
+        cluster.node(id).start_again();
+    }
+    cluster.await_healthy()?;
+    await_backup(&cluster)?;
+    let router = router(&cluster);
+    router.create("gone", &[&[3, 1, 2]], &[("retention.ms", "-1")])?;
+    cluster.await_metadata()?;
+    fill(&mut cluster.node(3).connect(), "gone", 10)?;
+    await_backup(&cluster)?;
+    router.delete("gone")?;
+    cluster.await_metadata()?;
+    // A round deletes objects after it has reported the backup as complete.
+    (0..2).try_for_each(|_| await_backup(&cluster))?;
+    let address = cluster.node(1).address();
+    restore(cluster.node(1), &["--topic", "gone", "--apply", "-b", &address])?;
+    expect(&mut eventually(|| router.leader("gone", 0))?, "gone", 0..10)
 }
