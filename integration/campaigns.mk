@@ -85,7 +85,7 @@ $(BUILD_DIR)/released/%/kelda:
 ##@ Simulation and fuzzing
 
 # SEEDS is a count, or FIRST-END. `tests/tidy.rs` checks that these targets have every simulation.
-sim: sim-storage sim-groups sim-quorum sim-scripts sim-brokers sim-tiered sim-backup sim-registry sim-mirror sim-isolation ## Run every simulation [SEEDS]
+sim: sim-storage sim-groups sim-quorum sim-scripts sim-brokers sim-tiered sim-backup sim-registry sim-mirror sim-isolation sim-replay ## Run every simulation [SEEDS]
 
 sim-storage: ## Simulate crashes of logs, journals and log directories [SEEDS]
 	KELDA_SEEDS=$(SEEDS) $(SIM_TESTS) power_loss journal_crash directory_crash compaction_model copy_model
@@ -100,7 +100,7 @@ sim-scripts: ## Simulate three nodes in each scripted scenario [SEEDS]
 	KELDA_SEEDS=$(SEEDS) $(SIM_TESTS) sim::scripts --nocapture
 
 sim-brokers: ## Simulate three nodes under compound faults [SEEDS]
-	KELDA_SEEDS=$(SEEDS) $(SIM_TESTS) brokers_keep the_same_seed --nocapture
+	KELDA_SEEDS=$(SEEDS) $(SIM_TESTS) brokers_keep --nocapture
 
 sim-tiered: ## Simulate three nodes with a faulty object store [SEEDS]
 	KELDA_SEEDS=$(SEEDS) $(SIM_TESTS) both_tiers_keep a_backlog_of_uploads --nocapture
@@ -116,6 +116,9 @@ sim-mirror: ## Simulate two clusters with a mirror between them [SEEDS]
 
 sim-isolation: ## Simulate slow and stalled parties beside a bystander [SEEDS]
 	KELDA_SEEDS=$(SEEDS) $(SIM_TESTS) a_bystander_keeps --nocapture
+
+sim-replay: ## Run each seed twice; both runs must have the same trace [SEEDS]
+	KELDA_SEEDS=$(SEEDS) $(SIM_TESTS) the_same_seed
 
 sim-mutations: ## Disable each safeguard in turn; the simulation must find the fault
 	KELDA_SIM_MUTATIONS=all $(SIM_TESTS) sim::mutations an_early_acknowledgement --nocapture
