@@ -62,7 +62,7 @@ advisories: ## Check the dependencies against the RustSec database, which it dow
 
 ##@ Tests
 
-test: ## Run the tests that need no root and no system package, or the selected jobs [KELDA_TEST_JOBS]
+test: ## Run the main tests, without root or system packages; with a selection, as test-all [KELDA_TEST_JOBS]
 	integration/test.sh
 
 test-all: ## Install the prerequisites, and run every test [KELDA_TEST_JOBS]

@@ -126,7 +126,7 @@ has_conda_group() {
 # Prints the remedy if a group from conda-forge cannot be installed: conda_remedy GROUP
 conda_remedy() {
   has_conda_group "$1" || command -v micromamba > /dev/null \
-    || echo "install micromamba, or put on PATH: ${conda_programs[$1]}"
+    || echo "needs ${conda_programs[$1]} on PATH, or micromamba (https://mamba.readthedocs.io), with which the next run installs that"
 }
 
 install_conda_group() (
@@ -209,7 +209,7 @@ find_missing() {
   [ ${#missing[@]} -eq 0 ] || mapfile -t missing < <(printf '%s\n' "${missing[@]}" | sort -u)
 }
 
-package_remedy() { echo "run as root, or install your distribution's equivalents: apt-get install ${missing[*]}"; }
+package_remedy() { echo "needs system packages; on Debian, as root: apt-get install ${missing[*]}"; }
 
 install_system_packages() {
   local tried=
@@ -219,7 +219,7 @@ install_system_packages() {
     tried=${missing[*]}
     find_missing
   done
-  [ ${#missing[@]} -eq 0 ] || { echo "setup.sh: system packages are missing; $(package_remedy)" >&2; exit 1; }
+  [ ${#missing[@]} -eq 0 ] || { echo "setup.sh: $(package_remedy)" >&2; exit 1; }
 }
 
 # Prints what the user must do before a group can be used, if anything: remedy GROUP
@@ -233,7 +233,7 @@ remedy() {
   elif wants stock; then
     # From 1.21 on, go downloads the version that go.mod names. Debian 12 has 1.19.
     version=$(GOTOOLCHAIN=local go version | cut -d ' ' -f 3)
-    printf '%s\n' go1.21 "$version" | sort -CV || echo "put Go 1.21 or later on PATH, instead of $version"
+    printf '%s\n' go1.21 "$version" | sort -CV || echo "needs Go 1.21 or later on PATH, instead of $version"
   fi
 }
 

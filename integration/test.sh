@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs the tests.
 #
-#   test.sh                 the jobs that need no root and no system package (see README.md)
+#   test.sh                 the main jobs, which need no root and no system package (see README.md)
 #   test.sh --quick         those of them that are short, and need no download
 #   test.sh --unit          the jobs that start no broker process
 #   test.sh --list          prints the names of the jobs that `test.sh` would run

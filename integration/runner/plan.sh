@@ -46,7 +46,7 @@ modules() {
 
 # Prints "JOB PACKAGE CARGO-OPTION" for every job, without building anything.
 list_jobs() {
-  local directory job
+  local directory job file
   {
     # The JSON has each package's name before its targets. A newcomer may not have jq.
     cargo metadata --no-deps --format-version 1 \
@@ -56,6 +56,9 @@ list_jobs() {
     for directory in integration/tests/*/mod.rs integration/tests/security/*/mod.rs; do
       directory=${directory#integration/tests/}
       for job in $(modules "${directory%/mod.rs}"); do
+        # A file of helpers is no job.
+        file=integration/tests/$job.rs
+        [ ! -e "$file" ] || grep -rqsF '#[test]' "$file" "${file%.rs}" || continue
         [[ $job =~ ^security/[^/]*$ ]] || printf '%s integration --test=live\n' "$job" "$job@3"
       done
     done
@@ -103,7 +106,7 @@ check_needs() {
     if [ -z "${remedies[$group]:-}" ]; then
       available+=("$group")
     else
-      echo "test.sh: skipping the jobs that need '$group'; ${remedies[$group]}"
+      echo "test.sh: skipping the jobs of the group '$group', which ${remedies[$group]}"
     fi
   done
   groups=("${available[@]}")
@@ -189,8 +192,9 @@ use_kelda() {
 # Names the jobs that the mode has left out. Whoever selects jobs knows that already.
 print_omitted() {
   [ -z "${KELDA_TEST_JOBS:-}" ] || return 0
-  echo "Left out, because they need more time, other programs or root: the repeats on three cores, and these jobs:"
+  echo "Left out, because they need more time, other programs or root: the repeats on three cores, and these jobs,"
+  echo "apart from their parts (JOB:PART) that ran above:"
   grep -v '@3$' "$work/omitted" | sort | tr '\n' ' ' | fold -sw 116 | sed 's/^/  /; s/ $//'
   echo
-  echo "\`make test-all\` runs every job, and \`KELDA_TEST_JOBS='^tiered/' make test\` runs those that match."
+  echo "\`make test-all\` installs system packages and runs every job; KELDA_TEST_JOBS='^tiered/' selects some."
 }

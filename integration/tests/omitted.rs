@@ -5,7 +5,7 @@ fn main() {
     if !cfg!(feature = "live") && !is_listing {
         println!(
             "\nnote: `cargo test` leaves out all tests that start a broker process, which are in \
-             integration/tests/*/.\n      `make test` runs those that need no other program, and \
+             integration/tests/*/.\n      `make test` runs the main ones, and \
              `make test-all` runs all of them.\n"
         );
     }
