@@ -55,14 +55,14 @@ fn served(key: i16, version: i16) -> Result<&'static ApiRow, CodecError> {
 /// Reads the body of a request.
 ///
 /// # Errors
-/// An API or version that is not served, or a body that is not exactly one message of it.
+/// An API or version that is not served, or a body that does not begin with a message of it.
 pub fn decode_request<T: Decodable>(
     api_key: i16,
     version: i16,
     mut body: Bytes,
 ) -> Result<T, CodecError> {
     let row = served(api_key, version)?;
-    guard::check(api_key, version, &body)?;
+    body = guard::repair(api_key, version, body)?;
     if api_key == API_VERSIONS && version > row.request_max {
         body = without_expected_node(&body);
     }

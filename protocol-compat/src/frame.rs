@@ -43,7 +43,7 @@ fn split_header(
     mut frame: Bytes,
     is_flexible: impl FnOnce(i16, i16) -> bool,
 ) -> Result<(RequestHeader, Bytes), WireError> {
-    let mut reader = Reader::shared(&frame, 0, false);
+    let mut reader = Reader::shared(&frame, 0, false).untrusted();
     let api_key = reader.i16("api_key")?;
     let api_version = reader.i16("api_version")?;
     let correlation_id = reader.i32("correlation_id")?;
@@ -103,6 +103,7 @@ mod tests {
             assert!(read_header(Bytes::copy_from_slice(&bytes[..cut])).is_err(), "{cut}");
         }
         let text = [0, 3, 0, 0, 0, 0, 0, 7, 0, 1, 0xff];
-        assert!(read_header(Bytes::copy_from_slice(&text)).is_err());
+        let (header, _) = read_header(Bytes::copy_from_slice(&text)).unwrap();
+        assert_eq!(header.client_id.as_deref(), Some("\u{fffd}"));
     }
 }

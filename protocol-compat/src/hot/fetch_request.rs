@@ -126,7 +126,7 @@ impl FetchRequest {
             }
             _ => Ok(false),
         })?;
-        reader.end()?;
+        // Like Kafka, ignore any bytes after the request.
         Ok(Self {
             cluster_id,
             replica_id,

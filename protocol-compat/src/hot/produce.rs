@@ -84,7 +84,7 @@ impl ProduceRequestView {
             topics.push(TopicSpan { topic, partitions: start..partitions.len() });
         }
         reader.no_tags("request")?;
-        reader.end()?;
+        // Like Kafka, ignore any bytes after the request.
         Ok(Self { transactional_id, acks, timeout_ms, topics, partitions })
     }
 }
@@ -92,14 +92,14 @@ impl ProduceRequestView {
 /// Skips the topics and partitions of a request, so that the reader has counted them.
 pub(crate) fn skip_request(reader: &mut Reader<'_>) -> Result<(), WireError> {
     if reader.version >= TRANSACTIONS_SINCE {
-        reader.nullable_str("transactional_id")?;
+        reader.skip_string("transactional_id")?;
     }
     reader.take("acks and timeout_ms", 6)?;
     for _ in 0..reader.count("topic_data", 3)? {
         if reader.version >= TOPIC_IDS_SINCE {
             reader.uuid("topic_id")?;
         } else {
-            reader.str("name")?;
+            reader.skip_string("name")?;
         }
         for _ in 0..reader.count("partition_data", 5)? {
             reader.i32("index")?;

@@ -21,8 +21,12 @@ pub struct Reader<'a> {
     is_untrusted: bool,
     /// Array elements read so far.
     elements: usize,
+    replaced_bytes: usize,
     unknown_tag: Option<u32>,
 }
+
+/// The memory of all strings with replaced characters in one message, which no budget covers.
+const REPLACED_BYTES_MAX: usize = 1 << 20;
 
 pub(super) fn non_null<T>(field: &'static str, value: Option<T>) -> Decoded<T> {
     value.ok_or(WireError::Invalid { field, what: "null in a non-nullable field" })
@@ -44,6 +48,7 @@ impl<'a> Reader<'a> {
             flexible,
             is_untrusted: false,
             elements: 0,
+            replaced_bytes: 0,
             unknown_tag: None,
         }
     }
@@ -95,7 +100,27 @@ impl<'a> Reader<'a> {
 
     #[inline]
     pub(crate) fn take_string(&mut self, field: &'static str, size: usize) -> Decoded<StrBytes> {
-        StrBytes::from_utf8(self.take_bytes(field, size)?).map_err(|_| not_utf8(field))
+        StrBytes::from_utf8(self.take_bytes(field, size)?)
+            .or_else(|_| self.replaced_string(field, size))
+    }
+
+    /// The string of the last `size` bytes, which are not UTF-8. Like Kafka, a reader of requests
+    /// replaces the invalid sequences, which makes the string up to three times as long.
+    #[cold]
+    pub(crate) fn replaced_string(
+        &mut self,
+        field: &'static str,
+        size: usize,
+    ) -> Decoded<StrBytes> {
+        let text = String::from_utf8_lossy(&self.bytes[self.at - size..self.at]);
+        self.replaced_bytes += text.len();
+        if !self.is_untrusted
+            || text.len() > STRING_BYTES_MAX
+            || self.replaced_bytes > REPLACED_BYTES_MAX
+        {
+            return Err(not_utf8(field));
+        }
+        Ok(StrBytes::from_string(text.into_owned()))
     }
 
     #[inline]
@@ -163,7 +188,8 @@ impl<'a> Reader<'a> {
         } else {
             i64::from(self.i16(field)?)
         };
-        if size == -1 {
+        // Kafka reads any negative length as null.
+        if size == -1 || size < 0 && self.is_untrusted {
             return Ok(None);
         }
         usize::try_from(size)
@@ -172,12 +198,22 @@ impl<'a> Reader<'a> {
     }
 
     #[inline]
-    fn string_size(&mut self, field: &'static str) -> Decoded<Option<usize>> {
+    pub(crate) fn string_size(&mut self, field: &'static str) -> Decoded<Option<usize>> {
         let size = self.size(field, false)?;
         if self.is_untrusted && size > Some(STRING_BYTES_MAX) {
             return Err(WireError::Invalid { field, what: "string exceeds 32767 bytes" });
         }
         Ok(size)
+    }
+
+    /// The bytes that were read since the position `start`.
+    pub(crate) fn since(&self, start: usize) -> &'a [u8] {
+        &self.bytes[start..self.at]
+    }
+
+    pub(crate) fn skip_string(&mut self, field: &'static str) -> Decoded<()> {
+        let size = self.string_size(field)?;
+        self.take(field, size.unwrap_or(0)).map(drop)
     }
 
     pub(crate) fn nullable_str(&mut self, field: &'static str) -> Decoded<Option<&'a str>> {
@@ -258,13 +294,9 @@ impl<'a> Reader<'a> {
         count: u32,
         known: &mut dyn FnMut(&mut Self, u32) -> Decoded<bool>,
     ) -> Decoded<()> {
-        let mut last = None;
         for _ in 0..count {
             let tag = self.uvarint(field)?;
-            if self.is_untrusted && Some(tag) <= last {
-                return Err(WireError::Invalid { field, what: "tags are not in ascending order" });
-            }
-            last = Some(tag);
+
             let size = usize::try_from(self.uvarint(field)?).unwrap_or(usize::MAX);
             self.require(field, size)?;
             let end = self.at + size;
