@@ -135,7 +135,9 @@ pub(super) fn create_one(
     if let Err(message) = names::validate(name) {
         return refuse(ErrorCode::InvalidTopicException, message);
     }
-    if let Some(other) = context.image.topics().colliding(name) {
+    // A collision only confuses Kafka's metric names, and must not cost the cluster a feature.
+    let is_system = || protocol_compat::system_topics::TABLE.iter().any(|it| it.name == name);
+    if let Some(other) = context.image.topics().colliding(name).filter(|_| !is_system()) {
         return refuse(
             ErrorCode::InvalidTopicException,
             format!("Topic '{name}' collides with existing topic: {other}"),
