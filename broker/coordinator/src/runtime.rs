@@ -198,6 +198,8 @@ struct Slot<S: Shard> {
     /// Appended, not committed; oldest first.
     in_flight: VecDeque<Step<S>>,
     in_flight_bytes: usize,
+    /// The end of the log when it was loaded.
+    loaded_end: Offset,
     /// Replayed in this turn, not appended.
     gathering: Option<Step<S>>,
     /// What the shard goes on with after others, one for each [`Action::Yield`].
@@ -303,6 +305,11 @@ impl<S: Shard> Runtime<S> {
         request: S::Request,
         out: &mut Out<S>,
     ) {
+        if let Some(response) =
+            self.shards.get(&partition).and_then(|slot| slot.read_committed(&request))
+        {
+            return out.push(Action::Reply { token, response });
+        }
         let config = self.config;
         let refusal = match self.shards.get(&partition) {
             None if self.loading.contains_key(&partition) => {
@@ -473,8 +480,16 @@ impl<S: Shard> Slot<S> {
             gathering: None,
             later: VecDeque::new(),
             high_watermark,
+            loaded_end: high_watermark,
             next_append: load.next_append,
         }
+    }
+
+    /// Serves a read beside pending writes. Loaded records cannot be undone, so a read waits for them.
+    fn read_committed(&self, request: &S::Request) -> Option<S::Response> {
+        let mut steps = self.in_flight.iter().chain(&self.gathering).peekable();
+        steps.peek().filter(|_| self.high_watermark >= self.loaded_end)?;
+        self.shard.read_committed(request, &mut steps.flat_map(|step| &step.undo))
     }
 
     fn next_deadline(&self) -> Option<Instant> {

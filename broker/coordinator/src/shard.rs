@@ -111,6 +111,17 @@ pub trait Shard {
     type Response;
     /// What undoes one replayed record, or the end of a transaction.
     type Undo;
+
+    /// The response to a read that need not wait for pending writes, from the state before them.
+    /// `uncommitted` undoes those writes, oldest first. `None` leaves the request to `decide`.
+    fn read_committed(
+        &self,
+        _request: &Self::Request,
+        _uncommitted: &mut dyn Iterator<Item = &Self::Undo>,
+    ) -> Option<Self::Response> {
+        None
+    }
+
     /// What is to be done when the records of a step are replayed, committed, or have failed.
     type Continuation;
     /// What takes long, or happens elsewhere: the shell does it.

@@ -543,6 +543,16 @@ impl Shard for GroupShard {
         Some(self.end_transaction(producer, commit))
     }
 
+    fn read_committed(
+        &self,
+        request: &GroupRequest,
+        uncommitted: &mut dyn Iterator<Item = &Undo>,
+    ) -> Option<GroupResponse> {
+        let GroupRequestBody::OffsetFetch(request) = &request.body else { return None };
+        (!request.require_stable)
+            .then(|| GroupResponse::OffsetFetch(self.fetch_committed_offsets(request, uncommitted)))
+    }
+
     fn revert(&mut self, undo: Undo) {
         match undo {
             Undo::Nothing => {}

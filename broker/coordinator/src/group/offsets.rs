@@ -1,5 +1,6 @@
 //! Committed offsets: shared by groups of every kind.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -13,10 +14,25 @@ use super::api::{
 use super::classic::ClassicGroup;
 use super::kind::Group;
 use super::pending::OffsetBefore;
-use super::records::{OffsetValue, offset_record};
+use super::records::{self, OffsetValue, Record, offset_record};
 use super::timeline::Happening;
 use super::{Fx, GroupResponse, GroupShard, RequestContext, Undo};
 use crate::shard::{InTransaction, Now, Token};
+
+/// The committed offsets of one group that pending writes have replaced.
+type Earlier<'a> = BTreeMap<(Arc<str>, PartitionIndex), Option<&'a OffsetValue>>;
+
+/// The oldest write of a partition has replaced its committed offset.
+fn note_earlier<'a>(earlier: &mut Earlier<'a>, id: &str, undo: &'a Undo) {
+    if let Undo::All(list) = undo {
+        list.iter().for_each(|undo| note_earlier(earlier, id, undo));
+    } else if let Undo::Offset { key, before: OffsetBefore::Committed(value) } = undo
+        && let Ok(Record::Offset { group, topic, partition, .. }) = records::read(key, None)
+        && group == id
+    {
+        earlier.entry((topic.into(), partition)).or_insert_with(|| value.as_ref());
+    }
+}
 
 impl GroupShard {
     pub(super) fn commit(
@@ -192,6 +208,21 @@ impl GroupShard {
     }
 
     pub(super) fn fetch_offsets(&self, request: OffsetFetch) -> FetchedOffsets {
+        self.fetch_offsets_with(request, &Earlier::new())
+    }
+
+    /// As [`Self::fetch_offsets`], without the effect of the writes that `uncommitted` undoes.
+    pub(super) fn fetch_committed_offsets(
+        &self,
+        request: &OffsetFetch,
+        uncommitted: &mut dyn Iterator<Item = &Undo>,
+    ) -> FetchedOffsets {
+        let mut earlier = Earlier::new();
+        uncommitted.for_each(|undo| note_earlier(&mut earlier, &request.group_id, undo));
+        self.fetch_offsets_with(request.clone(), &earlier)
+    }
+
+    fn fetch_offsets_with(&self, request: OffsetFetch, earlier: &Earlier<'_>) -> FetchedOffsets {
         let allowed = self.groups.get(&request.group_id).map(|group| group.check_fetch(&request));
         if let Some(Err(error)) = allowed {
             return FetchedOffsets { group_id: request.group_id, error, topics: Vec::new() };
@@ -208,7 +239,10 @@ impl GroupShard {
             if request.require_stable && !self.pending.get(id, topic, partition).is_empty() {
                 return missing(ErrorCode::UnstableOffsetCommit);
             }
-            let value = self.offsets.get(id, topic, partition);
+            let value = earlier
+                .get(&(Arc::clone(topic), partition))
+                .copied()
+                .unwrap_or_else(|| self.offsets.get(id, topic, partition));
             match value.filter(|value| self.is_current(topic, value)) {
                 Some(value) => FetchedPartition {
                     partition,
@@ -231,8 +265,17 @@ impl GroupShard {
                 .collect(),
             None => {
                 let mut topics: Vec<FetchedTopic> = Vec::new();
-                let all = self.offsets.of_group(&request.group_id);
-                let all = all.filter(|(topic, _, value)| self.is_current(topic, value));
+                let mut all = Vec::from_iter(self.offsets.of_group(&request.group_id));
+                if !earlier.is_empty() {
+                    all.retain(|(topic, partition, _)| {
+                        !earlier.contains_key(&(Arc::clone(topic), *partition))
+                    });
+                    all.extend(earlier.iter().filter_map(|((topic, partition), value)| {
+                        Some((topic, *partition, (*value)?))
+                    }));
+                    all.sort_by_key(|(topic, partition, _)| (*topic, *partition));
+                }
+                let all = all.into_iter().filter(|(topic, _, value)| self.is_current(topic, value));
                 for (topic, partition, value) in all {
                     let found = find(topic, partition);
                     match topics.last_mut().filter(|last| last.name == *topic) {

@@ -73,6 +73,7 @@ impl<S: Shard> Runtime<S> {
     ) {
         let Some(load) = self.take_load(loading.id) else { return };
         let mut slot = Slot::new(loading.shard, load, high_watermark);
+        slot.loaded_end = loading.end;
         if high_watermark < loading.end && S::awaits_loaded_records() {
             // The next leader may lack the end of this log. Whatever depends on the loaded state
             // therefore waits for the high watermark, as it does behind an append.
