@@ -19,6 +19,9 @@ const SEARCH_TIME_MAX: Duration = Duration::from_millis(600);
 /// After this much loading and decoding, the remaining records of a page stay as they are.
 const PAGE_TIME_MAX: Duration = Duration::from_secs(4);
 
+/// A few bytes can expand to megabytes, and several pages decode at a time.
+const DECODED_BYTES_MAX: usize = 4 << 20;
+
 /// Content with a schema id or a chosen format: its text, or the reason why it is not decoded.
 #[derive(Clone, Debug)]
 pub(crate) struct Decoded<T> {
@@ -151,7 +154,7 @@ impl Decoder {
             }
             reason
         })?;
-        let json = schema.decode(payload);
+        let json = schema.decode_within(payload, DECODED_BYTES_MAX);
         self.decoding += loaded.elapsed();
         let json = json.map_err(|error| format!("the data does not match the schema: {error}"))?;
         Ok((schema.format().name().to_owned(), json))

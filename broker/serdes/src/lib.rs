@@ -278,6 +278,20 @@ impl Schema {
         dispatch!(self.decode(payload)).map(escape_controls)
     }
 
+    /// As [`Self::decode`], but fails early for a record of more than `bytes_max`, encoded or as JSON.
+    pub fn decode_within(&self, payload: &[u8], bytes_max: usize) -> Result<String, Error> {
+        let too_large = || Error::new(format!("the record exceeds the limit of {bytes_max} bytes"));
+        if payload.len() > bytes_max {
+            return Err(too_large());
+        }
+        let json = match &self.parsed {
+            Parsed::Avro(avro) => avro.decode_within(payload, bytes_max),
+            Parsed::Protobuf(it) => it.decode_within(payload, bytes_max),
+            _ => dispatch!(self.decode(payload)),
+        };
+        json.map(escape_controls)
+    }
+
     /// Converts JSON to the bytes after the [`prefix`]. `message` names a Protobuf message, by
     /// default the first.
     pub fn encode(&self, json: &str, message: Option<&str>) -> Result<Vec<u8>, Error> {
@@ -328,5 +342,23 @@ mod tests {
             scope.spawn(|| avro.incompatibilities(&json)).join().unwrap()
         });
         assert_eq!(found, ["SCHEMA_TYPE_CHANGED at /: the reader is AVRO and the writer is JSON"]);
+    }
+
+    #[test]
+    fn a_record_that_expands_fails_at_the_given_limit() {
+        let proto = r#"syntax = "proto3"; message M { repeated M m = 1; }"#;
+        for (format, text, payload) in [
+            (Format::Avro, r#"{"type":"array","items":"null"}"#, vec![0xd0, 0x0f, 0]),
+            (Format::Protobuf, proto, [vec![0], [10, 0].repeat(1_000)].concat()),
+        ] {
+            let schema = Schema::parse(format, text, &[]).unwrap();
+            assert_eq!(
+                schema.decode_within(&payload, 1 << 20).unwrap(),
+                schema.decode(&payload).unwrap()
+            );
+            assert!(
+                schema.decode_within(&payload, 2_500).unwrap_err().to_string().contains("exceeds")
+            );
+        }
     }
 }

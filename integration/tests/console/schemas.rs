@@ -307,3 +307,19 @@ fn a_password_in_the_url_is_refused_and_not_logged() -> Result<()> {
     ensure!(!node.log().contains("confidential"), "{}", node.log());
     Ok(())
 }
+
+#[test]
+fn an_alias_in_an_external_registry_needs_the_permission_of_its_target() -> Result<()> {
+    let registry = integration::harness::registry::Registry::start(1, &[])?;
+    let schema = json!({"type": "record", "name": "HiddenSalary", "fields": []}).to_string();
+    let mut http = registry.http(1);
+    retry_write(|| http.register("payroll-value", &json!({"schema": schema})))?;
+    http.ok("PUT", "/config/shop-value", &json!({"alias": "payroll-value"}))?;
+    let node = start_secured(&[(URL, &registry.url(1))])?;
+    let (admin, path) = (&node.address("admin"), "/schemas/version?subject=shop-value");
+    acl(&node, "allow alice -o read --topic shop")?;
+    let cookie = log_in(admin, "alice", &password("alice"))?;
+    ensure!(!page(admin, &cookie, path, 403)?.contains("HiddenSalary"));
+    acl(&node, "allow alice -o read --topic payroll")?;
+    eventually(|| contains_all(&page(admin, &cookie, path, 200)?, &["HiddenSalary"]))
+}

@@ -14,6 +14,10 @@ const EXPANSION_MAX: usize = 256;
 
 impl Schema {
     pub(crate) fn decode(&self, payload: &[u8]) -> Result<String, Error> {
+        self.decode_within(payload, usize::MAX)
+    }
+
+    pub(crate) fn decode_within(&self, payload: &[u8], bytes_max: usize) -> Result<String, Error> {
         // Serializers omit the length of a value that is nothing but bytes.
         let mut framed = Vec::new();
         let mut payload = payload;
@@ -22,8 +26,11 @@ impl Schema {
             framed.extend_from_slice(payload);
             payload = &framed;
         }
-        let limit =
-            payload.len().saturating_mul(EXPANSION_MAX).clamp(OUTPUT_BYTES_BASE, OUTPUT_BYTES_MAX);
+        let limit = payload
+            .len()
+            .saturating_mul(EXPANSION_MAX)
+            .clamp(OUTPUT_BYTES_BASE, OUTPUT_BYTES_MAX)
+            .min(bytes_max);
         let mut decoder =
             Decoder { schema: self, input: Input(payload), output: Vec::new(), limit };
         decoder.value(self.root, 0)?;

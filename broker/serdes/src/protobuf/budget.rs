@@ -16,8 +16,16 @@ pub(super) const MESSAGE_COST: usize = 10;
 pub(super) const STEPS_PER_VALUE: usize = 32;
 
 /// The number of values that one operation has handled.
-#[derive(Default)]
-pub(super) struct Budget(usize);
+pub(super) struct Budget {
+    used: usize,
+    limit: usize,
+}
+
+impl Default for Budget {
+    fn default() -> Self {
+        Self::for_bytes(usize::MAX)
+    }
+}
 
 pub(super) fn search_cost(field: &FieldDescriptor) -> usize {
     field.containing_oneof().map_or(0, |oneof| oneof.fields().len() / STEPS_PER_VALUE)
@@ -29,10 +37,18 @@ pub(super) fn descend(message: &MessageDescriptor, levels: usize) -> Result<usiz
 }
 
 impl Budget {
+    /// For a record of at most `bytes_max`. A decoded value can take hundreds of bytes.
+    pub(super) fn for_bytes(bytes_max: usize) -> Self {
+        Self { used: 0, limit: (bytes_max / 32).min(VALUES_MAX) }
+    }
+
     pub(super) fn spend(&mut self, values: usize) -> Result<(), Error> {
-        self.0 = self.0.saturating_add(values);
-        if self.0 > VALUES_MAX {
-            return Err(Error::new(format!("the input exceeds the limit of {VALUES_MAX} values")));
+        self.used = self.used.saturating_add(values);
+        if self.used > self.limit {
+            return Err(Error::new(format!(
+                "the input exceeds the limit of {} values",
+                self.limit
+            )));
         }
         Ok(())
     }

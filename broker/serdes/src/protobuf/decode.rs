@@ -22,8 +22,11 @@ pub(super) fn to_json(
     types: &Types,
     message: &MessageDescriptor,
     bytes: &[u8],
+    bytes_max: usize,
 ) -> Result<String, Error> {
-    let mut writer = Writer { types, budget: Budget::default(), out: String::new() };
+    let limit = bytes_max.min(JSON_BYTES_MAX);
+    let mut writer =
+        Writer { types, limit, budget: Budget::for_bytes(bytes_max), out: String::new() };
     let message = writer.budget.decode(message, bytes, DEPTH_MAX)?;
     writer.message(&message, DEPTH_MAX)?;
     Ok(writer.out)
@@ -53,14 +56,16 @@ struct Writer<'a> {
     types: &'a Types,
     budget: Budget,
     out: String,
+    limit: usize,
 }
 
 impl Writer<'_> {
     fn put(&mut self, value: &(impl Serialize + ?Sized)) -> Result<(), Error> {
         self.out += &serde_json::to_string(value).map_err(|error| Error::new(error.to_string()))?;
-        if self.out.len() > JSON_BYTES_MAX {
+        if self.out.len() > self.limit {
             return Err(Error::new(format!(
-                "the record exceeds the limit of {JSON_BYTES_MAX} bytes as JSON"
+                "the record exceeds the limit of {} bytes as JSON",
+                self.limit
             )));
         }
         Ok(())

@@ -138,13 +138,19 @@ impl Schema {
     }
 
     pub(crate) fn decode(&self, payload: &[u8]) -> Result<String, Error> {
+        self.decode_within(payload, usize::MAX)
+    }
+
+    pub(crate) fn decode_within(&self, payload: &[u8], bytes_max: usize) -> Result<String, Error> {
         match indexes::read(self, payload) {
-            Ok(named) => decode::to_json(&self.types, &named.message, named.bytes),
+            Ok(named) => decode::to_json(&self.types, &named.message, named.bytes, bytes_max),
             // KafkaJS's serializer omits the indexes and writes the first message.
             Err(error) => indexes::write(self, None)
                 .ok()
                 .filter(|(first, _)| decode::has_only_known_fields(first, payload))
-                .and_then(|(first, _)| decode::to_json(&self.types, &first, payload).ok())
+                .and_then(|(first, _)| {
+                    decode::to_json(&self.types, &first, payload, bytes_max).ok()
+                })
                 .ok_or(error),
         }
     }

@@ -35,6 +35,20 @@ fn resource(subject: &str) -> &str {
     acl_resource(subject.trim_start_matches(":.:"))
 }
 
+/// Fails with the message for the user.
+fn authorize(caller: &Caller<'_>, subject: &str) -> Result<(), String> {
+    match resource(subject) {
+        topic if topic.starts_with(":*:") => Err("A subject must name one context".to_owned()),
+        topic if caller.allows(AclOperation::Describe, ResourceType::Topic, topic) => Ok(()),
+        topic => Err(format!("Subject {subject} needs DESCRIBE on topic {topic}")),
+    }
+}
+
+fn text_field((_, body): &(u16, Vec<u8>), name: &str) -> Option<String> {
+    let object: Value = serde_json::from_slice(body).ok()?;
+    object[name].as_str().filter(|it| !it.is_empty()).map(str::to_owned)
+}
+
 /// The registry at `kelda.console.schema.registry.url`.
 pub(super) struct External {
     urls: String,
@@ -103,16 +117,20 @@ impl External {
         let (route, query) = path.split_once('?').unwrap_or((path, ""));
         match route.split('/').skip(1).collect::<Vec<_>>()[..] {
             ["subjects"] | ["schemas", "ids", _, "versions"] => self.list(caller, path),
-            ["subjects" | "config" | "mode", subject, ..] => {
-                let subject = percent_encoding::percent_decode_str(subject).decode_utf8_lossy();
-                match resource(&subject) {
-                    topic if topic.starts_with(":*:") => {
-                        denied("A subject must name one context".to_owned())
-                    }
-                    topic if caller.allows(AclOperation::Describe, ResourceType::Topic, topic) => {
-                        self.get(path)
-                    }
-                    topic => denied(format!("Subject {subject} needs DESCRIBE on topic {topic}")),
+            ["subjects" | "config" | "mode", encoded, ..] => {
+                let subject = percent_encoding::percent_decode_str(encoded).decode_utf8_lossy();
+                if let Err(message) = authorize(caller, &subject) {
+                    return denied(message);
+                }
+                // The registry follows an alias, so its target needs the same permission.
+                let alias = text_field(&self.get(&format!("/config/{encoded}"))?, "alias");
+                let response = self.get(path)?;
+                let mut targets = alias.into_iter().chain(text_field(&response, "subject"));
+                match targets.all(|target| authorize(caller, &target).is_ok()) {
+                    true => Ok(response),
+                    false => denied(format!(
+                        "Subject {subject} is an alias, and needs DESCRIBE on the topic of its target"
+                    )),
                 }
             }
             ["schemas", "ids", id] => {
