@@ -61,6 +61,11 @@ impl Bucket {
         self.wait(now)
     }
 
+    /// Forgets the debt that would take longer than `longest` to pay.
+    pub(crate) fn limit_debt(&mut self, longest: Duration) {
+        self.level = self.level.max(-self.rate * longest.as_secs_f64());
+    }
+
     /// Uses some only if it is there.
     ///
     /// # Errors

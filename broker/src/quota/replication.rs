@@ -18,11 +18,22 @@ pub use kelda_config::throttled::{Replica, Throttled};
 pub struct Throttle {
     /// The cores have it together.
     bucket: Mutex<Bucket>,
+    /// As in Kafka, traffic counts for no longer than all samples of the quota window.
+    memory: Duration,
 }
 
 impl Throttle {
-    fn new(rate: f64, window: Duration, now: Instant) -> Self {
-        Self { bucket: Mutex::new(Bucket::new(rate, window, window, now)) }
+    fn new(rate: f64, window: Duration, samples: u32, now: Instant) -> Self {
+        Self {
+            bucket: Mutex::new(Bucket::new(rate, window, window, now)),
+            memory: window.saturating_mul(samples),
+        }
+    }
+
+    fn change<R>(&self, change: impl FnOnce(&mut Bucket) -> R) {
+        let mut bucket = self.lock();
+        change(&mut bucket);
+        bucket.limit_debt(self.memory);
     }
 
     fn lock(&self) -> MutexGuard<'_, Bucket> {
@@ -51,7 +62,7 @@ impl Throttle {
     /// Counts records that `own`, the replica on this broker, has sent or got.
     pub fn count(&self, throttled: &Throttled, own: Replica, size_bytes: u64, now: Instant) {
         if size_bytes > 0 && throttled.has(own) {
-            self.lock().charge(now, size_bytes as f64);
+            self.change(|bucket| bucket.charge(now, size_bytes as f64));
         }
     }
 }
@@ -74,14 +85,15 @@ impl Throttles {
     pub fn new(settings: &Settings, now: Instant) -> Self {
         let seconds = u64::try_from(settings.int("replication.quota.window.size.seconds"));
         let window = Duration::from_secs(seconds.unwrap_or(1));
-        let throttle = |rate| Throttle::new(settings.int(rate) as f64, window, now);
+        let samples = u32::try_from(settings.int("replication.quota.window.num")).unwrap_or(1);
+        let throttle = |rate| Throttle::new(settings.int(rate) as f64, window, samples, now);
         Self { leader: throttle(LEADER_RATE), follower: throttle(FOLLOWER_RATE) }
     }
 
     /// Takes other rates.
     pub fn configure(&self, settings: &Settings, now: Instant) {
-        self.leader.lock().set_rate(settings.int(LEADER_RATE) as f64, now);
-        self.follower.lock().set_rate(settings.int(FOLLOWER_RATE) as f64, now);
+        self.leader.change(|bucket| bucket.set_rate(settings.int(LEADER_RATE) as f64, now));
+        self.follower.change(|bucket| bucket.set_rate(settings.int(FOLLOWER_RATE) as f64, now));
     }
 }
 
@@ -125,5 +137,16 @@ mod tests {
         throttles.leader.count(&all, OWN, 5000, at(500));
         throttles.configure(&settings("9223372036854775807"), at(500));
         assert_eq!(wait(&all, false, 500), 0, "the throttle was removed");
+    }
+
+    #[test]
+    fn neither_old_traffic_nor_a_lower_rate_throttles_beyond_the_window() {
+        let (start, second) = (monotonic(), Duration::from_secs(1));
+        let throttle = Throttle::new(1e6, second, 11, start);
+        let end = start + 3600 * second;
+        (1..=3600).for_each(|at| throttle.change(|bucket| bucket.charge(start + at * second, 1e7)));
+        assert_eq!(throttle.lock().wait(end), 11 * second);
+        throttle.change(|bucket| bucket.set_rate(1.0, end));
+        assert_eq!([10, 11].map(|at| throttle.is_used_up(end + at * second)), [true, false]);
     }
 }

@@ -44,6 +44,9 @@ pub(super) fn cases() -> Vec<Case> {
             |rig| catches_up(rig, 2000),
         )
         .given("replica.fetch.max.bytes=1"),
+        case("replication.quota.window.num=1", |rig| catches_up(rig, 0))
+            .given("replica.fetch.max.bytes=16500 leader.replication.throttled.rate=100")
+            .given("topic:leader.replication.throttled.replicas=*"),
         case("replication.quota.window.size.seconds=1000", |rig| catches_up(rig, 0))
             .given("replica.fetch.max.bytes=1 leader.replication.throttled.rate=100")
             .given("topic:leader.replication.throttled.replicas=*"),
