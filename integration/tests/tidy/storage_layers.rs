@@ -15,8 +15,8 @@ const LOG_LAYERS: [&str; 7] = [
     // Re-exports, and users of a log that is not open.
     "mod offline_types patch",
     // The methods of `Log`.
-    "upload/reader upload lookup scrub beginnings read work writing deferred append clean/mod \
-        retention tiered",
+    "upload/reader upload lookup scrub beginnings epoch_holders read work writing deferred append \
+        clean/mod retention tiered",
     // `Log`, its jobs, and loading.
     "log graveyard io truncate recover load",
     // Its parts.

@@ -12,6 +12,7 @@ pub(crate) mod clean;
 mod cold;
 mod config;
 mod deferred;
+mod epoch_holders;
 pub(crate) mod epochs;
 mod error;
 pub(crate) mod evidence;

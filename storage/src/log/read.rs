@@ -163,7 +163,7 @@ impl Log {
     }
 
     /// The reader of a slice's segment, which is usually the last one that was read.
-    fn reader_of(&self, slice: &LogSlice) -> Option<SegmentReader<'_>> {
+    pub(super) fn reader_of(&self, slice: &LogSlice) -> Option<SegmentReader<'_>> {
         let file = Some(overlay::beneath(&slice.file)).filter(|_| slice.len > 0)?;
         if <dyn Any>::is::<EmptyFile>(&**file) {
             return self.buffer_reader().map(|(_, reader)| reader);
@@ -175,7 +175,7 @@ impl Log {
     }
 
     /// The batch that holds or follows `offset`, with its segment.
-    fn locate(
+    pub(super) fn locate(
         &self,
         offset: Offset,
     ) -> Result<Option<(usize, SegmentReader<'_>, Found)>, ReadError> {

@@ -8,7 +8,7 @@
 //!   last batch of all, so that the log does not seem to end earlier.
 //! - Unlike in Kafka, the batches at changes of the leader epoch stay too, possibly empty. A
 //!   replica that copies the compacted log derives its epochs from them, and as leader would
-//!   otherwise make followers truncate at the wrong offsets.
+//!   otherwise make followers truncate at the wrong offsets. Consumers do not get them.
 
 use std::borrow::Cow;
 
