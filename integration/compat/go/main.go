@@ -10,6 +10,7 @@ import (
 	"reflect"
 	"runtime/debug"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 )
@@ -498,6 +499,15 @@ func main() {
 	if !found {
 		fmt.Fprintln(os.Stderr, "unknown client", name)
 		os.Exit(2)
+	}
+	if len(wanted) > 0 && wanted[0] == "--read" {
+		for _, spec := range wanted[1:] {
+			topic, count, _ := strings.Cut(spec, ":")
+			for _, read := range library.open(address).Read(topic, Beginning, must(strconv.Atoi(count)), true) {
+				fmt.Printf("%d\t%s\t%s\n", read.Offset, read.Key, read.Value)
+			}
+		}
+		return
 	}
 	fmt.Printf("version\t%s %s\n", library.path, versionOf(library.path))
 	lastPass := time.Now()

@@ -485,6 +485,16 @@ public class Compat {
         String name = arguments[1];
         String address = arguments[2];
         List<String> wanted = Arrays.asList(arguments).subList(3, arguments.length);
+        if (wanted.indexOf("--read") == 0) {
+            Compat compat = new Compat(name, address, (Api) Class.forName(api).getDeclaredConstructor().newInstance());
+            for (String spec : wanted.subList(1, wanted.size())) {
+                String[] parts = spec.split(":");
+                for (ConsumerRecord<byte[], byte[]> read : compat.read(parts[0], null, Integer.parseInt(parts[1]), "isolation.level", "read_committed")) {
+                    System.out.println(read.offset() + "\t" + new String(read.key(), "UTF-8") + "\t" + new String(read.value(), "UTF-8"));
+                }
+            }
+            System.exit(0);
+        }
         Properties built = new Properties();
         built.load(Compat.class.getResourceAsStream("/kafka/kafka-version.properties"));
         System.out.println("version\tkafka-clients " + built.getProperty("version"));

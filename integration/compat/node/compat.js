@@ -358,6 +358,12 @@ async function attempt(run) {
 }
 
 await install()
+if (wanted[0] === '--read') {
+  for (const [name, count] of wanted.slice(1).map(spec => spec.split(':'))) {
+    for (const m of await read(name, undefined, Number(count))) console.log(`${m.offset}\t${m.key}\t${m.value}`)
+  }
+  process.exit(0)
+}
 const { version } = createRequire(import.meta.url)('kafkajs/package.json')
 console.log(`version\tkafkajs ${version}`)
 let lastPass = Date.now()

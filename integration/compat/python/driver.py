@@ -7,6 +7,7 @@ import threading
 import time
 import traceback
 import uuid
+from typing import Any
 
 from unsupported import Unsupported
 
@@ -240,9 +241,19 @@ def attempt(run):
     return outcome[0] if outcome else f"failed\tno end within {FEATURE_SECONDS} s"
 
 
+def print_records(client: Any, specs: list[str]) -> None:
+    """Prints the first committed records of each TOPIC:COUNT."""
+    for topic, count in (spec.split(":") for spec in specs):
+        for offset, key, value, *_ in client.read(topic, None, int(count), isolation_level="read_committed"):
+            print(offset, key.decode(), value.decode(), sep="\t", flush=True)
+
+
 def main():
     name, address, wanted = sys.argv[1], sys.argv[2], sys.argv[3:]
     module = importlib.import_module(MODULES[name])
+    if wanted[:1] == ["--read"]:
+        print_records(module.Client(address), wanted[1:])
+        os._exit(0)
     print(f"version\t{module.version()}", flush=True)
     features = ["create-topic", *[f"produce-{codec}" for codec in CODECS], "idempotence", "transactions",
                 "transaction-offsets", "transaction-fencing", "seek-offset", "seek-timestamp", "group-two-members", "group-resume",

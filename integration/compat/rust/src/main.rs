@@ -339,6 +339,16 @@ fn attempt(feature: &'static str, address: String) -> String {
 fn main() {
     let arguments: Vec<String> = std::env::args().collect();
     let (address, wanted) = (&arguments[2], &arguments[3..]);
+    if wanted.first().is_some_and(|first| first == "--read") {
+        let text = |bytes: Option<Vec<u8>>| String::from_utf8(bytes.unwrap_or_default()).expect("text");
+        for spec in &wanted[1..] {
+            let (topic, count) = spec.split_once(':').expect("TOPIC:COUNT");
+            for read in Client::new(address).read_as(topic, None, count.parse().expect("a count"), &[("isolation.level", "read_committed")]) {
+                println!("{}\t{}\t{}", read.offset, text(read.key), text(read.value));
+            }
+        }
+        return;
+    }
     println!("version\trdkafka {}, librdkafka {}", client::version(), rdkafka::util::get_rdkafka_version().1);
     let mut last_pass = Instant::now();
     for feature in FEATURES {
