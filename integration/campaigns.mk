@@ -85,7 +85,7 @@ $(BUILD_DIR)/released/%/kelda:
 ##@ Simulation and fuzzing
 
 # SEEDS is a count, or FIRST-END. `tests/tidy.rs` checks that these targets have every simulation.
-sim: sim-storage sim-groups sim-quorum sim-scripts sim-brokers sim-tiered sim-backup sim-registry sim-mirror sim-isolation sim-replay ## Run every simulation [SEEDS]
+sim: sim-storage sim-groups sim-quorum sim-scripts sim-brokers sim-tiered sim-backup sim-registry sim-mirror sim-isolation sim-tasks sim-replay ## Run every simulation [SEEDS]
 
 sim-storage: ## Simulate crashes of logs, journals and log directories [SEEDS]
 	KELDA_SEEDS=$(SEEDS) $(SIM_TESTS) power_loss journal_crash directory_crash compaction_model copy_model
@@ -113,6 +113,9 @@ sim-registry: ## Simulate the schema registry under faults and restores [SEEDS]
 
 sim-mirror: ## Simulate two clusters with a mirror between them [SEEDS]
 	KELDA_SEEDS=$(SEEDS) $(SIM_TESTS) a_mirror_is_a_prefix --nocapture
+
+sim-tasks: ## Kill and park each kind of task [SEEDS]
+	KELDA_SEEDS=$(SEEDS) $(SIM_TESTS) every_task_resumes no_shared_fault --nocapture
 
 sim-isolation: ## Simulate slow and stalled parties beside a bystander [SEEDS]
 	KELDA_SEEDS=$(SEEDS) $(SIM_TESTS) a_bystander_keeps --nocapture

@@ -9,6 +9,7 @@
 //!
 //! `cargo bench -p broker --bench mailbox -- rounds=5 seconds=0.3`
 #![allow(unsafe_code, reason = "an eventfd has no safe door in the standard library")]
+#![allow(clippy::disallowed_methods, reason = "the benchmark is no part of a node")]
 
 #[path = "../../storage/benches/common/mod.rs"]
 mod common;

@@ -6,6 +6,7 @@
 //!
 //! `cargo bench -p broker --bench turn -- rounds=5 seconds=0.3`
 #![allow(unsafe_code, reason = "bare epoll")]
+#![allow(clippy::disallowed_methods, reason = "the benchmark is no part of a node")]
 
 #[path = "../../storage/benches/common/mod.rs"]
 mod common;

@@ -1,4 +1,5 @@
 //! The broker: cores, connections, APIs, partitions, coordinators, configuration and the `kelda` commands.
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests start their own tasks"))]
 
 pub mod api;
 mod authorization;

@@ -54,16 +54,20 @@ pub fn append_own(
 
 pub(crate) fn rules(core: &Core, topic: &Topic, version: i16) -> ProduceRules {
     let config = topic.config();
+    // A timestamp may fit this node's own clock instead, as in Kafka: after a step of all clocks,
+    // the agreed time follows only with the next poll.
+    let ahead_ms = core.clock_error_ms.get();
     ProduceRules {
         api_version: version,
         max_message_bytes: config.max_message_bytes,
         timestamp_type: config.log.timestamp_type,
-        // The agreed time may be too late, but not too early.
         timestamp_before_max_ms: match config.timestamp_before_max_ms {
             i64::MAX => i64::MAX,
-            max_ms => max_ms.saturating_add(core.known_clock_doubt_ms()),
+            max_ms => {
+                max_ms.saturating_add(core.known_clock_doubt_ms().max(ahead_ms.saturating_neg()))
+            }
         },
-        timestamp_after_max_ms: config.timestamp_after_max_ms,
+        timestamp_after_max_ms: config.timestamp_after_max_ms.saturating_add(ahead_ms.max(0)),
         compacted: config.log.cleanup_policy.compact,
         target_compression: config.compression,
         max_decompressed_bytes: core.config().socket_request_max_bytes,

@@ -180,15 +180,15 @@ impl Controller {
                 let _ = opened.send(Err(error));
             }
         };
-        std::thread::Builder::new().name("quorum".to_owned()).spawn(run).map_err(|source| {
+        protocol_compat::threads::spawn("quorum", None, run).map_err(|source| {
             ControllerError::Io { attempt: "start the quorum thread".to_owned(), source }
         })?;
         match wait_opened.recv() {
             Ok(Ok(())) => Ok(handle),
             Ok(Err(error)) => Err(error),
-            Err(mpsc::RecvError) => Err(ControllerError::Refused(
-                "the quorum thread panicked during startup".to_owned(),
-            )),
+            Err(mpsc::RecvError) => {
+                Err(ControllerError::Refused("the quorum thread ended during startup".to_owned()))
+            }
         }
     }
 
@@ -380,6 +380,12 @@ impl ControllerHandle {
     pub async fn ask<Q: ControllerRequest>(&self, request: Q) -> Q::Response {
         let refused = request.not_controller();
         self.decide(request, Asked::default()).await.unwrap_or(refused)
+    }
+
+    /// Completes when the quorum thread has taken its next turn, or has stopped.
+    #[doc(hidden)]
+    pub async fn ping(&self) {
+        self.run(|_| Ok(())).await;
     }
 
     /// The connection by which a broker has sent its heartbeats is broken.

@@ -89,7 +89,7 @@ fn disk_threads() -> (Spawn, Receiver<Infallible>) {
             std::iter::from_fn(next).for_each(|job| job());
             drop(running);
         };
-        if let Err(error) = std::thread::Builder::new().name("quorum-disk".to_owned()).spawn(run) {
+        if let Err(error) = protocol_compat::threads::spawn("quorum-disk", None, run) {
             tracing::warn!(%error, "cannot start a thread for the metadata log");
         }
     }

@@ -43,6 +43,12 @@ groups:
         annotations:
           summary: "A core or disk of {{ $labels.instance }} is stalled"
           description: "The broker's /readyz names the core or log directory. Check the kernel log."
+      - alert: KeldaTaskStalled
+        expr: kelda_stalled_tasks > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Task {{ $labels.task }} of {{ $labels.instance }} makes no progress"
+          description: "docs/tasks.md says what the task waits for. If that works, restart the node."
       - alert: KeldaDamagedReplicas
         expr: kelda_damaged_replicas > 0
         for: 1m

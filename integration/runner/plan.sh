@@ -13,6 +13,7 @@ only_three_cores='^faults::kill_loop::kafkas_own_clients'
 declare -A parts=(
   [broker:backup]='^sim::tests::the_bucket_keeps'
   [broker:selftest]='^sim::(mutations::detection::|tests::the_same_seed)'
+  [broker:tasks]='^sim::tasks::(every_task|no_shared|real::)'
   [clients/compat:java]='^clients::compat::java_4_4$'
   [clients/compat:librdkafka]='^clients::compat::rdkafka$'
   [controller:failover]='^core::cluster_tests::(controllers_fail_over|faults::)'

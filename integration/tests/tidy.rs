@@ -186,15 +186,16 @@ const FIELDS: [(&str, &str, &str); 2] = [
          shares sessions remote polls following nodes handover in_sync moves updates producer_ids \
          accepting connections programs partials closed_lines limit_lines change_lines \
          shortage_lines unpacker in_flight turn counters api_versions listeners journals pushes \
-         alarms remote_logs mirrors memory acls image engine connection_numbers clock wall released \
-         completions",
+         alarms remote_logs mirrors memory acls image engine connection_numbers clock wall \
+         clock_error_ms released completions",
     ),
     (
         "shared",
         "Shared",
         "config cluster_id placement mailboxes pool controller fs directories unsynced_topics \
          cleaner connections sockets quotas throttles telemetry applied listening state contact \
-         suspects refused metrics incarnation broker_epoch deleted authorizer owners assignments \
+         suspects refused metrics incarnation broker_epoch registered queues tasks \
+         deleted authorizer owners assignments \
          security replicas progress history clock memory costs remote_storage schemas sources",
     ),
 ];

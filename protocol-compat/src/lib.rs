@@ -16,6 +16,8 @@ mod schema;
 pub mod system_topics;
 #[cfg(test)]
 mod testdata;
+#[doc(hidden)]
+pub mod threads;
 pub mod wire;
 
 pub use error_code::ErrorCode;

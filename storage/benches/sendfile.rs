@@ -10,6 +10,7 @@
 //!
 //! `cargo bench -p storage --bench sendfile -- rounds=5 seconds=0.2 step=65536`
 #![allow(unsafe_code, reason = "MSG_MORE and MSG_TRUNC have no safe door in the standard library")]
+#![allow(clippy::disallowed_methods, reason = "the benchmark is no part of a node")]
 
 mod common;
 

@@ -20,9 +20,11 @@ pub(crate) fn canonical() -> String {
     static NAME: LazyLock<String> = LazyLock::new(|| {
         let (name, (sender, receiver)) = (short(), mpsc::sync_channel(1));
         let asked = name.clone();
-        let thread = std::thread::Builder::new().name("host-name".to_owned());
+
         // Without a thread, the sender is dropped and the short name stays.
-        drop(thread.spawn(move || sender.send(look_up(&asked))));
+        drop(protocol_compat::threads::spawn("host-name", None, move || {
+            drop(sender.send(look_up(&asked)))
+        }));
         let found = receiver.recv_timeout(LOOKUP_TIMEOUT).ok().flatten();
         found.filter(|found| qualifies(found, &name)).unwrap_or(name)
     });

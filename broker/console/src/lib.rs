@@ -32,6 +32,8 @@ use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::time::Duration;
 
+#[doc(hidden)]
+pub use self::threads::Threads;
 pub use access::unknown_host;
 use kelda_client::registry::Transport;
 pub use server::routes;

@@ -1,5 +1,6 @@
 //! One page's client of the schema registry. No response outlives the page, so the registry
 //! authorizes everything that a user sees.
+#![allow(clippy::disallowed_methods, reason = "a panic fails only the request that waits")]
 
 use std::cell::{Cell, OnceCell};
 use std::sync::{Arc, mpsc};

@@ -1,5 +1,6 @@
 //! Handles the console's HTTP requests. Pages and logins run on a few threads of their own, so
 //! that they never delay the health checks on the same listener.
+#![allow(clippy::disallowed_methods, reason = "a panic fails only the request that waits")]
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};

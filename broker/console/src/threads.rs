@@ -1,19 +1,24 @@
-//! Shares the console's few threads between users, or between addresses where there is no login.
+//! Shares a few threads between users, or between addresses where there is no login. The schema
+//! registry uses this too.
 
 use std::collections::HashMap;
+use std::hash::Hash;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// An owner gets all threads but one, and owners take turns.
-pub(crate) struct Threads {
+#[derive(Debug)]
+pub struct Threads<O = String> {
     free: Arc<Semaphore>,
     each_max: usize,
-    owners: Mutex<HashMap<String, Weak<Semaphore>>>,
+    owners: Mutex<HashMap<O, Weak<Semaphore>>>,
 }
 
-impl Threads {
-    pub(crate) fn new(count: usize) -> Self {
+impl<O: Eq + Hash> Threads<O> {
+    /// Shares `count` threads, which must be at least two.
+    #[must_use]
+    pub fn new(count: usize) -> Self {
         Self {
             free: Arc::new(Semaphore::new(count)),
             each_max: count - 1,
@@ -21,7 +26,7 @@ impl Threads {
         }
     }
 
-    fn part_of(&self, owner: String) -> Arc<Semaphore> {
+    fn part_of(&self, owner: O) -> Arc<Semaphore> {
         let mut owners = self.owners.lock().unwrap_or_else(PoisonError::into_inner);
         owners.retain(|_, part| part.strong_count() > 0);
         let entry = owners.entry(owner).or_default();
@@ -33,7 +38,7 @@ impl Threads {
     }
 
     /// Waits for a thread, which the owner has until the permits are dropped.
-    pub(crate) async fn enter(&self, owner: String) -> Option<[OwnedSemaphorePermit; 2]> {
+    pub async fn enter(&self, owner: O) -> Option<[OwnedSemaphorePermit; 2]> {
         let own = self.part_of(owner).acquire_owned().await.ok()?;
         Some([own, Arc::clone(&self.free).acquire_owned().await.ok()?])
     }
@@ -48,7 +53,7 @@ mod tests {
 
     #[test]
     fn one_owner_leaves_a_thread_to_the_others() {
-        let threads = Threads::new(3);
+        let threads = Threads::<String>::new(3);
         let turns = ["a", "a", "a", "b", "c"].map(|owner| {
             pin!(threads.enter(owner.into())).poll(&mut Context::from_waker(Waker::noop()))
         });

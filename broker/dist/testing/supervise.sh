@@ -38,16 +38,20 @@ follow() {
     printf '%s\n' "$line" >> "$log"
     case $line in
       *' WARN '*) printf 'kelda: %s\n' "${line#* WARN }" >&2 ;;
-      *' INFO listening listener='*) server=${server:-${line##*address=}} ;;
-      *' INFO schema registry: '*) registry=${line##* } ;;
-      *' INFO web console url='*) console=${line##*url=} ;;
-      *' INFO Kelda started '*)
-        printf '%s\n' ready "$server" "$registry" "$console" "$log"
-        exec >> "$log" 2> /dev/null
-        cat && : > "$directory/ended"
-        return
-        ;;
     esac
+    # The broker writes this file before the last log lines of its start.
+    [ -e "$directory/addresses" ] || continue
+    while IFS='=' read -r name value; do
+      case $name in
+        listener.*) server=${server:-$value} ;;
+        schema.registry) registry=$value ;;
+        console) console=$value ;;
+      esac
+    done < "$directory/addresses"
+    printf '%s\n' ready "$server" "$registry" "$console" "$log"
+    exec >> "$log" 2> /dev/null
+    cat && : > "$directory/ended"
+    return
   done
   cat "$log"
 }
@@ -65,7 +69,7 @@ follow() {
   --override offsets.topic.num.partitions=1 \
   --override transaction.state.log.num.partitions=1 \
   --override share.coordinator.state.topic.num.partitions=1 \
-  "$@" > "$directory/output" 2>&1 &
+  "$@" --override "kelda.addresses.file=$directory/addresses" > "$directory/output" 2>&1 &
 broker=$!
 follow < "$directory/output" &
 exec > /dev/null 2>&1

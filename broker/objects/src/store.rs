@@ -1,13 +1,19 @@
 //! The handle through which every thread uses a store.
+#![allow(clippy::disallowed_methods, reason = "a panic fails only the request that waits")]
 
 use std::fmt;
+use std::future::poll_fn;
 use std::ops::Range;
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::{Either, select};
 use tokio::runtime::{Builder, Handle};
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 use tokio::task::AbortHandle;
+use tokio::time::{Instant, sleep};
 
 use crate::backend::{is_valid_key, is_valid_prefix};
 use crate::cloud::{self, Cloud};
@@ -48,7 +54,7 @@ impl Thread {
             .thread_name("objects-file")
             .build()?;
         let (handle, (stop, stopped)) = (runtime.handle().clone(), oneshot::channel());
-        std::thread::Builder::new().name("objects".to_owned()).spawn(move || {
+        protocol_compat::threads::spawn("objects", None, move || {
             let _ = runtime.block_on(stopped);
             runtime.shutdown_background();
         })?;
@@ -242,12 +248,41 @@ impl Store {
         call: impl Future<Output = Result<T, Error>> + Send + 'static,
     ) -> Result<T, Error> {
         let Some(thread) = &self.thread else { return call.await };
-        let task = thread.runtime.spawn(call);
+        let progress = Arc::new(Notify::new());
+        let mut task =
+            thread.runtime.spawn(report_progress(call, !self.is_directory, Arc::clone(&progress)));
         let _cancel = AbortOnDrop(task.abort_handle());
-        task.await.unwrap_or_else(|_| {
+        let ended = loop {
+            if let Either::Left((ended, _)) = select(&mut task, pin!(progress.notified())).await {
+                break ended;
+            }
+        };
+        ended.unwrap_or_else(|_| {
             Err(Error::new(ErrorKind::Unavailable, key, "the request ended unexpectedly"))
         })
     }
+}
+
+/// Wakes the caller while a request advances, because the broker takes a silent task for stalled.
+/// A request that `has_timeouts` advances for as long as none of them has ended it.
+async fn report_progress<F: Future>(
+    request: F,
+    has_timeouts: bool,
+    progress: Arc<Notify>,
+) -> F::Output {
+    const INTERVAL: Duration = Duration::from_secs(1);
+    let (mut request, mut due) = (pin!(request), pin!(sleep(INTERVAL)));
+    poll_fn(|context| {
+        if due.deadline() <= Instant::now() {
+            progress.notify_one();
+            due.set(sleep(INTERVAL));
+        }
+        if has_timeouts && due.as_mut().poll(context).is_ready() {
+            context.waker().wake_by_ref();
+        }
+        request.as_mut().poll(context)
+    })
+    .await
 }
 
 fn checked(key: &str) -> Result<String, Error> {

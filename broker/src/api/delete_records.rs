@@ -79,7 +79,7 @@ fn advance(core: Rc<Core>, partition: Rc<Partition>, offset: i64) -> LogStart {
         if policy.compact && !policy.delete || is_copy {
             return Err(ErrorCode::PolicyViolation);
         }
-        partition.high_watermark_known().await?;
+        partition.high_watermark_current().await?;
         let kept_from = crate::partition::mirrored::kept_for_return(&core, &partition);
         let start = {
             let mut replica = partition.replica.borrow_mut();

@@ -171,7 +171,7 @@ fn find_before(
 ) -> Pin<Box<dyn Future<Output = Result<Vec<i64>, ErrorCode>>>> {
     Box::pin(async move {
         if asked.timestamp != EARLIEST && !asked.is_debugging {
-            partition.high_watermark_known().await?;
+            partition.high_watermark_current().await?;
         }
         let (mut list, end) = {
             let replica = partition.replica.borrow();

@@ -58,6 +58,8 @@ fn unanswered(index: PartitionIndex) -> ProducePartitionResponse {
 
 /// Kafka's timeout covers only replication, so a timeout of 0 must leave time for the local write.
 const TIMEOUT_MIN: Duration = Duration::from_millis(50);
+/// A request that waits for no follower ends with its write or its connection.
+const NO_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// Records for a partition of another core.
 #[derive(Clone, Debug)]
@@ -97,6 +99,12 @@ pub fn handle(
     let is_transaction_denied = access.is_some_and(|access| !access.allows_transaction(&request));
     let parts_bytes = request.partitions.len() * size_of::<ProducePartitionResponse>();
     let held_bytes = size_bytes + size_of::<PendingProduce>() + parts_bytes;
+    let timeout = match acks {
+        Some(Acks::All) => {
+            Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or(0)).max(TIMEOUT_MIN)
+        }
+        _ => NO_TIMEOUT,
+    };
     let pending = Rc::new(PendingProduce {
         connection: Rc::clone(connection),
         place: connection.next_place(),
@@ -105,9 +113,7 @@ pub fn handle(
         expects_response: acks != Some(Acks::None),
         began: core.now(),
         pace: if core.handover.is_on() { connection.pace(core.now()) } else { Duration::ZERO },
-        deadline: core.now()
-            + Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or(0))
-                .max(TIMEOUT_MIN),
+        deadline: core.now() + timeout,
         // One more, taken back at the end, so that the answer cannot leave before all parts are sent.
         remaining: Cell::new(u32::try_from(request.partitions.len()).unwrap_or(u32::MAX - 1) + 1),
         is_answered: Cell::new(false),

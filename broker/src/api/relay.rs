@@ -58,6 +58,7 @@ use crate::net::principal::Principal;
 use crate::net::transport;
 use crate::partition::reader::bytes_of;
 use crate::quota::ClientLimits;
+use crate::runtime::tasks::{self, Task};
 use crate::security::ADMIN;
 
 /// The address that stands for this broker.
@@ -100,7 +101,7 @@ pub(crate) fn connect(
         let core = Rc::clone(core);
         let relay =
             Relay { core, principal, power, sender, inside, remote, link: Mutex::new(None) };
-        tokio::task::spawn_local(async move {
+        tasks::spawn(Task::Request, async move {
             let Err(reason) = relay.run(ours).await;
             let broker = relay.remote.as_ref().map(Destination::address);
             tracing::debug!(broker, %reason, "console connection ended");

@@ -35,7 +35,7 @@ pub(super) async fn describe(
         tags.extend(core.shared.history.copies(pull).map(|frames| (COPIES_TAG, frames)));
     }
     if wanted.contains_key(&HEALTH_TAG) {
-        tags.insert(HEALTH_TAG, health::report::encode(&core.shared).into());
+        tags.insert(HEALTH_TAG, health::report::of(&core.shared).report().encode().into());
     }
     if let Some(Ok(query)) = wanted.get(&MIRROR_TAG).map(|it| serde_json::from_slice(it)) {
         let json = match query {

@@ -30,6 +30,7 @@ use crate::net::connection::{CloseReason, Connection};
 use crate::quota::limit::Limit;
 use crate::quota::{self, ClientLimits};
 use crate::runtime::clock::monotonic;
+use crate::runtime::tasks::{self, Task};
 use crate::share::acquire::{self, Taken};
 use crate::share::long_poll;
 use crate::share::session::{FINAL_EPOCH, INITIAL_EPOCH, Places, Reader};
@@ -286,7 +287,7 @@ async fn acknowledge(core: &Rc<Core>, reader: &Reader, acks: Acks) -> Acked {
         let key = key(&reader.group, place.0, place.1.0);
         let member = Arc::clone(&reader.member);
         let from = Rc::clone(core);
-        let done = tokio::task::spawn_local(async move {
+        let done = tasks::spawn(Task::Request, async move {
             let owner = from.owner_of(place.0, place.1);
             from.on_core_async(owner, move |core| acquire::acknowledge(core, key, member, batches))
                 .await

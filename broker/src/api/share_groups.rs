@@ -27,6 +27,7 @@ use crate::fetch::remote_offsets;
 use crate::kraft::auto_create::create_own;
 use crate::net::context::Context;
 use crate::runtime::concurrent;
+use crate::runtime::tasks::{self, Task};
 use crate::share::state::{self, delete, initialize, key};
 
 /// Kafka's text for a partition that there is not.
@@ -62,7 +63,8 @@ async fn keep(core: &Rc<Core>, group: &Arc<str>, wanted: Vec<UnkeptTopic>) -> Ke
         for partition in topic.partitions {
             let (core, key) = (Rc::clone(core), key(group, topic.id, partition.0));
             let make = ShareRequest::Make { key: key.clone(), start_offset: topic.start_offset };
-            let made = tokio::task::spawn_local(async move { state::ask(&core, &key, make).await });
+            let made =
+                tasks::spawn(Task::Request, async move { state::ask(&core, &key, make).await });
             making.push((topic.id, Arc::clone(&topic.name), partition, made));
         }
     }

@@ -16,6 +16,7 @@ use super::share_groups::UNKNOWN_PARTITION;
 use crate::coordination::host::ask_share;
 use crate::core::Core;
 use crate::net::context::Context;
+use crate::runtime::tasks::{self, Task};
 use crate::share::state::key;
 
 /// Kafka's code and text for a partition that is refused.
@@ -88,7 +89,7 @@ async fn ask_all<P>(
         let request =
             not_negative(index, NEGATIVE_PARTITION).and_then(|_| request(key.clone(), partition));
         let core = Rc::clone(core);
-        let asked = tokio::task::spawn_local(async move {
+        let asked = tasks::spawn(Task::Request, async move {
             ask_share(&core, &key, request?).await.map_err(explained)
         });
         (index, asked)

@@ -3,15 +3,19 @@
 use std::error::Error;
 use std::io;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::Args;
 use kelda_client::error::CliError;
 use kelda_config::BrokerConfig;
 use kelda_tools::node_config::load;
 use kelda_tools::say;
+use protocol_compat::threads;
 
-use crate::runtime::{audit, logging};
+use crate::runtime::{audit, host, log_output, logging};
 use crate::server::ServerError;
+
+const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
 pub(super) struct Serve {
@@ -31,6 +35,19 @@ impl Serve {
         let config = load(self.file.as_deref(), &self.overrides)?;
         logging::start(config.settings.text("kelda.log.format"))
             .map_err(|wrong| CliError::Failed(format!("invalid configuration:\n{wrong}")))?;
+        host::system::log_panics();
+        let result = self.serve(config);
+        // Standard error is often the same pipe, so the error's message would block the exit.
+        if !log_output::flush() && result.is_err() {
+            drop(threads::spawn("exit", None, || {
+                std::thread::sleep(EXIT_TIMEOUT);
+                std::process::exit(1);
+            }));
+        }
+        result
+    }
+
+    fn serve(&self, config: BrokerConfig) -> Result<(), CliError> {
         for warning in config.settings.warnings() {
             tracing::warn!("{warning}");
         }
@@ -57,6 +74,7 @@ fn delete_configs(config: BrokerConfig, names: &[String]) -> Result<(), CliError
     crate::server::delete_configs::run(config, names)
         .map_err(|error| CliError::Failed(error.to_string()))?;
     audit::record("configs_deleted", || serde_json::json!({ "node": node, "configs": names }));
+    log_output::flush();
     names.iter().for_each(|name| say!("deleted dynamic config {name}"));
     Ok(())
 }

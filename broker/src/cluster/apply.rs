@@ -32,6 +32,7 @@ use crate::partition::{Place, Topic};
 use crate::replication::alter_partition;
 use crate::runtime::clock::monotonic;
 use crate::runtime::placement::CoreId;
+use crate::runtime::tasks::{self, Task};
 
 /// What the controller calls with each change: hands it to all cores.
 pub fn publisher(
@@ -73,7 +74,7 @@ pub async fn run(core: Rc<Core>) {
                 drop(busy);
                 core.shared.applied[core.id.index()].send_replace(offset);
             }
-            None => core.updates.notify.notified().await,
+            None => tasks::idle(core.updates.notify.notified()).await,
         }
     }
 }
@@ -227,7 +228,7 @@ async fn delete_topics(core: &Rc<Core>, deleted: &BTreeMap<TopicId, Arc<TopicIma
                 continue;
             }
             let (core, topic) = (Rc::clone(core), Rc::clone(&topic));
-            closing.spawn_local(async move {
+            tasks::spawn_in(&mut closing, Task::Step, async move {
                 let (directory, files) = release(&core, &topic, index, Place::Absent).await?;
                 Some(((directory, is_proven), files))
             });

@@ -19,6 +19,7 @@ use crate::net::nodes;
 use crate::runtime::clock::monotonic;
 use crate::runtime::cluster_clock::Poll;
 use crate::runtime::log_limiter::Quiet;
+use crate::runtime::tasks::{self, Task};
 
 /// Far above the tags that Kafka assigns in sequence.
 const TAG: i32 = 19_269;
@@ -86,7 +87,11 @@ async fn poll(core: &Rc<Core>) -> Poll {
     others.sort_unstable_by_key(|broker| (broker.id < me, broker.id));
     let mut requests = JoinSet::new();
     for broker in others.into_iter().filter(|broker| !broker.fenced).take(PEERS_MAX) {
-        requests.spawn_local(timeout(RESPONSE_TIMEOUT, ask(Rc::clone(core), broker.id)));
+        tasks::spawn_in(
+            &mut requests,
+            Task::Step,
+            timeout(RESPONSE_TIMEOUT, ask(Rc::clone(core), broker.id)),
+        );
     }
     let responses: Vec<_> = requests.join_all().await.into_iter().flatten().flatten().collect();
     if !responses.is_empty() && responses.iter().all(Option::is_none) {

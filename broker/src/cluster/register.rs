@@ -14,7 +14,6 @@ use protocol_compat::ErrorCode;
 use protocol_compat::ids::{TopicId, Uuid};
 use storage::mutation::Safeguard;
 
-use crate::core::reactor::vital;
 use crate::core::shared::Shared;
 use crate::health::watchdog;
 use crate::kraft::assignments;
@@ -22,6 +21,7 @@ use crate::kraft::assignments;
 pub use crate::kraft::assignments::assign;
 use crate::runtime::clock::monotonic;
 use crate::runtime::host::{EventLoop, Thread};
+use crate::runtime::tasks::{self, Task};
 
 /// Between two tries of something that the controller refused.
 const RETRY: Duration = Duration::from_millis(20);
@@ -232,7 +232,7 @@ impl Heartbeats {
     /// # Errors
     /// The system gives no thread.
     pub fn start(shared: Arc<Shared>) -> io::Result<Self> {
-        let run = move || async move { vital(keep_alive(&shared)).await };
+        let run = move || keep_alive(shared);
         Ok(Self { thread: EventLoop::new()?.start("heartbeats", run)? })
     }
 
@@ -242,13 +242,13 @@ impl Heartbeats {
     }
 }
 
-/// Keeps the controller informed about this broker, until the controller stops.
-pub(crate) async fn keep_alive(shared: &Shared) {
-    tokio::select! {
-        () = send_heartbeats(shared) => {}
-        () = assignments::run(shared) => {}
-        () = watchdog::run(shared) => {}
-    }
+/// Keeps the controller informed about this broker, until the controller stops. Each part is a task
+/// of its own, because a wake-up of one would count as progress of the others.
+async fn keep_alive(shared: Arc<Shared>) {
+    let [assigning, watched] = [(); 2].map(|()| Arc::clone(&shared));
+    tasks::spawn(Task::Assignments, async move { assignments::run(&assigning).await });
+    tasks::spawn(Task::Watchdog, async move { watchdog::run(&watched).await });
+    tasks::supervise(Task::Heartbeats, || send_heartbeats(&shared)).await;
 }
 
 /// Registers anew when the controller knows the broker no longer (UnregisterBroker), and when the cluster's `metadata.version`
@@ -261,10 +261,10 @@ async fn send_heartbeats(shared: &Shared) {
     let mut leadership = shared.controller.leadership();
     loop {
         tokio::select! {
-            () = tokio::time::sleep(shared.config.broker_heartbeat_interval) => {}
+            () = tasks::pause(shared.config.broker_heartbeat_interval) => {}
             () = shared.replicas.reported.notified() => {}
             // A controller that has just begun to lead must hear who lives.
-            changed = leadership.changed() => if changed.is_err() { return },
+            changed = leadership.changed() => if changed.is_err() { return tasks::retire() },
         }
         let answer = heartbeat(shared, shared.applied_everywhere(), false).await;
         let is_unknown = answer.error_code == ErrorCode::StaleBrokerEpoch.code();

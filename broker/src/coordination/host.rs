@@ -41,6 +41,7 @@ use crate::partition::read_error::report_io;
 use crate::partition::reader;
 use crate::partition::{Partition, Place};
 use crate::runtime::stats::recent::Recent;
+use crate::runtime::tasks::{self, Task};
 
 /// Of a log that is loaded: about a millisecond's work, so that others that need the pool do not wait long.
 const LOAD_STEP_BYTES: u32 = 128 << 10;
@@ -302,7 +303,7 @@ impl<S: Kind> Coordinators<S> {
                         let serving =
                             move |core: &Core| S::of(core).runtime.borrow().serving_load(partition);
                         let (load, core) = (serving(core), Rc::clone(core));
-                        tokio::task::spawn_local(async move {
+                        tasks::spawn(Task::CoordinatorJob, async move {
                             // A shard that was loaded again meanwhile has started its own jobs.
                             if let Some(job) = S::work(&core, partition, job).await
                                 && serving(&core) == load
@@ -313,7 +314,7 @@ impl<S: Kind> Coordinators<S> {
                     }
                     Action::Yield { partition } => {
                         let core = Rc::clone(core);
-                        tokio::task::spawn_local(async move {
+                        tasks::spawn(Task::Step, async move {
                             tokio::task::yield_now().await;
                             S::of(&core).feed(&core, partition, Event::GoOn);
                         });
@@ -348,6 +349,7 @@ impl<S: Kind> Coordinators<S> {
         core: &Rc<Core>,
         act: impl FnOnce(&mut Runtime<S>, &mut Actions<S>) -> R,
     ) -> R {
+        let _critical = tasks::Critical;
         let mut actions = self.spare_actions.take();
         let done = act(&mut self.runtime.borrow_mut(), &mut actions);
         self.carry_out(core, actions);
@@ -418,7 +420,7 @@ impl<S: Kind> Host for Coordinators<S> {
             runtime.begin_load(now(core), partition.index, leader_epoch, entropy, out)
         });
         let (core, partition) = (Rc::clone(core), Rc::clone(partition));
-        tokio::task::spawn_local(async move {
+        tasks::spawn(Task::CoordinatorLoad, async move {
             let coordinators = S::of(&core);
             let (begin, id) = (core.now(), loading.id());
             match load::<S>(&core, &partition, loading).await {

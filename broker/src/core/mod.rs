@@ -67,10 +67,14 @@ use crate::runtime::clock::monotonic;
 use crate::runtime::log_limiter::Quiet;
 use crate::runtime::placement::CoreId;
 use crate::runtime::stats::counters::{Counters, Flow};
+use crate::runtime::tasks::{self, Task};
 use crate::share::Shares;
 use alarms::Alarms;
 use mailbox::Refused;
 use shared::Shared;
+
+/// The passes of one turn, after which its remaining work waits for the next turn.
+const PASSES_MAX: u32 = 256;
 
 /// Everything that one core owns.
 #[derive(Debug)]
@@ -153,6 +157,8 @@ pub struct Core {
     connection_numbers: Cell<u64>,
     clock: Cell<Instant>,
     wall: Cell<Timestamp>,
+    /// How far this node's own wall clock is ahead of `wall`.
+    pub(crate) clock_error_ms: Cell<i64>,
     /// A list that is used again, so that a release of waiters allocates nothing.
     released: RefCell<Vec<Released<(AppendTarget, Appended)>>>,
     /// The same for the completions of a turn.
@@ -224,9 +230,29 @@ impl Core {
             connection_numbers: Cell::new(0),
             clock: Cell::new(monotonic()),
             wall: Cell::new(wall_clock()),
+            clock_error_ms: Cell::new(0),
             released: RefCell::default(),
             completions: RefCell::default(),
         })
+    }
+
+    /// Starts a task that runs on this core until the broker stops.
+    pub(crate) fn supervise<F: Future<Output = ()> + 'static>(
+        self: &Rc<Self>,
+        task: Task,
+        run: impl Fn(Rc<Self>) -> F + 'static,
+    ) -> AbortHandle {
+        let core = Rc::clone(self);
+        let start = move || {
+            let (work, shared) = (Box::pin(run(Rc::clone(&core))), Arc::clone(&core.shared));
+            async move {
+                work.await;
+                if shared.is_stopping() {
+                    tasks::retire();
+                }
+            }
+        };
+        tasks::spawn_loop(task, start).abort_handle()
     }
 
     /// Passes a frame from `net` to the request pipeline.
@@ -324,7 +350,9 @@ impl Core {
 
     fn set_clocks(&self, now: Instant) {
         self.clock.set(now);
-        self.wall.set(self.shared.clock.time(now, wall_clock()));
+        let own = wall_clock();
+        self.wall.set(self.shared.clock.time(now, own));
+        self.clock_error_ms.set(own.0.saturating_sub(self.wall.get().0));
     }
 
     /// A number for a new connection.
@@ -367,11 +395,11 @@ impl Core {
         engine.reap(completions);
     }
 
-    /// One turn: until no partition has work that can be started now.
+    /// One turn: until no partition has work that can be started now, or other tasks are due.
     pub fn run_turn(self: &Rc<Self>) {
         let mut completions = self.completions.take();
         let mut is_clock_fresh = true;
-        loop {
+        for pass in 1.. {
             self.turn.begin_pass();
             let mut any = false;
             self.each_coordinator(|coordinators| any |= coordinators.end_turn(self));
@@ -398,6 +426,10 @@ impl Core {
             if !(any || has_completions && self.turn.is_wanted()) {
                 break;
             }
+            if pass == PASSES_MAX {
+                self.turn.wake();
+                break;
+            }
             is_clock_fresh = false;
         }
         self.completions.replace(completions);
@@ -418,7 +450,9 @@ impl Core {
         run: impl FnOnce(&Rc<Core>) -> R + Send + 'static,
     ) -> Result<R, Unreachable> {
         if target == self.id {
-            return Ok(run(self));
+            let result = run(self);
+            tasks::cooperate().await;
+            return Ok(result);
         }
         let (sender, receiver) = oneshot::channel();
         self.shared.mailbox(target).request(move |core| {
@@ -462,16 +496,21 @@ impl Core {
         Fut: Future<Output = R> + 'static,
     {
         if target == self.id {
-            return Ok(run(Rc::clone(self)).await);
+            let result = run(Rc::clone(self)).await;
+            tasks::cooperate().await;
+            return Ok(result);
         }
-        let (sender, receiver) = oneshot::channel();
+        // The part on the other core is supervised like its caller.
+        let (task, (sender, receiver)) =
+            (tasks::current().unwrap_or(Task::Step), oneshot::channel());
         self.shared.mailbox(target).request(move |core| {
             let future = run(Rc::clone(core));
-            tokio::task::spawn_local(async move {
+            tasks::spawn(task, async move {
                 let _ = sender.send(future.await);
+                tasks::retire();
             });
         })?;
-        receiver.await.map_err(|_| Unreachable)
+        tasks::idle(receiver).await.map_err(|_| Unreachable)
     }
 }
 

@@ -12,7 +12,6 @@ use storage::disk::Engine;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::sync::oneshot;
-use tokio::task::spawn_local;
 
 use super::Core;
 use super::mailbox::{Inbox, Message};
@@ -22,6 +21,7 @@ pub use crate::runtime::clock::monotonic;
 use crate::runtime::host::{EventLoop, Thread, on_unpark};
 use crate::runtime::log_limiter::Quiet;
 use crate::runtime::placement::CoreId;
+use crate::runtime::tasks::{self, Task};
 
 #[doc(hidden)]
 pub use kelda_client::clock::wall_clock;
@@ -97,31 +97,13 @@ async fn run(
     let core = Core::new(id, shared, engine);
     #[cfg(test)]
     crate::runtime::host::core_started(&core);
-    spawn_local(vital(take_messages(Rc::clone(&core), inbox)));
-    spawn_local(vital(take_turns(Rc::clone(&core))));
-    if let Some(completions) = completions {
-        spawn_local(vital(reap_when_ready(Rc::clone(&core), completions)));
-    }
-    spawn_local(vital(crate::server::timers::run(Rc::clone(&core))));
-    spawn_local(vital(crate::cluster::apply::run(Rc::clone(&core))));
-    spawn_local(vital(crate::replication::alter_partition::run(Rc::clone(&core))));
+    tasks::spawn(Task::Mailbox, tasks::idle(take_messages(Rc::clone(&core), inbox)));
+    tasks::spawn(Task::Turns, tasks::idle(take_turns(Rc::clone(&core))));
+    tasks::spawn(Task::Completions, tasks::idle(reap_when_ready(Rc::clone(&core), completions)));
+    core.supervise(Task::Timers, crate::server::timers::run);
+    core.supervise(Task::Metadata, crate::cluster::apply::run);
+    core.supervise(Task::IsrChanges, crate::replication::alter_partition::run);
     let _ = stopped.await;
-}
-
-/// Runs a task that the broker cannot serve without, and aborts the process if the task panics.
-/// The next start recovers what was acknowledged.
-pub(crate) async fn vital(task: impl Future<Output = ()>) {
-    struct Guard;
-    impl Drop for Guard {
-        fn drop(&mut self) {
-            if std::thread::panicking() {
-                tracing::error!("a vital task panicked: exiting");
-                std::process::abort();
-            }
-        }
-    }
-    let _guard = Guard;
-    task.await;
 }
 
 async fn take_messages(core: Rc<Core>, mut inbox: Inbox) {
@@ -171,7 +153,8 @@ fn register_completions(engine: &dyn Engine) -> io::Result<Option<AsyncFd<OwnedF
     AsyncFd::with_interest(fd.try_clone_to_owned()?, Interest::READABLE).map(Some)
 }
 
-async fn reap_when_ready(core: Rc<Core>, watched: AsyncFd<OwnedFd>) {
+async fn reap_when_ready(core: Rc<Core>, watched: Option<AsyncFd<OwnedFd>>) {
+    let Some(watched) = watched else { return std::future::pending().await };
     core.engine.borrow_mut().use_edge_trigger();
     // io_uring interrupts `epoll` to post a completion, and only the next call reports the event.
     let weak = Rc::downgrade(&core);

@@ -37,7 +37,9 @@ use crate::runtime::cluster_clock::ClusterClock;
 use crate::runtime::owners::Owners;
 use crate::runtime::placement::{CoreId, Placement};
 use crate::runtime::pool::Pool;
+use crate::runtime::stats::queues::Queues;
 use crate::runtime::stats::registry::Metrics;
+use crate::runtime::tasks::Supervisor;
 use crate::security::Security;
 use crate::telemetry::Telemetry;
 
@@ -185,6 +187,9 @@ pub struct Shared {
     pub incarnation: Uuid,
     /// The epoch that the controller gave this run; -1 before the registration.
     pub broker_epoch: AtomicI64,
+    registered: tokio::sync::Notify,
+    pub(crate) queues: Queues,
+    pub(crate) tasks: &'static Supervisor,
     /// For each core, the metadata offset of the last topic deletion whose directories it renamed.
     pub(crate) deleted: Vec<watch::Sender<i64>>,
     pub(crate) authorizer: Option<Authorizer>,
@@ -287,6 +292,9 @@ impl Shared {
             metrics: parts.metrics,
             incarnation: Uuid::new_v4(),
             broker_epoch: AtomicI64::new(-1),
+            registered: tokio::sync::Notify::new(),
+            queues: Queues::default(),
+            tasks: crate::runtime::host::supervisor(),
             config,
         }
     }
@@ -318,6 +326,15 @@ impl Shared {
     /// Takes the epoch that the controller gave.
     pub fn set_broker_epoch(&self, epoch: i64) {
         self.broker_epoch.store(epoch, Ordering::Relaxed);
+        self.registered.notify_waiters();
+    }
+
+    /// Waits until the broker has an epoch.
+    pub(crate) async fn await_registration(&self) {
+        let registered = self.registered.notified();
+        if self.broker_epoch() < 0 {
+            registered.await;
+        }
     }
 
     /// Whether the controller has been silent for so long that it may have given to others what this broker has led. Or there is none.

@@ -25,6 +25,7 @@ use crate::replica::waiters::{FollowerSession, PollRef};
 use crate::runtime::out_queue::is_memory_only;
 use crate::runtime::placement::CoreId;
 use crate::runtime::stats::counters::Flow;
+use crate::runtime::tasks::{self, Task};
 
 /// The partitions that may read the disk in one round, and in one response. Each holds a file open
 /// until the response is sent.
@@ -292,6 +293,6 @@ fn run_now(core: Rc<Core>, task: impl AsyncFnOnce(Rc<Core>) + 'static) {
     let mut task = Box::pin(task(core));
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
     if task.as_mut().poll(&mut context).is_pending() {
-        tokio::task::spawn_local(task);
+        tasks::spawn(Task::Request, task);
     }
 }

@@ -11,6 +11,7 @@ use super::read::{PollFor, Read, ReadRules, unwatch};
 use super::session::Planned;
 use crate::core::Core;
 use crate::replica::waiters::{Poll, PollRef};
+use crate::runtime::tasks;
 
 /// With more partitions, a second visit of all costs more than watches that turn out to be unneeded.
 const PROBED_MAX: usize = 8;
@@ -47,6 +48,7 @@ pub async fn read_enough(
 ) -> Vec<Read> {
     let mut visits = Visits::of(planned.to_vec());
     read_without_session(core, &mut visits, rules, Wait { min_bytes, max: wait }, until).await;
+    tasks::cooperate().await;
     visits.reads
 }
 
@@ -111,5 +113,6 @@ pub(super) async fn poll_until_enough(
         }
         let Some(positions) = changed(visits) else { break };
         visits.visit(visitor, &positions).await;
+        tasks::cooperate().await;
     }
 }

@@ -11,6 +11,7 @@ use storage::log::LogSlice;
 use tokio::time::Instant;
 
 use super::assemble::trim;
+use super::long_poll::Wait;
 use super::long_poll::read_enough;
 use super::read::{Read, ReadRules, read};
 use super::session::Planned;
@@ -38,6 +39,27 @@ pub async fn read_messages(
     min_bytes: u64,
     wait: Duration,
 ) -> Vec<Read> {
+    read_messages_until(
+        core,
+        version,
+        planned,
+        rules,
+        Wait { min_bytes, max: wait },
+        std::future::pending(),
+    )
+    .await
+}
+
+/// As [`read_messages`], and waits no longer once `until` has completed.
+pub(crate) async fn read_messages_until(
+    core: &Rc<Core>,
+    version: i16,
+    planned: &[Planned],
+    rules: ReadRules,
+    Wait { min_bytes, max: wait }: Wait,
+    until: impl Future<Output = ()>,
+) -> Vec<Read> {
+    let mut until = std::pin::pin!(futures_util::future::maybe_done(until));
     let deadline = Instant::now() + wait;
     let mut rules = ReadRules { max_bytes: rules.max_bytes.min(ANSWER_BYTES_MAX), ..rules };
     // These consumers name their partitions in the same order each time: each is to be the first at times.
@@ -47,8 +69,7 @@ pub async fn read_messages(
     planned.rotate_left(turn);
     loop {
         let wait = deadline.saturating_duration_since(Instant::now());
-        let mut reads =
-            read_enough(core, &planned, rules, min_bytes, wait, std::future::pending()).await;
+        let mut reads = read_enough(core, &planned, rules, min_bytes, wait, until.as_mut()).await;
         rules.is_again = true;
         trim(&mut reads, planned.iter().map(limit), rules.max_bytes);
         // The first message has room whatever the limits.
@@ -60,8 +81,7 @@ pub async fn read_messages(
             has_skipped |= planned.partition.fetch_offset != offset;
         }
         let has_news = |read: &Read| read.error != ErrorCode::None || read.messages.is_some();
-        // Only skipped batches justify another wait. At the same offsets, `read_enough` may return
-        // without yielding, as it does for `min_bytes` 0, and the loop would hold the core.
+        // Only skipped batches justify another wait.  At the same offsets, the loop would spin.
         if !has_skipped || reads.iter().any(has_news) || Instant::now() >= deadline {
             reads.rotate_right(turn);
             return reads;

@@ -81,7 +81,7 @@ pub(crate) fn find_boxed(
 async fn find(core: Rc<Core>, partition: Rc<Partition>, asked: Asked) -> Result<Found, ErrorCode> {
     check_epoch(&partition, asked.epoch)?;
     if asked.bound != Bound::LogEnd && !matches!(asked.timestamp, EARLIEST | EARLIEST_LOCAL) {
-        partition.high_watermark_known().await?;
+        partition.high_watermark_current().await?;
     }
     let (lookup, end) = {
         let replica = partition.replica.borrow();

@@ -22,6 +22,7 @@ use crate::remote_log::read::windows::{self, Served, Wanted};
 use crate::replica::Replica;
 use crate::replica::waiters::{FollowerSession, PollRef};
 use crate::replication::alter_partition;
+use crate::runtime::tasks::{self, Task};
 
 /// Where a visit leaves a partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -99,7 +100,7 @@ pub(super) async fn visit_all(
         }
         if state == State::Deferred && part.grant.is_some() {
             let (core, part, watch) = (Rc::clone(core), *part, watch.cloned());
-            cold.get_or_insert_with(JoinSet::new).spawn_local(async move {
+            tasks::spawn_in(cold.get_or_insert_with(JoinSet::new), Task::Request, async move {
                 (at, read_cold(&core, partition, &part, rules, watch.as_ref()).await)
             });
             results.push(failed(ErrorCode::UnknownServerError));
@@ -265,7 +266,10 @@ fn read_once(
     } else if is_remote {
         // Nothing is read from the local log.
     } else if let Some(max_bytes) = max_bytes.filter(|_| !is_throttled) {
-        let slice = log.read(from, max_bytes, end, true)?;
+        let slice = match rules.follower {
+            Some(_) => log.read(from, max_bytes, end, true)?,
+            None => log.read_for_consumer(from, max_bytes, end)?,
+        };
         if rules.read_committed {
             read.aborted = Some(aborted(log, from, &slice)?);
         }

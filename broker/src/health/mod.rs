@@ -2,12 +2,15 @@
 //! and disks. Heartbeats, `/readyz`, `/healthz` and `/metrics` read it without asking a core.
 
 pub(crate) mod peers;
+pub(crate) mod readiness;
 pub(crate) mod replicas;
 pub(crate) mod report;
 pub(crate) mod stall;
 pub mod suspects;
+pub(crate) mod tasks;
 pub(crate) mod watchdog;
 
+use kelda_client::admin::{Condition, Finding};
 use kelda_client::clock::wall_clock;
 use kelda_client::escape;
 use kelda_config::topic::is_retention_paused;
@@ -21,7 +24,7 @@ const LISTED_MAX: usize = 20;
 
 /// Describes the process that has registered with this broker's `node.id` after it, if one has.
 /// The controller rejects this process until the session of that one ends.
-pub(crate) fn displaced(shared: &Shared) -> Option<String> {
+fn displaced(shared: &Shared) -> Option<Finding> {
     let (image, id) = (shared.controller.image(), shared.node_id());
     let other = image.broker(id).filter(|it| {
         it.incarnation_id != shared.incarnation
@@ -30,23 +33,30 @@ pub(crate) fn displaced(shared: &Shared) -> Option<String> {
     })?;
     let at =
         other.endpoints.first().map(|it| format!(", at {}:{}", escape::line(&it.host), it.port));
-    Some(format!(
-        "not ready: another process has taken over node.id {id}{}",
-        at.unwrap_or_default()
-    ))
+    let details = format!("another process has taken over node.id {id}{}", at.unwrap_or_default());
+    Some(readiness::cause(Condition::Displaced, &details))
 }
 
-/// Problems that do not stop the broker from serving its other partitions, one a line.
-pub(crate) fn problems(shared: &Shared) -> Vec<String> {
+/// Problems that do not stop the broker from serving its other partitions.
+fn problems(shared: &Shared) -> Vec<Finding> {
     let failed = shared.directories.all().filter(|it| it.is_offline()).map(|it| it.path());
     let failed = failed.chain(shared.directories.unreadable().iter().map(AsRef::as_ref));
-    let mut lines: Vec<_> =
-        failed.map(|path| format!("log directory {} is offline", path.display())).collect();
+    let mut lines: Vec<_> = failed
+        .map(|path| {
+            Condition::LogDirOffline.finding(format!("log directory {} is offline", path.display()))
+        })
+        .collect();
 
     let (listed, offline) = shared.replicas.first_offline(LISTED_MAX);
-    lines.extend(listed.iter().map(|it| format!("replica {} is offline: {}", it.name, it.reason)));
+    lines.extend(listed.iter().map(|it| {
+        offline_condition(&it.reason)
+            .finding(format!("replica {} is offline: {}", it.name, it.reason))
+    }));
     if offline > LISTED_MAX {
-        lines.push(format!("{} more replicas are offline", offline - LISTED_MAX));
+        lines.push(
+            Condition::ReplicaOffline
+                .finding(format!("{} more replicas are offline", offline - LISTED_MAX)),
+        );
     }
 
     let image = shared.controller.image();
@@ -56,18 +66,28 @@ pub(crate) fn problems(shared: &Shared) -> Vec<String> {
         let topic = topic.name();
         let [elr, last_known] = [&partition.elr, &partition.last_known_elr]
             .map(|ids| ids.iter().map(|id| id.0).collect::<Vec<_>>());
-        lines.push(format!(
+        lines.push(Condition::NoPartitionLeader.finding(format!(
             "partition {topic}-{index} has no leader: ELR {elr:?}, last known ELR {last_known:?}"
-        ));
+        )));
     }
     match leaderless.count() {
         0 => {}
-        more => lines.push(format!("{more} more partitions have no leader")),
+        more => lines.push(
+            Condition::NoPartitionLeader.finding(format!("{more} more partitions have no leader")),
+        ),
     }
     lines
 }
 
+/// A log's marker of damage stores only the text of the error, and two errors have their own fix.
+fn offline_condition(reason: &str) -> Condition {
+    let is_specific =
+        |it: &Condition| matches!(it, Condition::OldCopy | Condition::HiddenFilesMissing);
+    Condition::recognize(reason).filter(is_specific).unwrap_or(Condition::ReplicaOffline)
+}
+
 pub(crate) fn write_metrics(text: &mut Text, shared: &Shared) {
+    tasks::write_metrics(text, shared.tasks);
     text.gauge(
         "kelda_stalled",
         "Whether a core or a log directory has stopped making progress.",

@@ -16,6 +16,8 @@ const REPAIRS_MAX: usize = 2;
 pub(crate) enum Cause {
     /// The process had no file descriptor. The log is intact.
     Shortage,
+    /// A job of the log panicked. The log is recovered when it is opened again.
+    Panic,
     /// Durable data is damaged or missing. The offset is the end that the log should have.
     Damaged(Option<Offset>),
     /// The log directory failed or is absent, or the log has an unsupported format.

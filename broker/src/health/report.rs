@@ -1,30 +1,47 @@
-//! What this broker contributes to the diagnosis of `kelda cluster status`, `doctor` and `health`.
-//!
-//! The commands recognise each line by a phrase: see `kelda_client::admin::Problem::recognize`.
+//! Collects the conditions of a broker, without asking a core.
 
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use kelda_client::admin::{Condition, Finding};
 use kelda_client::clock::wall_clock;
 use kelda_config::topic::is_retention_paused;
-use serde_json::json;
 
-use crate::core::shared::Shared;
+use super::readiness::{Readiness, plain_cause};
+use crate::core::shared::{BrokerState, Shared};
 use crate::runtime::audit;
 use crate::runtime::clock::monotonic;
+use crate::security::Security;
 
 /// As for the warning at startup and the alert.
 const EXPIRY_WARNING_SECONDS: i64 = 14 * 24 * 3600;
 
-/// The JSON of `/diagnosis` and of `kelda_client::report::HEALTH_TAG`.
-pub(crate) fn encode(shared: &Shared) -> String {
-    let stall = shared.progress.stall().map(|stall| format!("stalled: {stall}"));
-    let cut_off = || "cut off: no controller or other broker is reachable".to_owned();
-    let outage = stall.or_else(|| super::displaced(shared));
-    let mut problems = Vec::from_iter(outage.or_else(|| shared.is_cut_off().then(cut_off)));
-    problems.extend(super::problems(shared));
-    json!({"node": shared.node_id().0, "problems": problems, "warnings": warnings(shared)})
-        .to_string()
+pub(crate) fn of(shared: &Shared) -> Readiness {
+    let cause =
+        fatal(shared).or_else(|| shared.progress.stall()).or_else(|| super::displaced(shared));
+    let cause =
+        cause.or_else(|| state_condition(shared.state.get(), shared.is_cut_off()).map(plain_cause));
+    let image = cause.is_none().then(|| shared.controller.image());
+    let dialers = [&*shared.security.to_controllers, &shared.security.to_brokers];
+    let peers = super::peers::findings(&dialers, image.as_deref());
+    // A starting broker has not yet asked for the leadership of its partitions.
+    let mut others =
+        if shared.state.has_recovered() { super::problems(shared) } else { Vec::new() };
+    others.extend(super::tasks::findings(shared.tasks).chain(warnings(shared)));
+    Readiness { node: Some(shared.node_id().0), cause, peers, others }
+}
+
+/// What fails `/livez`. A task that waits for a hung disk would also do so after a restart.
+pub(crate) fn fatal(shared: &Shared) -> Option<Finding> {
+    super::tasks::outage(shared.tasks).filter(|_| shared.progress.do_disks_respond())
+}
+
+fn state_condition(state: BrokerState, is_cut_off: bool) -> Option<Condition> {
+    match state {
+        BrokerState::Running => is_cut_off.then_some(Condition::CutOff),
+        BrokerState::Recovery => Some(Condition::Recovering),
+        BrokerState::PendingShutdown | BrokerState::ShuttingDown => Some(Condition::Stopping),
+    }
 }
 
 pub(crate) fn set_aside_line(directory: &Path, bytes: u64) -> String {
@@ -32,41 +49,58 @@ pub(crate) fn set_aside_line(directory: &Path, bytes: u64) -> String {
 }
 
 /// What needs an operator, but fails no health check.
-fn warnings(shared: &Shared) -> Vec<String> {
-    let dialers = [&*shared.security.to_controllers, &shared.security.to_brokers];
-    let peers = super::peers::lines(&dialers, Some(&shared.controller.image()));
-    let mut lines: Vec<_> = peers.lines().map(str::to_owned).collect();
+fn warnings(shared: &Shared) -> Vec<Finding> {
+    let mut lines = Vec::new();
     let ahead_ms = shared.clock.error_ms(monotonic(), wall_clock());
     if ahead_ms != 0 {
         let (seconds, side) =
             (ahead_ms.unsigned_abs() / 1000, if ahead_ms > 0 { "ahead of" } else { "behind" });
-        lines.push(format!("the wall clock is {seconds} s {side} that of the other brokers"));
+        lines
+            .push(Condition::WrongClock.finding(format!(
+                "the wall clock is {seconds} s {side} that of the other brokers"
+            )));
     }
     let mut set_aside = shared.directories.set_aside_usage();
     set_aside.retain(|_, usage| usage.entries > 0);
     // The count lasts until a restart, but there is nothing to do once the records are purged.
     if shared.directories.set_aside_count() > 0 && !set_aside.is_empty() {
-        lines.push("a log was truncated below the high watermark".to_owned());
+        lines.push(Condition::CommittedTruncation.into());
     }
-    lines.extend(set_aside.iter().map(|(path, usage)| set_aside_line(path, usage.bytes)));
+    lines.extend(
+        set_aside.iter().map(|(path, usage)| {
+            Condition::SetAsideData.finding(set_aside_line(path, usage.bytes))
+        }),
+    );
     if is_retention_paused(&shared.config, shared.controller.image().configs()) {
-        lines.push("retention and compaction are paused".to_owned());
+        lines.push(Condition::RetentionPaused.into());
     }
-    if shared.security.is_failing() {
-        lines.push("the security configuration failed to reload".to_owned());
-    }
-    if audit::is_failing() {
-        lines.push("the audit log cannot be written".to_owned());
+    if let count @ 1.. = shared.cleaner.view().uncleanable.values().map(|it| it.0).sum::<usize>() {
+        lines.push(
+            Condition::Uncleanable.finding(format!("partitions cannot be compacted: {count}")),
+        );
     }
     if shared.remote_storage.as_ref().is_some_and(|storage| storage.is_locked_out()) {
-        lines.push("the broker cannot write to the object store".to_owned());
+        lines.push(Condition::StoreLockedOut.into());
     }
-    lines.extend(expiring_certificates(shared));
+    lines.extend(security_warnings(&shared.security));
     lines
 }
 
-fn expiring_certificates(shared: &Shared) -> BTreeSet<String> {
-    let (now, listeners) = (wall_clock().0 / 1000, shared.security.listeners());
+pub(crate) fn security_warnings(security: &Security) -> impl Iterator<Item = Finding> {
+    let failures = [
+        security.is_failing().then_some(Condition::ReloadFailed),
+        audit::is_failing().then_some(Condition::AuditLogFails),
+    ];
+    let expiring = expiring_certificates(security).into_iter();
+    failures
+        .into_iter()
+        .flatten()
+        .map(Finding::from)
+        .chain(expiring.map(|it| Condition::CertificateExpires.finding(it)))
+}
+
+fn expiring_certificates(security: &Security) -> BTreeSet<String> {
+    let (now, listeners) = (wall_clock().0 / 1000, security.listeners());
     let all = listeners.iter().filter_map(|it| it.tls()).flat_map(kelda_tls::Server::certificates);
     let expiring = all.filter(|it| it.not_after < now + EXPIRY_WARNING_SECONDS).map(|it| {
         let verb = if it.not_after < now { "expired" } else { "expires" };
@@ -74,4 +108,17 @@ fn expiring_certificates(shared: &Shared) -> BTreeSet<String> {
         format!("certificate {:?} in the {} {verb} on {date}", it.subject, it.store.name())
     });
     expiring.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_running_broker_is_ready() {
+        use BrokerState::{PendingShutdown, Recovery, Running, ShuttingDown};
+        for state in [Recovery, Running, PendingShutdown, ShuttingDown] {
+            assert_eq!(state_condition(state, false).is_none(), state == Running, "{state:?}");
+        }
+    }
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use controller::image::BrokerRegistration;
+use kelda_client::admin::{Condition, Finding};
 use protocol_compat::ids::DirectoryId;
 use storage::disk::{FileSystem, OpenMode};
 use storage::mutation::Safeguard;
@@ -17,6 +18,7 @@ use super::stall::{Activity, Hold, MetadataLag, STEP, Wait};
 use crate::core::shared::Shared;
 use crate::log_dirs::Directories;
 use crate::runtime::placement::CoreId;
+use crate::runtime::tasks;
 
 /// The file that the watchdog writes to test an idle disk. Nothing reads it.
 const PROBE_FILE: &str = ".kelda_probe";
@@ -43,10 +45,12 @@ pub(crate) struct Progress {
     /// The heartbeats that an active controller has accepted.
     pub(crate) heartbeats: Activity,
     disks: BTreeMap<DirectoryId, Vec<Arc<DiskActivity>>>,
-    stall: Mutex<Option<String>>,
+    stall: Mutex<Option<Finding>>,
     /// Another broker has been in contact during the stall. A hung disk also stops the metadata, in
     /// which that broker may still be fenced.
     has_live_peer: AtomicBool,
+    /// No probe of a disk is overdue. False if the watchdog is off.
+    do_disks_respond: AtomicBool,
 }
 
 impl Progress {
@@ -58,6 +62,7 @@ impl Progress {
             heartbeats: Activity::default(),
             stall: Mutex::default(),
             has_live_peer: AtomicBool::new(false),
+            do_disks_respond: AtomicBool::new(false),
         }
     }
 
@@ -82,13 +87,17 @@ impl Progress {
         self.disks.get(&directory).into_iter().flatten().map(|it| it.syncs.completed()).sum()
     }
 
+    pub(super) fn do_disks_respond(&self) -> bool {
+        self.do_disks_respond.load(Ordering::Relaxed)
+    }
+
     /// Describes the current stall.
-    pub(crate) fn stall(&self) -> Option<String> {
+    pub(crate) fn stall(&self) -> Option<Finding> {
         self.stall.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Returns the previous verdict.
-    fn set_stall(&self, stall: Option<String>) -> Option<String> {
+    fn set_stall(&self, stall: Option<Finding>) -> Option<Finding> {
         std::mem::replace(&mut self.stall.lock().unwrap_or_else(PoisonError::into_inner), stall)
     }
 
@@ -117,6 +126,7 @@ struct Disk {
     probes: Arc<Activity>,
     probe_wait: Wait,
     idle: Wait,
+    is_probe_overdue: bool,
 }
 
 impl Disk {
@@ -132,7 +142,8 @@ impl Disk {
     }
 
     /// Returns how long the disk has made no progress.
-    fn sample(&mut self, shared: &Shared) -> Duration {
+    fn sample(&mut self, shared: &Shared, is_core_blocked: bool) -> Duration {
+        self.is_probe_overdue = false;
         if shared.directories.all().any(|it| it.is_offline() && it.path() == self.path) {
             return Duration::ZERO;
         }
@@ -147,11 +158,13 @@ impl Disk {
             completed += disk.syncs.completed() + disk.jobs.completed();
         }
         // An idle single node has no leadership to give up, and leaves its disk alone.
-        let is_needed = !shared.config.is_alone || !longest.is_zero();
+        let is_needed = !shared.config.is_alone || !longest.is_zero() || is_core_blocked;
         if self.idle.sample(is_needed && !self.probes.is_pending(), completed) >= PROBE_AFTER {
             self.start_probe(shared);
         }
-        longest.max(self.probe_wait.sample(self.probes.is_pending(), completed))
+        let probed = self.probe_wait.sample(self.probes.is_pending(), completed);
+        self.is_probe_overdue = probed >= PROBE_AFTER;
+        longest.max(probed)
     }
 
     fn start_probe(&self, shared: &Shared) {
@@ -187,7 +200,7 @@ pub(crate) async fn run(shared: &Shared) {
     let timeout_ms = shared.config.settings.int("kelda.stall.timeout.ms");
     let timeout = Duration::from_millis(timeout_ms.unsigned_abs());
     if timeout.is_zero() || Safeguard::StallDetection.is_disabled() {
-        return std::future::pending().await;
+        return tasks::retire();
     }
     let (mut disks, mut cores, mut hold) = (Disk::all(shared), Vec::new(), Hold::default());
     let mut lag = MetadataLag::default();
@@ -201,10 +214,20 @@ pub(crate) async fn run(shared: &Shared) {
             stuck = Some("the metadata log".to_owned());
         }
         for disk in &mut disks {
-            if disk.sample(shared) >= timeout {
+            if disk.sample(shared, core.is_some()) >= timeout {
                 stuck = Some(format!("log directory {}", disk.path.display()));
             }
         }
+        let do_disks_respond = !disks.iter().any(|disk| disk.is_probe_overdue);
+        shared.progress.do_disks_respond.store(do_disks_respond, Ordering::Relaxed);
+        let stuck = stuck.map(|it| {
+            super::readiness::cause(
+                Condition::Stalled,
+                &format!("{it} made no progress for {timeout_ms} ms"),
+            )
+        });
+        let setting = if stuck.is_some() { " (kelda.stall.timeout.ms)" } else { "" };
+        let stuck = stuck.or_else(|| super::tasks::outage(shared.tasks));
         if !hold.sample(stuck.is_some()) {
             shared.progress.has_live_peer.store(false, Ordering::Relaxed);
             if shared.progress.set_stall(None).is_some() {
@@ -215,12 +238,11 @@ pub(crate) async fn run(shared: &Shared) {
         if shared.has_heard_follower(timeout_ms.unsigned_abs()) {
             shared.progress.has_live_peer.store(true, Ordering::Relaxed);
         }
-        if let Some(stuck) = stuck {
-            let stall = format!("{stuck} made no progress for {timeout_ms} ms");
-            if shared.progress.set_stall(Some(stall.clone())).is_none() {
-                tracing::error!("broker stalled: {stall} (kelda.stall.timeout.ms)");
-                shared.replicas.reported.notify_one();
-            }
+        if let Some(stall) = stuck
+            && shared.progress.set_stall(Some(stall.clone())).is_none()
+        {
+            tracing::error!("broker {}{setting}", stall.text());
+            shared.replicas.reported.notify_one();
         }
         if shared.is_unheard() {
             // A blocked core cannot tell its clients that leadership has moved.

@@ -100,8 +100,7 @@ impl ActiveController {
     /// What `/readyz` says while this node has no leader and knows of another history.
     pub(crate) fn history_conflict(&self) -> Option<String> {
         let has_foreign = super::lock(&self.links.as_ref()?.shared.histories).has_foreign();
-        has_foreign
-            .then(|| format!("not ready: a controller {}\n", super::histories::OTHER_HISTORY))
+        has_foreign.then(|| format!("a controller {}", super::histories::OTHER_HISTORY))
     }
 
     /// Whether this node's controller is the active one.

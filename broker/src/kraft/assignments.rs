@@ -21,14 +21,13 @@ use tokio::sync::Notify;
 
 use crate::core::Core;
 use crate::core::shared::Shared;
+use crate::runtime::tasks;
 
 /// The first `metadata.version` with directory assignments (3.7-IV2).
 const SUPPORTED_SINCE: i16 = 17;
 /// A Kafka controller rejects a request with more than 2,250 assignments.
 const BATCH_MAX: usize = 2_000;
 const RETRY: Duration = Duration::from_millis(200);
-/// A partition that moves is closed while its assignment is retried.
-const MOVE_RETRY: Duration = Duration::from_millis(20);
 
 /// Assignments that the controller has not acknowledged.
 #[derive(Debug, Default)]
@@ -62,7 +61,7 @@ impl Assignments {
 /// Sends assignments as they are queued. Runs until it is dropped.
 pub(crate) async fn run(shared: &Shared) {
     loop {
-        shared.assignments.queued.notified().await;
+        tasks::idle(shared.assignments.queued.notified()).await;
         while !flush(shared).await {
             tokio::time::sleep(RETRY).await;
         }
@@ -131,8 +130,6 @@ pub async fn assign(
     directory: DirectoryId,
 ) -> bool {
     // At a start logs are opened before the controller is told of the broker.
-    while core.shared.broker_epoch() < 0 {
-        tokio::time::sleep(MOVE_RETRY).await;
-    }
+    core.shared.await_registration().await;
     send_now(&core.shared, (topic, index), directory).await
 }

@@ -31,6 +31,7 @@ use super::codes::Codes;
 use crate::net::dial::Destination;
 use crate::net::link::Link;
 use crate::runtime::host;
+use crate::runtime::tasks;
 
 const TICK: Duration = Duration::from_secs(1);
 const LOG_DIRS_TIMEOUT: Duration = Duration::from_secs(10);
@@ -45,7 +46,9 @@ pub(super) async fn run(links: Links, controller: ControllerHandle) {
     let mut leadership = controller.leadership();
     loop {
         let leads = leadership.wait_for(|now| now.leader == own && now.is_current);
-        let Ok(epoch) = leads.await.map(|now| now.epoch) else { return };
+        let Ok(epoch) = tasks::idle(leads).await.map(|now| now.epoch) else {
+            return tasks::retire();
+        };
         let has_ended = async {
             let _ = leadership.wait_for(|now| now.leader != own || now.epoch != epoch).await;
         };
@@ -55,7 +58,7 @@ pub(super) async fn run(links: Links, controller: ControllerHandle) {
             () = balance(&links, &controller) => {}
         }
         if leadership.has_changed().is_err() {
-            return;
+            return tasks::retire();
         }
     }
 }
@@ -87,11 +90,12 @@ async fn balance(links: &Links, controller: &ControllerHandle) {
             let round = moved.round(need, snapshot(&image, &log_dirs), &stored, policy);
             let _ = sender.send((moved, round, stored));
         });
-        match receiver.await {
+        match tasks::idle(receiver).await {
             Ok((returned, round, stored)) => {
                 balancer = returned;
                 submit(controller, round, &stored).await;
             }
+            Err(_) if spawned.is_ok() => tasks::propagate(),
             Err(_) => tracing::warn!(error = ?spawned.err(), "the balancer failed to plan"),
         }
     }

@@ -16,8 +16,8 @@ use tokio::time::sleep;
 
 use super::{Links, lock};
 use crate::net::dial;
-use crate::runtime::host;
 use crate::runtime::resolver::Resolver;
+use crate::runtime::tasks::{self, Task};
 
 /// How long brokers may take to be heard of by a controller that has just begun to lead.
 const GRACE: Duration = Duration::from_millis(50);
@@ -58,7 +58,14 @@ pub(super) async fn watch(links: Links) {
             None => sleep(Duration::from_millis(1)).await,
         }
     };
-    host::spawn(reach(links.clone(), controller.clone()));
+    tokio::select! {
+        () = reach(links.clone(), controller.clone()) => {}
+        () = look_after_elections(&links, &controller) => tasks::retire(),
+    }
+}
+
+/// Returns when the controller stops.
+async fn look_after_elections(links: &Links, controller: &ControllerHandle) {
     let own = links.shared.speaker.id;
     let mut leadership = controller.leadership();
     let mut led = None;
@@ -67,7 +74,7 @@ pub(super) async fn watch(links: Links) {
         if now.leader == Some(own) && now.is_current && led != Some(now.epoch) {
             led = Some(now.epoch);
             for broker in controller.image().brokers().filter(|broker| broker.id != own) {
-                host::spawn(look(links.clone(), broker.id, broker.epoch, GRACE));
+                tasks::spawn_send(Task::Step, look(links.clone(), broker.id, broker.epoch, GRACE));
             }
         }
         if leadership.changed().await.is_err() {

@@ -38,9 +38,10 @@ use crate::net::link::{Link, Then, frame};
 use crate::net::link::{REQUEST_TIMEOUT, explicit_timeout};
 use crate::runtime::budget::Budget;
 use crate::runtime::clock::monotonic;
-use crate::runtime::host::{self, BoundListener, EventLoop, Spawner, Thread};
+use crate::runtime::host::{BoundListener, EventLoop, Spawner, Thread};
 use crate::runtime::lock;
 use crate::runtime::log_limiter::Quiet;
+use crate::runtime::tasks::{self, Task};
 use crate::security::Security;
 use crate::security::dialer::Dialer;
 
@@ -224,13 +225,17 @@ impl Links {
         let carried = links.clone();
         let thread = runtime.start("quorum-net", move || async move {
             if !listeners.is_empty() {
-                host::spawn(failure_detector::watch(carried.clone()));
+                let links = carried.clone();
+                tasks::spawn_loop(Task::FailureDetector, move || {
+                    failure_detector::watch(links.clone())
+                });
             }
             for (name, listener) in listeners {
                 let carried = carried.clone();
-                host::spawn(async move {
+                tasks::spawn_send(Task::Step, async move {
                     if let Err(error) = serve(carried, name, listener).await {
                         tracing::error!(%error, "failed to start the controller listener");
+                        tasks::propagate();
                     }
                 });
             }
@@ -244,7 +249,11 @@ impl Links {
         // The first one stays.
         let is_first = self.shared.controller.set(controller.clone()).is_ok();
         if is_first && self.shared.config.roles.controller {
-            self.shared.requests.runtime.spawn(balancer::run(self.clone(), controller));
+            let links = self.clone();
+            let balance = tasks::supervise(Task::Balancer, move || {
+                balancer::run(links.clone(), controller.clone())
+            });
+            tasks::spawn_on(&self.shared.requests.runtime, Task::Step, balance);
         }
     }
 

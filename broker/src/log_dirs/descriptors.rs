@@ -50,7 +50,7 @@ impl Descriptors {
     }
 
     /// Follows the number of connections until the broker stops.
-    pub(crate) async fn run(self, core: Rc<Core>) {
+    pub(crate) async fn run(self: Rc<Self>, core: Rc<Core>) {
         let signed = |count: usize| i64::try_from(count).unwrap_or(i64::MAX);
         while !core.shared.is_stopping() {
             let cache = Arc::clone(&self.cache);

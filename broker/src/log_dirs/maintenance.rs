@@ -9,6 +9,7 @@ use super::Directory;
 use crate::core::Core;
 use crate::runtime::background::Background;
 use crate::runtime::log_limiter::Quiet;
+use crate::runtime::tasks::Task;
 
 /// How far the recorded durable offsets may lag behind the logs.
 const DURABLE_OFFSETS_INTERVAL: Duration = Duration::from_millis(100);
@@ -16,9 +17,9 @@ const DURABLE_OFFSETS_INTERVAL: Duration = Duration::from_millis(100);
 const LOGS_PER_INTERVAL: usize = 500;
 
 pub(crate) fn start(core: &Rc<Core>) {
-    tokio::task::spawn_local(record_durable_offsets(Rc::clone(core)));
-    tokio::task::spawn_local(retry_deletions(Rc::clone(core)));
-    tokio::task::spawn_local(super::set_aside::run(Rc::clone(core)));
+    core.supervise(Task::DurableOffsets, record_durable_offsets);
+    core.supervise(Task::DeletionRetries, retry_deletions);
+    core.supervise(Task::SetAside, super::set_aside::run);
 }
 
 /// Lets recovery recognise the loss of records that are newer than the checkpoints.

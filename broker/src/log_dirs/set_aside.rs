@@ -18,6 +18,7 @@ use super::Directories;
 use super::confirm::{Budget, Confirmation};
 use crate::core::Core;
 use crate::runtime::background::Background;
+use crate::runtime::tasks;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 /// A pass lists every partition directory, so each of these many adds one interval.
@@ -122,7 +123,7 @@ pub(super) async fn run(core: Rc<Core>) {
         }
         let logs = core.shared.directories.all().map(|it| it.partitions.load(Ordering::Relaxed));
         let steps = u32::try_from(logs.sum::<usize>() / LOGS_PER_INTERVAL).unwrap_or(u32::MAX);
-        tokio::time::sleep(INTERVAL * (1 + steps.min(60))).await;
+        tasks::pause(INTERVAL * (1 + steps.min(60))).await;
     }
 }
 

@@ -24,6 +24,7 @@ use crate::runtime::budget::Kind;
 use crate::runtime::clock::monotonic;
 use crate::runtime::lock;
 use crate::runtime::placement::CoreId;
+use crate::runtime::tasks::{self, Task};
 
 /// Longest wait for the pace at a time: a stop or another rate is noticed then.
 const PACE_STEP: Duration = Duration::from_millis(100);
@@ -322,13 +323,15 @@ pub async fn run(core: Rc<Core>) {
                 let due = look(&core).await;
                 schedule.replace(monotonic(), due);
             }
-            Step::Clean(log) => drop(running.spawn_local(clean(Rc::clone(&core), log, config))),
+            Step::Clean(log) => {
+                tasks::spawn_in(&mut running, Task::Step, clean(Rc::clone(&core), log, config))
+            }
             Step::Wait(pause) => tokio::select! {
                 Some(ended) = running.join_next() => {
                     ended.into_iter().flatten().for_each(|log| schedule.add(log));
                 }
                 _ = changes.changed() => schedule = Schedule::default(),
-                () = tokio::time::sleep(pause) => {}
+                () = tasks::pause(pause) => {}
             },
         }
     }

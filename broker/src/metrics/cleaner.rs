@@ -4,6 +4,7 @@ use kelda_exposition::text::{Labels, Text};
 
 use crate::core::shared::Shared;
 use crate::runtime::clock::monotonic;
+use crate::runtime::tasks::Task;
 
 /// Writes all of them.
 pub fn write(text: &mut Text, shared: &Shared) {
@@ -30,7 +31,13 @@ pub fn write(text: &mut Text, shared: &Shared) {
         "Longest wait for compaction beyond max.compaction.lag.ms.",
         view.delay_ms / 1000,
     );
-    text.gauge(&name("deadthreadcount"), "Always 0: the cleaner has no long-lived threads.", 0);
+    let stalled = shared.tasks.stalled();
+    let dead = [Task::Cleaner, Task::Compaction].iter().filter_map(|task| stalled.get(task));
+    text.gauge(
+        &name("deadthreadcount"),
+        "Stalled tasks of the cleaner.",
+        dead.map(|stall| stall.count).sum::<usize>(),
+    );
     let name = |suffix: &str| format!("kafka_log_logcleanermanager_{suffix}");
     text.gauge(
         &name("max_dirty_percent"),

@@ -31,6 +31,7 @@ use crate::core::Core;
 use crate::core::shared::Shared;
 use crate::fetch::remote_offsets::{self, POSITIONS_MAX, Position};
 use crate::partition::Place;
+use crate::runtime::tasks::{self, Task};
 use crate::share::state;
 
 /// Three steps stay below Prometheus' default scrape timeout of 10 seconds.
@@ -395,10 +396,10 @@ async fn gather<J: Send + 'static, T: Send + 'static, F: Future<Output = ()> + '
     let (sender, mut receiver) = unbounded_channel();
     shared.mailbox(first).answer(move |core| {
         for job in jobs {
-            tokio::task::spawn_local(timeout_at(
-                deadline,
-                run(Rc::clone(core), job, sender.clone()),
-            ));
+            tasks::spawn(
+                Task::Request,
+                timeout_at(deadline, run(Rc::clone(core), job, sender.clone())),
+            );
         }
     });
     while let Ok(Some(result)) = timeout_at(deadline, receiver.recv()).await {

@@ -38,6 +38,7 @@ use self::group_lags::GroupLags;
 use crate::core::shared::Shared;
 use crate::remote_log::stats::Stats;
 use crate::runtime::clock::monotonic;
+use crate::runtime::tasks::Task;
 
 pub use crate::runtime::stats::counters::{Counters, Flow, Traffic};
 pub use crate::runtime::stats::registry::Metrics;
@@ -172,8 +173,14 @@ fn partitions_max(shared: &Shared) -> usize {
 
 /// Waits for results from the cores, unless one of them does not run at all.
 async fn unless_blocked<T>(shared: &Shared, results: impl Future<Output = T>) -> Option<T> {
+    let mailbox_stalled = async {
+        while !shared.tasks.stalled().contains_key(&Task::Mailbox) {
+            tokio::time::sleep(BLOCKED_AFTER).await;
+        }
+    };
     tokio::select! {
         results = results => Some(results),
         () = shared.progress.core_blocked(BLOCKED_AFTER) => None,
+        () = mailbox_stalled => None,
     }
 }

@@ -17,9 +17,12 @@ use crate::core::Core;
 use crate::core::shared::Shared;
 use crate::net::software::Software;
 use crate::partition::Partition;
+use crate::runtime::lock;
 use crate::runtime::placement::CoreId;
 use crate::runtime::stats::counters::{ApiView, Replication, TrafficView};
+use crate::runtime::stats::queues::CoreQueues;
 use crate::runtime::stats::recent::Recent;
+use crate::runtime::tasks::{self, Task};
 use crate::share::ShareView;
 #[doc(hidden)]
 pub use kelda_coordinator::view::GroupView;
@@ -268,6 +271,13 @@ impl View {
                 *listener.open.entry(connection.software()).or_default() += 1;
             }
         }
+        let blocked_connections =
+            core.connections.borrow().values().filter(|it| it.has_unsent_responses()).count();
+        let queues = CoreQueues {
+            blocked_connections,
+            min_fetch_rate: core.following.min_fetch_rate(core.now()),
+        };
+        lock(&core.shared.queues.cores).insert(core.id.index(), queues);
         let sessions = core.sessions.borrow();
         Self {
             traffic: core.counters.traffic.view(),
@@ -404,7 +414,7 @@ where
         let (sender, receiver) = oneshot::channel();
         shared.mailbox(core).answer(move |core| {
             let result = run(Rc::clone(core), job);
-            tokio::task::spawn_local(async move { drop(sender.send(result.await)) });
+            tasks::spawn(Task::Request, async move { drop(sender.send(result.await)) });
         });
         receiver
     };

@@ -19,6 +19,7 @@ use super::link::{LocalLink, Work};
 use super::rules::cursor::Purpose;
 use super::source::{Address, SourceView};
 use crate::core::Core;
+use crate::runtime::tasks::{self, Task};
 
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
@@ -159,7 +160,10 @@ impl Dispatcher {
     ) {
         let start = |(address, lane): &(Address, Lane)| {
             let feed = Rc::new(Feed::new(address.clone(), *lane));
-            tokio::task::spawn_local(feed::run(Rc::clone(core), Rc::clone(link), Rc::clone(&feed)));
+            tasks::spawn(
+                Task::MirrorFeed,
+                feed::run(Rc::clone(core), Rc::clone(link), Rc::clone(&feed)),
+            );
             feed
         };
         let feed = Rc::clone(self.feeds.borrow_mut().entry(key).or_insert_with_key(start));
@@ -257,7 +261,7 @@ pub(super) async fn run(core: Rc<Core>, link: Rc<LocalLink>) {
             first_due().filter(|_| has_view).map(|(due, _)| due).into_iter().chain(look).min();
         tokio::select! {
             _ = views.changed() => {}
-            () = dispatcher.news.notified() => {}
+            () = tasks::idle(dispatcher.news.notified()) => {}
             () = sleep_until(next.unwrap_or(now)), if next.is_some() => {}
         }
     }

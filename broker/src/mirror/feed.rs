@@ -12,7 +12,7 @@ use kafka_protocol::messages::{FetchRequest, FetchResponse, ListOffsetsRequest};
 use protocol_compat::ErrorCode;
 use protocol_compat::hot::replication::Place as Key;
 use protocol_compat::ids::Offset;
-use tokio::task::{JoinHandle, spawn_local};
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
 use super::copier::{Copier, Halt};
@@ -25,6 +25,7 @@ use crate::net::peer::foreign::ForeignConnection;
 use crate::net::peer::requests::{self, EARLIEST, FOREIGN_FETCH_VERSION, ForeignFetch, LATEST};
 use crate::replication::follow::session::Session;
 use crate::runtime::budget::{Kind, LocalCharge};
+use crate::runtime::tasks::{self, Task};
 use crate::runtime::{concurrent, lock};
 
 const MAX_WAIT_MS: i32 = 500;
@@ -288,7 +289,8 @@ impl Fetcher<'_> {
         let appended = concurrent::map(parts.into_values(), take).await;
         let appended = Vec::from_iter(appended.into_iter().flatten());
         if !appended.is_empty() {
-            let task = spawn_local(await_commit(Rc::clone(self.link), appended, charge));
+            let task =
+                tasks::spawn(Task::Step, await_commit(Rc::clone(self.link), appended, charge));
             self.uncommitted.push_back((bytes, task));
         }
         bytes

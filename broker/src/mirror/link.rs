@@ -12,7 +12,7 @@ use protocol_compat::hot::replication::Place as Key;
 use protocol_compat::ids::TopicId;
 use serde_json::{Value, json};
 use tokio::sync::{Notify, watch};
-use tokio::task::{AbortHandle, spawn_local};
+use tokio::task::AbortHandle;
 use tokio::time::sleep;
 
 use super::copier::Copier;
@@ -27,6 +27,7 @@ use crate::core::Core;
 use crate::kraft::active::applied;
 use crate::partition::Partition;
 use crate::runtime::placement::CoreId;
+use crate::runtime::tasks::{self, Task};
 
 /// The most notes in one request to the controller.
 const NOTES_MAX: usize = 2_000;
@@ -79,13 +80,13 @@ impl LocalLink {
             tasks: RefCell::default(),
         });
         link.redefine(definition);
-        link.spawn(core, dispatcher::run);
-        link.spawn(core, send_notes);
+        link.spawn(core, Task::MirrorDispatcher, dispatcher::run);
+        link.spawn(core, Task::MirrorNotes, send_notes);
         if core.id == CoreId(0) {
-            link.spawn(core, refresh::run);
-            link.spawn(core, rounds::run);
-            link.spawn(core, topics::run);
-            link.spawn(core, manager::run);
+            link.spawn(core, Task::MirrorRefresh, refresh::run);
+            link.spawn(core, Task::MirrorOffsets, rounds::run);
+            link.spawn(core, Task::MirrorTopics, topics::run);
+            link.spawn(core, Task::MirrorManager, manager::run);
         }
         link
     }
@@ -93,10 +94,11 @@ impl LocalLink {
     fn spawn<F: Future<Output = ()> + 'static>(
         self: &Rc<Self>,
         core: &Rc<Core>,
-        task: fn(Rc<Core>, Rc<Self>) -> F,
+        task: Task,
+        run: fn(Rc<Core>, Rc<Self>) -> F,
     ) {
-        let task = spawn_local(task(Rc::clone(core), Rc::clone(self)));
-        self.tasks.borrow_mut().push(task.abort_handle());
+        let link = Rc::clone(self);
+        self.tasks.borrow_mut().push(core.supervise(task, move |core| run(core, Rc::clone(&link))));
     }
 
     pub(super) fn end(&self, core: &Core) {
@@ -137,12 +139,13 @@ impl LocalLink {
 
     /// Waits while the link is paused.
     pub(super) async fn resumed(&self) {
-        let _ = self.definition.subscribe().wait_for(|it| !it.settings.paused).await;
+        let _ = tasks::idle(self.definition.subscribe().wait_for(|it| !it.settings.paused)).await;
     }
 
     /// Sleeps, but not beyond a change of the definition.
     pub(super) async fn pause(&self, duration: Duration) {
-        let _ = tokio::time::timeout(duration, self.definition.subscribe().changed()).await;
+        let _ = tasks::idle(tokio::time::timeout(duration, self.definition.subscribe().changed()))
+            .await;
     }
 
     pub(super) fn selection(&self) -> Result<Rc<Selection>, String> {
@@ -238,7 +241,7 @@ impl LocalLink {
 
 async fn send_notes(core: Rc<Core>, link: Rc<LocalLink>) {
     loop {
-        link.has_notes.notified().await;
+        tasks::idle(link.has_notes.notified()).await;
         for notes in link.notes.take().chunks(NOTES_MAX) {
             while link.submit(&core, &json!({"op": "notes", "notes": notes})).await.is_err() {
                 sleep(NOTE_RETRY).await;

@@ -20,6 +20,7 @@ use super::source::refresh;
 use super::topics::source_partitions;
 use crate::core::Core;
 use crate::runtime::lock;
+use crate::runtime::tasks;
 
 const INTERVAL: Duration = Duration::from_millis(500);
 /// How often the source is checked for writes after the cut, and the time that a partition adds.
@@ -123,7 +124,7 @@ async fn find_obstacle(
     if Protection::PromotionWait.is_disabled() {
         return Ok(());
     }
-    sleep(Duration::from_millis(promotion.quiet_ms.min(1 << 40))).await;
+    tasks::pause(Duration::from_millis(promotion.quiet_ms.min(1 << 40))).await;
     let cluster = report::collect(core, link).await;
     let reports = cluster.partitions();
     *remaining = marks::remaining(&first, &reports);

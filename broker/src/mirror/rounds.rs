@@ -20,6 +20,7 @@ use super::{groups, report, rewind, topics};
 use crate::coordination::host;
 use crate::core::Core;
 use crate::kraft::auto_create::create_own;
+use crate::runtime::tasks;
 use crate::runtime::{concurrent, lock};
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -78,7 +79,7 @@ pub(super) async fn run(core: Rc<Core>, link: Rc<LocalLink>) {
         }
         link.source
             .report(TASK, outcome.map_err(|it| format!("group offsets are not current: {it}")));
-        sleep(INTERVAL_MIN + std::mem::take(&mut rounds.cost)).await;
+        tasks::pause(INTERVAL_MIN + std::mem::take(&mut rounds.cost)).await;
         tokio::select! {
             () = link.source.group_wanted.notified() => {}
             () = link.pause(INTERVAL - INTERVAL_MIN) => {}

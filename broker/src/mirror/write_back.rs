@@ -19,7 +19,7 @@ use protocol_compat::hot::replication::Place as Key;
 use protocol_compat::ids::{LeaderEpoch, Offset, Uuid};
 use serde_json::json;
 use storage::format::marker;
-use tokio::task::{AbortHandle, spawn_local};
+use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep};
 
 use super::copier::{Halt, compare, read_local};
@@ -32,6 +32,7 @@ use crate::core::Core;
 use crate::net::peer::requests::{self, FOREIGN_FETCH_VERSION, ForeignFetch};
 use crate::partition::{Partition, mirrored};
 use crate::runtime::backoff::Backoff;
+use crate::runtime::tasks::{self, Task};
 
 const READ_BYTES: usize = 1 << 20;
 /// The offsets below the source's end that are compared when a return continues.
@@ -89,7 +90,7 @@ impl WriteBack {
                 producers: note.producers,
                 coordinators: Vec::new(),
             };
-            spawn_local(writer.run()).abort_handle()
+            tasks::spawn(Task::MirrorWriteBack, writer.run()).abort_handle()
         });
         Self { leader_epoch: replica.leader_epoch(), progress, task }
     }

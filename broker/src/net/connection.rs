@@ -34,6 +34,7 @@ use crate::runtime::budget::Owner;
 use crate::runtime::clock::monotonic;
 use crate::runtime::host::{self, OwnedWriteHalf, TcpStream};
 use crate::runtime::out_queue::OutQueue;
+use crate::runtime::tasks::{self, Task};
 
 /// Bytes that may wait to be sent before the next request is looked at.
 const OUT_BYTES_MAX: usize = 4 << 20;
@@ -250,7 +251,7 @@ impl Connection {
         core.connections.borrow_mut().insert(number, Rc::clone(&connection));
         core.counters.opened(&connection.peer.listener, core.now());
         let served = Served { core: Rc::clone(core), connection: Rc::clone(&connection) };
-        let task = tokio::task::spawn_local(async move {
+        let task = tasks::spawn(Task::Request, async move {
             let Served { core, connection } = &served;
             let reason = connection.serve(core, reader, authenticator).await;
             match &reason {
@@ -271,7 +272,7 @@ impl Connection {
         connection.task.replace(Some(task.abort_handle()));
         if let Some(eviction) = eviction {
             let connection = Rc::downgrade(&connection);
-            tokio::task::spawn_local(async move {
+            tasks::spawn(Task::Request, async move {
                 if eviction.await.is_ok()
                     && let Some(connection) = connection.upgrade()
                 {
@@ -362,6 +363,9 @@ impl Connection {
                 }
                 self.memory.end_request();
                 self.is_polling.set(false);
+                if self.has_more.get() {
+                    tasks::cooperate().await;
+                }
                 if self.is_closed() {
                     return CloseReason::Closed;
                 }

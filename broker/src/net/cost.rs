@@ -13,6 +13,11 @@ use super::memory::{CHEAP_BYTES, FREE_BYTES};
 
 /// An array element of a request: its decoded form, the handler's state and its response.
 const ELEMENT_BYTES: usize = 512;
+/// The largest value of one of Kelda's tagged fields of DescribeCluster. It fits a query of lag with
+/// the longest names, and bounds what a caller without any ACL can make the broker parse.
+pub(crate) const JSON_FIELD_BYTES_MAX: usize = 256 << 10;
+/// The memory of parsed JSON for each of its bytes, if it consists of the smallest arrays.
+const JSON_EXPANSION: usize = 40;
 /// A shorter body is not worth counting.
 const COUNTED_BYTES_MIN: usize = 256;
 /// The structure of a response is about this many times as large as its encoding.
@@ -67,7 +72,14 @@ impl Costs {
         } else {
             0
         };
-        let mut cost = Cost { element_bytes, decoded_bytes: element_bytes, ..Cost::default() };
+        // Kelda's tagged fields of this request hold JSON.
+        let parsed_bytes = if spec.api == Api::DescribeCluster {
+            body.len().min(JSON_FIELD_BYTES_MAX) * JSON_EXPANSION
+        } else {
+            0
+        };
+        let mut cost =
+            Cost { element_bytes, decoded_bytes: element_bytes + parsed_bytes, ..Cost::default() };
         let response_bytes = match spec.api {
             Api::Fetch if version < 4 => {
                 return Cost { response_bytes: DOWN_CONVERTED_BYTES, may_wait: true, ..cost };

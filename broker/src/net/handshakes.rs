@@ -9,6 +9,7 @@ use std::io;
 use tokio::sync::oneshot;
 
 use crate::runtime::host::{EventLoop, Spawner, Thread};
+use crate::runtime::tasks::{self, Task};
 
 thread_local! {
     /// Starts with the first handshake, and ends with the thread that it serves.
@@ -30,7 +31,7 @@ pub(super) async fn run<R: Send + 'static>(
             Some(worker) => worker,
             None => worker.insert(start()?),
         };
-        spawner.spawn(async move {
+        tasks::spawn_on(spawner, Task::Request, async move {
             if !sender.is_closed() {
                 let _ = sender.send(step());
             }

@@ -19,7 +19,8 @@ use super::context::PRODUCE;
 use super::dial::{self, Destination};
 use super::outbound::{LOGIN_TIMEOUT, Outbound};
 use super::versions::{self, Versions};
-use crate::runtime::host::{self, Spawner};
+use crate::runtime::host::Spawner;
+use crate::runtime::tasks;
 use crate::security::dialer::Dialer;
 
 /// Requests that wait for one node.
@@ -157,7 +158,7 @@ impl Link {
     /// As [`Link::start`], with the security protocol and credentials of `dialer`.
     pub(crate) fn start_with(dialer: Arc<Dialer>, locate: Locate, patience: Duration) -> Self {
         let (link, task) = Self::with_task(dialer, locate, patience);
-        host::spawn(task.run());
+        tasks::spawn_send(tasks::Task::NodeLink, task.run());
         link
     }
 
@@ -169,7 +170,7 @@ impl Link {
         patience: Duration,
     ) -> Self {
         let (link, task) = Self::with_task(dialer, locate, patience);
-        spawner.spawn(task.run());
+        tasks::spawn_on(spawner, tasks::Task::NodeLink, task.run());
         link
     }
 
@@ -290,7 +291,7 @@ impl Task {
     async fn next_job(&mut self) -> Option<Job> {
         match self.next.take() {
             Some(job) => Some(job),
-            None => self.waiting.recv().await,
+            None => tasks::idle(self.waiting.recv()).await,
         }
     }
 
@@ -385,7 +386,7 @@ impl Task {
             let deadline = since + self.patience + transit;
             let check = since.max(checked) + SILENCE_CHECK;
             tokio::select! {
-                job = self.waiting.recv() => match job {
+                job = tasks::idle(self.waiting.recv()) => match job {
                     Some(job) => {
                         let current = || is_identified.then(&self.locate).flatten();
                         if !is_waited_for && stream.is_outdated(current().as_ref()) {

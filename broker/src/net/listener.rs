@@ -19,6 +19,8 @@ use super::transport::{self, unmapped};
 use crate::core::Core;
 use crate::runtime::clock::monotonic;
 use crate::runtime::host::{self, BoundListener, TcpListener, TcpStream};
+use crate::runtime::lock;
+use crate::runtime::tasks::{self, Task};
 
 #[doc(hidden)]
 pub use crate::runtime::bind::{SocketOptions, bind};
@@ -53,7 +55,7 @@ pub(crate) fn open(core: &Rc<Core>, listener: Listener, socket: BoundListener) {
         let room = room_for_connections(core.shared.placement);
         core.shared.connections.protect(has_others.then_some(&name), room);
     }
-    let task = tokio::task::spawn_local(accept(Rc::clone(core), socket, name));
+    let task = tasks::spawn(Task::Step, accept(Rc::clone(core), socket, name));
     core.accepting.borrow_mut().retain(|task| !task.is_finished());
     core.accepting.borrow_mut().push(task.abort_handle());
     core.listeners.open.borrow_mut().insert(listener.name.clone(), (listener, task));
@@ -117,17 +119,21 @@ pub async fn accept(core: Rc<Core>, listener: BoundListener, name: Arc<str>) {
         Ok(listener) => listener,
         Err(error) => {
             tracing::error!(%error, listener = %name, "failed to poll listener socket");
-            return;
+            tasks::propagate();
         }
     };
+    tasks::supervise(Task::ClientListener, || accept_all(&core, &listener, &name)).await;
+}
+
+async fn accept_all(core: &Rc<Core>, listener: &TcpListener, name: &Arc<str>) {
     let mut number = 0;
     let mut is_failing = false;
     loop {
-        match listener.accept().await {
+        match tasks::idle(listener.accept()).await {
             Ok((stream, address)) => {
                 is_failing = false;
                 let address = unmapped(address);
-                let Some(mut admitted) = admit(&core, address, &name).await else {
+                let Some(mut admitted) = admit(core, address, name).await else {
                     core.shared.metrics.refused.inc();
                     if let Some(held_back) = core.closed_lines.line(monotonic()) {
                         tracing::info!(peer = %address, held_back, "connection rejected: max.connections.per.ip reached, or too many connections wait at a limit");
@@ -136,7 +142,7 @@ pub async fn accept(core: Rc<Core>, listener: BoundListener, name: Arc<str>) {
                 };
                 if let Some(held) = core.shared.quotas.connection(address.ip(), monotonic()) {
                     core.shared.metrics.throttled_connections.inc();
-                    let kept = if expects_brokers(&core, &name) {
+                    let kept = if expects_brokers(core, name) {
                         admitted.throttled()
                     } else {
                         Err(admitted)
@@ -145,7 +151,7 @@ pub async fn accept(core: Rc<Core>, listener: BoundListener, name: Arc<str>) {
                         Ok(kept) => admitted = kept,
                         Err(admitted) => {
                             // Closed at once, it would only come again the sooner.
-                            tokio::task::spawn_local(async move {
+                            tasks::spawn(Task::Step, async move {
                                 tokio::time::sleep(held).await;
                                 drop((stream, admitted));
                             });
@@ -153,8 +159,8 @@ pub async fn accept(core: Rc<Core>, listener: BoundListener, name: Arc<str>) {
                         }
                     }
                 }
-                core.shared.metrics.accepted.with_label_values(&[&*name]).inc();
-                if let Err(error) = hand_over(&core, stream, address, admitted, number) {
+                core.shared.metrics.accepted.with_label_values(&[&**name]).inc();
+                if let Err(error) = hand_over(core, stream, address, admitted, number) {
                     tracing::debug!(peer = %address, %error, "connection lost during accept");
                 }
                 number += 1;
@@ -193,13 +199,16 @@ async fn admit(core: &Rc<Core>, address: SocketAddr, listener: &Arc<str>) -> Opt
             // A wait here would make brokers time out behind the clients in the kernel's queue.
             return Admitted::provisional(limits, listener, address.ip());
         }
-        let check_at = monotonic() + PEER_CHECK;
+        let began = monotonic();
+        let check_at = began + PEER_CHECK;
         let retry_at = match admission {
             Admission::TooManyOfAddress => return None,
             Admission::At(at) => at.min(check_at),
             Admission::Admitted | Admission::Full => check_at,
         };
         let _ = tokio::time::timeout_at(retry_at.into(), changed).await;
+        let (mut waits, now) = (lock(&core.shared.queues.acceptor_waits), monotonic());
+        waits.entry(Arc::clone(listener)).or_default().record(now, (now - began).as_secs_f64());
     }
 }
 

@@ -179,6 +179,23 @@ impl PendingProduce {
         }
     }
 
+    /// Whether an unanswered partition has other replicas. The timeout limits no other wait.
+    pub(crate) fn may_await_followers(&self, core: &Core) -> bool {
+        let (response, image) = (self.response.borrow(), core.image());
+
+        response.topics.iter().any(|span| {
+            let topic = core.partitions.topic(&span.topic);
+            let mut waiting = response.partitions[span.partitions.clone()]
+                .iter()
+                .filter(|it| it.error_code == ErrorCode::RequestTimedOut);
+            waiting.any(|it| {
+                let partition =
+                    topic.as_ref().and_then(|topic| image.topics().partition(topic.id, it.index));
+                partition.is_none_or(|it| it.replicas[..] != [core.shared.node_id()])
+            })
+        })
+    }
+
     /// Answers with what is known; the rest keeps REQUEST_TIMED_OUT, with which it began.
     pub fn time_out(self: &Rc<Self>, core: &Rc<Core>) {
         if !self.is_answered.get() {

@@ -16,6 +16,7 @@ use crate::net::pending_produce::ProduceError;
 use crate::replica::Acks;
 use crate::replica::isr::Isr;
 use crate::runtime::stats::counters::Flow;
+use crate::runtime::tasks::{self, Task};
 
 /// Whoever waits for records before theirs is told to ask elsewhere.
 pub fn refuse_queue(core: &Rc<Core>, partition: &Partition, code: ErrorCode) {
@@ -43,6 +44,7 @@ pub fn append(
     acks: Acks,
     target: AppendTarget,
 ) {
+    let _critical = tasks::Critical;
     match incoming {
         Incoming::Batch(batch)
             if batch.unfinished.is_none() && partition.queue.borrow().is_empty() =>
@@ -150,7 +152,7 @@ fn run_queue(core: &Rc<Core>, partition: &Rc<Partition>) {
             let (incoming, turn) = (first.incoming.clone(), queue.begin());
             drop(queue);
             let (core, partition) = (Rc::clone(core), Rc::downgrade(partition));
-            tokio::task::spawn_local(async move {
+            tasks::spawn(Task::Step, async move {
                 finish_first(&core, partition, incoming, turn).await
             });
             return;

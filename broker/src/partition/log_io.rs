@@ -13,6 +13,7 @@ use crate::core::Core;
 use crate::core::events::PartitionEvent;
 use crate::runtime::background::Background;
 use crate::runtime::host;
+use crate::runtime::tasks::{self, Task};
 
 /// A ticket holds the kind of its operation in this many bits, and above them the partition's slot.
 const KIND_BITS: u32 = 16;
@@ -103,7 +104,7 @@ pub(super) fn start_io(core: &Rc<Core>, partition: &Rc<Partition>, is_alone: boo
 }
 
 fn submit_after(core: Rc<Core>, delay: Duration, ticket: Ticket, op: Op) {
-    tokio::task::spawn_local(async move {
+    tasks::spawn(Task::Step, async move {
         tokio::time::sleep(delay).await;
         core.submit(ticket, op);
         core.turn.wake();
@@ -167,9 +168,17 @@ fn start_job(core: &Core, partition: &Partition, job: LogJob) {
     let run = move || {
         let activity = if is_slow { &disk.bulk } else { &disk.jobs };
         activity.start();
-        let done = job.run();
-        activity.complete();
-        report(done);
+        let (task, on_panic) =
+            (if is_slow { Task::Compaction } else { Task::LogJob }, job.on_panic());
+        let finish = |result| {
+            activity.complete();
+            match (result, on_panic) {
+                (Ok(done), _) => report(done),
+                (Err(_), Some(fail)) => report(fail(super::offline::panicked())),
+                (Err(_), None) => tasks::propagate(),
+            }
+        };
+        tasks::run_job(task, || job.run(), finish);
     };
     if is_slow {
         core.shared.pool.spawn_slow(run);
@@ -226,7 +235,7 @@ impl Partitions {
                 return partition.stepped.notify_waiters();
             }
             let core = Rc::clone(core);
-            tokio::task::spawn_local(async move {
+            tasks::spawn(Task::Step, async move {
                 tokio::time::sleep(RETRY_BACKOFF).await;
                 start_job(&core, &partition, job);
             });
@@ -261,7 +270,9 @@ impl Partitions {
                 self.mark_dirty(core, partition);
             }
             Err(error) if partition.replica.borrow().is_offline() => {
-                core.shared.directory_failed(partition.directory, &error)
+                if !super::offline::is_panic(&error) {
+                    core.shared.directory_failed(partition.directory, &error);
+                }
             }
             Err(error) => fail(core, partition, &error),
         }

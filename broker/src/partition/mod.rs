@@ -19,6 +19,7 @@ pub mod moves;
 pub(crate) mod offline;
 pub(crate) mod origin;
 pub(crate) mod outcome;
+mod own_syncs;
 pub mod place;
 pub(crate) mod prefetch;
 pub(crate) mod read_error;
@@ -72,6 +73,7 @@ use crate::replica::{Acks, Released, Replica};
 use crate::runtime::budget::Kind;
 use crate::runtime::clock::monotonic;
 use crate::runtime::stats::counters::TrafficView;
+use crate::runtime::tasks::{self, Task};
 
 pub use self::topic::{Place, Topic};
 
@@ -636,7 +638,7 @@ pub(crate) fn fail(core: &Rc<Core>, partition: &Rc<Partition>, error: &Directory
     if core.shared.directories.failure(partition.directory).is_none() {
         // The log's descriptors may be what the process lacks.
         let core = Rc::clone(core);
-        tokio::task::spawn_local(async move { core.partitions.drain_failed(key).await });
+        tasks::spawn(Task::Step, async move { core.partitions.drain_failed(key).await });
     }
     deliver(core, released);
     refuse_queue(core, partition, ErrorCode::KafkaStorageError);

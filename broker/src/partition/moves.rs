@@ -28,6 +28,7 @@ use crate::log_dirs;
 use crate::quota::bucket::Bucket;
 use crate::runtime::background::Background;
 use crate::runtime::clock::monotonic;
+use crate::runtime::tasks::{self, Task};
 
 /// Unused rate that a copy may catch up with.
 const WINDOW: Duration = Duration::from_secs(1);
@@ -123,13 +124,13 @@ pub fn start(
         });
         *moving = Some(Rc::clone(&wanted));
         let (core, partition) = (Rc::clone(core), Rc::downgrade(&partition));
-        tokio::task::spawn_local(async move { run(&core, &partition, &wanted).await });
+        tasks::spawn(Task::ReplicaMove, async move { run(&core, &partition, &wanted).await });
     }
     Ok(())
 }
 
 async fn run(core: &Rc<Core>, partition: &Weak<Partition>, moving: &Rc<Move>) {
-    let Ok(_turn) = core.moves.0.acquire().await else { return };
+    let Ok(_turn) = tasks::idle(core.moves.0.acquire()).await else { return };
     let Some(name) = partition.upgrade().map(|partition| partition.name()) else { return };
     let began = monotonic();
     moving.is_started.set(true);

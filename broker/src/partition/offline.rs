@@ -22,11 +22,25 @@ use crate::core::Core;
 use crate::health::replicas::{Cause, Offline};
 use crate::kraft::assignments;
 use crate::replica::eligibility;
+use crate::runtime::tasks::{self, Task};
+
+/// The error of a log whose job panicked.
+pub(crate) fn panicked() -> DirectoryFailed {
+    DirectoryFailed {
+        attempt: "a job of the log".to_owned(),
+        cause: Arc::new(std::io::Error::other(tasks::Failed)),
+    }
+}
+
+pub(super) fn is_panic(error: &DirectoryFailed) -> bool {
+    error.cause.get_ref().is_some_and(|cause| cause.is::<tasks::Failed>())
+}
 
 fn cause_of(error: &DirectoryFailed) -> Cause {
     match error.damage() {
         Some(damage) => Cause::Damaged(damage.expected_end),
         None if error.is_shortage() => Cause::Shortage,
+        None if is_panic(error) => Cause::Panic,
         None => Cause::Unavailable,
     }
 }
@@ -44,7 +58,7 @@ pub(crate) fn failed(core: &Rc<Core>, partition: &Partition, error: &DirectoryFa
         damage.expected_end = Some(partition.replica.borrow().log().written());
         cause = Cause::Damaged(damage.expected_end);
         let (core, key) = (Rc::clone(core), (topic.id, index));
-        tokio::task::spawn_local(async move {
+        tasks::spawn(Task::Step, async move {
             // The directory must not pass to another topic of this name meanwhile.
             let _still = core.updates.hold().await;
             let Some(offline) = core.shared.replicas.offline(key) else { return };
@@ -73,7 +87,7 @@ pub(super) fn open_failed(
 /// Fails the whole log directory, unless the error concerns one replica.
 fn escalate(core: &Core, directory: DirectoryId, error: &DirectoryFailed) {
     let is_contained = match cause_of(error) {
-        Cause::Shortage => true,
+        Cause::Shortage | Cause::Panic => true,
         // Without assignments the controller cannot take a single replica offline.
         Cause::Damaged(_) => assignments::are_supported(&core.image()),
         Cause::Unavailable | Cause::Restoring => false,
@@ -102,7 +116,7 @@ pub(super) fn set(
     } else if !is_repeated && !is_logged {
         let advice = match cause {
             Cause::Shortage => ": raise the limit on open files (ulimit -n)",
-            Cause::Damaged(_) | Cause::Unavailable | Cause::Restoring => "",
+            Cause::Damaged(_) | Cause::Unavailable | Cause::Restoring | Cause::Panic => "",
         };
         tracing::error!(partition = %name, error = %reason, "replica went offline{advice}");
     }
@@ -112,7 +126,7 @@ pub(super) fn set(
     let assignment = match cause {
         Cause::Damaged(_) => Some(DIRECTORY_LOST),
         Cause::Restoring => None,
-        Cause::Shortage => {
+        Cause::Shortage | Cause::Panic => {
             let min_isr = topic.config().min_insync_replicas;
             (is_repeated && eligibility::is_dispensable(me, image, min_isr))
                 .then_some(DIRECTORY_WITHDRAWN)

@@ -22,6 +22,7 @@ use crate::replica::controlled::leads;
 use crate::replica::isr::Assignment;
 use crate::replica::{Replica, eligibility};
 use crate::runtime::placement::CoreId;
+use crate::runtime::tasks::{self, Task};
 
 /// A log with its log directory, or why it did not open.
 pub(super) type Opened = Result<(DirectoryId, Log), OpenError>;
@@ -49,7 +50,11 @@ pub fn place(
     if !image.replicas.contains(&core.shared.node_id()) {
         if place.here().is_some() || matches!(place, Place::Offline) {
             let (core, topic) = (Rc::clone(core), Rc::clone(topic));
-            opening.spawn_local(async move { give_up(&core, &topic, index).await });
+            tasks::spawn_in(
+                opening,
+                Task::Step,
+                async move { give_up(&core, &topic, index).await },
+            );
         } else {
             topic.set_place(index, Place::NotLeader);
         }
@@ -78,7 +83,9 @@ pub fn place(
         Place::Absent | Place::NotLeader | Place::Remote(_) | Place::Offline => {
             topic.set_place(index, Place::Opening);
             let (core, topic, image) = (Rc::clone(core), Rc::clone(topic), Arc::clone(image));
-            opening.spawn_local(async move { open(&core, &topic, index, &image).await });
+            tasks::spawn_in(opening, Task::Step, async move {
+                open(&core, &topic, index, &image).await
+            });
         }
     }
 }
@@ -203,7 +210,7 @@ fn assume(core: &Rc<Core>, partition: &Rc<Partition>, image: &PartitionImage) {
         .then(|| eligibility::report(image, replica.log(), partition.is_confirmed.get()));
     core.shared.replicas.report((topic.id, index), report);
     if (leads || needs_report) && !replica.may_lead() {
-        tokio::task::spawn_local(lead_later(Rc::clone(core), Rc::clone(partition)));
+        tasks::spawn(Task::Step, lead_later(Rc::clone(core), Rc::clone(partition)));
     } else if leads {
         let assignment = Assignment {
             replicas: image.replicas.clone(),
@@ -246,7 +253,7 @@ pub(crate) fn truncate_as_leader(
     partition::deliver(core, released);
     core.partition_event(partition, PartitionEvent::BecameFollower);
     core.partitions.mark_dirty(core, partition);
-    tokio::task::spawn_local(lead_later(Rc::clone(core), Rc::clone(partition)));
+    tasks::spawn(Task::Step, lead_later(Rc::clone(core), Rc::clone(partition)));
 }
 
 /// Waits until a log is whole, and looks again who leads.
@@ -317,8 +324,16 @@ async fn open_at(
     let request = open_request(core, topic, index, assigned);
     let (directories, is_tiered) =
         (Arc::clone(&core.shared.directories), topic.tiered.get().is_enabled);
-    match core.shared.pool.call(move || directories.open_log(&request, is_tiered)).await {
-        Ok(result) => opened(core, topic, index, image, result),
+    let open = move || tasks::contain(|| directories.open_log(&request, is_tiered));
+    match core.shared.pool.call(open).await {
+        Ok(Err(_)) => offline::set(
+            core,
+            topic,
+            index,
+            (assigned, Cause::Panic),
+            offline::panicked().to_string(),
+        ),
+        Ok(Ok(result)) => opened(core, topic, index, image, result),
         Err(stopped) => {
             topic.set_place(index, Place::NotLeader);
             tracing::debug!(topic = %topic.name, partition = %index, %stopped, "partition not opened");
@@ -398,5 +413,8 @@ pub fn open_later(
     index: PartitionIndex,
     directory: Option<DirectoryId>,
 ) {
-    tokio::task::spawn_local(reopen::run(Rc::clone(core), Rc::clone(topic), index, directory));
+    tasks::spawn(
+        Task::ReplicaReopen,
+        reopen::run(Rc::clone(core), Rc::clone(topic), index, directory),
+    );
 }

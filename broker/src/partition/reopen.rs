@@ -24,6 +24,7 @@ use crate::core::Core;
 use crate::health::replicas::Cause;
 use crate::log_dirs::{OpenError, OpenLog};
 use crate::runtime::lock;
+use crate::runtime::tasks;
 
 /// The time between two attempts.
 const BACKOFF: Duration = Duration::from_secs(1);
@@ -45,7 +46,7 @@ pub(super) type OpenedLog = Arc<std::sync::Mutex<Option<(OpenLog, DirectoryId, L
 
 impl Attempt {
     /// Runs a job on the replica's files, on a thread of its own if it may take long. Returns
-    /// `None` if the attempt was cancelled, which the job can see in its argument.
+    /// `None` if the job panicked or the attempt was cancelled, which the job can see in its argument.
     pub(super) async fn run<R: Send + 'static>(
         &self,
         core: &Core,
@@ -54,9 +55,9 @@ impl Attempt {
     ) -> Option<R> {
         let _running = self.job.lock().await;
         let stop = Some(Arc::clone(&self.is_cancelled)).filter(|_| !self.is_cancelled())?;
-        let (pool, job) = (&core.shared.pool, move || job(&stop));
+        let (pool, job) = (&core.shared.pool, move || tasks::contain(|| job(&stop)));
         let result = if is_slow { pool.call_slow(job).await } else { pool.call(job).await };
-        result.ok().filter(|_| !self.is_cancelled())
+        result.ok()?.ok().filter(|_| !self.is_cancelled())
     }
 
     pub(super) fn is_cancelled(&self) -> bool {
@@ -151,7 +152,7 @@ async fn open(
     let is_damaged = offline.is_some_and(|it| matches!(it.cause, Cause::Damaged(_)));
     let mut _turn = None;
     if let Some(directory) = directory.filter(|_| is_damaged) {
-        _turn = Some(core.shared.replicas.repair_turns.acquire().await.ok()?);
+        _turn = Some(tasks::idle(core.shared.replicas.repair_turns.acquire()).await.ok()?);
         Repair { core, topic, index, directory, attempt }.run(history).await?;
     }
     let request = place::open_request(core, topic, index, directory);

@@ -26,6 +26,7 @@ use super::{Topic, offline};
 use crate::core::Core;
 use crate::log_dirs::confirm::{self, Budget, Confirmation, Fetched};
 use crate::log_dirs::space::Promise;
+use crate::runtime::tasks::{self, Task};
 
 /// Attempts in which the leader did not serve a patch, before the log is truncated instead.
 const FAILED_PATCHES_MAX: u32 = 5;
@@ -130,7 +131,7 @@ impl Repair<'_> {
         history.confirmation = Confirmation::default();
         let path = self.job(move |dir, _| dir.truncate_damaged(log, sets_aside)).await?;
         if let Some(promise) = promise {
-            tokio::task::spawn_local(keep_until_in_sync(Rc::clone(self.core), key, promise));
+            tasks::spawn(Task::Step, keep_until_in_sync(Rc::clone(self.core), key, promise));
         }
         let set_aside = path.as_ref().map(|path| tracing::field::display(path.display()));
         let deleted_bytes = (!sets_aside).then_some(bytes);

@@ -12,6 +12,7 @@ use super::read_error::report;
 use crate::core::Core;
 use crate::runtime::background::Background;
 use crate::runtime::clock::monotonic;
+use crate::runtime::tasks;
 
 /// The time from the start of the broker to the first pass.
 const FIRST_PASS_DELAY: Duration = Duration::from_secs(4);
@@ -67,7 +68,7 @@ pub(crate) async fn run(core: Rc<Core>) {
     let fixed = setting("kelda.scrub.bytes.per.second");
     let interval = Duration::from_millis(setting("kelda.scrub.interval.ms").unwrap_or(0));
     if fixed == Some(0) {
-        return;
+        return tasks::retire();
     }
     sleep(FIRST_PASS_DELAY.min(interval)).await;
     while !core.shared.is_stopping() {
@@ -79,7 +80,7 @@ pub(crate) async fn run(core: Rc<Core>) {
         let metrics = &core.shared.metrics.scrub;
         metrics.passes.inc();
         metrics.last_pass.set(core.wall_clock().0 / 1000);
-        sleep(interval).await;
+        tasks::pause(interval).await;
     }
 }
 
@@ -104,7 +105,7 @@ async fn scrub_core(core: Rc<Core>, mut pace: Pace) -> Pace {
             let (is_busy, began) = (core.shared.progress.is_busy(directory), monotonic());
             let Some(bytes) = step(&core, &partition, &mut cursor).await else { break };
             pace.observe(is_busy);
-            sleep(pace.pause(bytes, monotonic() - began)).await;
+            tasks::pause(pace.pause(bytes, monotonic() - began)).await;
         }
         if count % REPLICAS_A_STEP == 0 {
             tokio::task::yield_now().await;
@@ -144,7 +145,9 @@ async fn step(
     };
     let job = online()?.replica.borrow().log().scrub(cursor, STEP_BYTES)?;
     let metrics = &core.shared.metrics.scrub;
-    match core.shared.pool.call_in(Background::Scan, move || job.run()).await.ok()? {
+    let run =
+        move || tasks::contain(|| job.run()).unwrap_or_else(|_| Err(super::offline::panicked()));
+    match core.shared.pool.call_in(Background::Scan, run).await.ok()? {
         Ok(step) => {
             metrics.bytes.inc_by(step.bytes);
             metrics.rebuilt.inc_by(step.rebuilt_files.into());

@@ -7,6 +7,7 @@ use storage::log::Log;
 
 use super::Partition;
 use crate::core::Core;
+use crate::runtime::tasks::{self, Task};
 
 /// The work is due again a second later.
 const PERIOD: Duration = Duration::from_millis(900);
@@ -18,7 +19,7 @@ pub(crate) fn start_in_steps(core: &Rc<Core>, due: Vec<Weak<Partition>>, prepare
         return;
     }
     let core = Rc::clone(core);
-    tokio::task::spawn_local(async move {
+    tasks::spawn(Task::Step, async move {
         let steps = due.chunks(due.len().div_ceil(STEPS_MAX));
         let pause = PERIOD / u32::try_from(steps.len()).unwrap_or(u32::MAX);
         for (number, step) in steps.enumerate() {

@@ -20,6 +20,7 @@ use super::stats::{Count, count};
 use super::{RemoteStorage, backup, lock, may_write, metadata};
 use crate::core::Core;
 use crate::runtime::clock::monotonic;
+use crate::runtime::tasks;
 
 /// The segments that are deleted together.
 pub(super) const SEGMENTS_MAX: usize = 256;
@@ -168,11 +169,11 @@ fn deleted_topics(image: &MetadataImage) -> BTreeSet<TopicId> {
 /// Runs on the first core until the broker stops. No pass is the last one, because a leader that
 /// learns of a deletion late can append records at any time.
 pub(crate) async fn clean_up_deleted_topics(core: Rc<Core>) {
-    let Some(storage) = core.shared.remote_storage.clone() else { return };
+    let Some(storage) = core.shared.remote_storage.clone() else { return tasks::retire() };
     let mut failures = 0_u32;
     while !core.shared.is_stopping() {
         let interval = storage.config().task_interval.min(CHECK_INTERVAL_MAX);
-        tokio::time::sleep((interval * (1 << failures.min(10))).min(BACKOFF_MAX)).await;
+        tasks::pause((interval * (1 << failures.min(10))).min(BACKOFF_MAX)).await;
         let before = failures;
         storage.lingering.prune(linger_time(&storage));
         let image = core.image();

@@ -9,6 +9,7 @@ use tokio::time::sleep;
 use super::lock;
 use crate::quota::bucket::Bucket;
 use crate::runtime::clock::monotonic;
+use crate::runtime::tasks;
 
 /// The unused time that a quota may catch up with, and how often a waiter checks for a new quota.
 const WINDOW: Duration = Duration::from_secs(1);
@@ -103,7 +104,7 @@ impl Slots {
     /// Waits for a slot, in the order of the calls.
     pub(super) async fn take(&self) -> Option<SemaphorePermit<'_>> {
         loop {
-            let permit = self.free.acquire().await.ok()?;
+            let permit = tasks::idle(self.free.acquire()).await.ok()?;
             let mut counts = lock(&self.counts);
             if counts.0 <= counts.1 {
                 return Some(permit);

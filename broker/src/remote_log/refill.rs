@@ -18,6 +18,7 @@ use super::{RemoteStorage, metadata};
 use crate::core::Core;
 use crate::partition::Topic;
 use crate::runtime::clock::monotonic;
+use crate::runtime::tasks;
 
 const CONCURRENT: usize = 4;
 /// The replicas of a replaced disk share one reading of the positions for this long.
@@ -59,7 +60,7 @@ impl RemoteStorage {
 
     /// Limits the replicas that download at the same time.
     pub(crate) async fn refill_turn(&self) -> Option<SemaphorePermit<'_>> {
-        self.refills.turns.acquire().await.ok()
+        tasks::idle(self.refills.turns.acquire()).await.ok()
     }
 
     pub(crate) fn refill_downloads(&self) -> &Downloads {

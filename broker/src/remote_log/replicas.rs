@@ -24,6 +24,7 @@ use crate::runtime::backoff::Backoff;
 use crate::runtime::clock::monotonic;
 use crate::runtime::host;
 use crate::runtime::log_limiter::Quiet;
+use crate::runtime::tasks::{self, Task};
 
 /// An idle partition is visited within this time.
 const IDLE_VISIT_MS: i64 = 60_000;
@@ -161,7 +162,7 @@ pub(crate) fn visit(core: &Rc<Core>, partition: &Rc<Partition>) {
     if is_due && !tiered.is_checking.get() {
         let Some(handle) = Handle::of(core, partition) else { return };
         tiered.is_checking.set(true);
-        tokio::task::spawn_local(check(handle, Rc::clone(&tiered)));
+        tasks::spawn(Task::RemoteExpiry, check(handle, Rc::clone(&tiered)));
     }
     let has_upload = || {
         let replica = partition.replica.borrow();
@@ -171,7 +172,7 @@ pub(crate) fn visit(core: &Rc<Core>, partition: &Rc<Partition>) {
     if term.leads && !tiered.is_uploading.get() && has_upload() && may_write(core) {
         let Some(handle) = Handle::of(core, partition) else { return };
         tiered.is_uploading.set(true);
-        tokio::task::spawn_local(async move {
+        tasks::spawn(Task::Upload, async move {
             upload::run(&handle, &tiered).await;
             tiered.is_uploading.set(false);
         });

@@ -19,6 +19,7 @@ use crate::core::Core;
 use crate::partition::{self, Partition, Place};
 use crate::replica::controlled::{is_active, outcome, proposal, record_fetch};
 use crate::replica::isr::{Assignment, Outcome};
+use crate::runtime::tasks;
 
 /// Partitions of a core that the controller is to hear of.
 #[derive(Debug, Default)]
@@ -118,10 +119,11 @@ pub async fn run(core: Rc<Core>) {
     loop {
         let changed = std::mem::take(&mut *core.in_sync.changed.borrow_mut());
         if changed.is_empty() {
-            core.in_sync.news.notified().await;
+            tasks::idle(core.in_sync.news.notified()).await;
             continue;
         }
         propose(&core, changed).await;
+        tasks::cooperate().await;
     }
 }
 

@@ -28,6 +28,7 @@ use crate::partition::outcome::AppendTarget;
 use crate::partition::{Partition, Topic};
 use crate::replica::Acks;
 use crate::runtime::clock::monotonic;
+use crate::runtime::tasks::{self, Task};
 
 /// The flexible versions that name topics. The link negotiates down from the producer's version.
 const VERSIONS: std::ops::RangeInclusive<i16> = 9..=12;
@@ -121,7 +122,7 @@ impl Handover {
         let queue = queues.entry((topic.id, index)).or_default();
         queue.waiting.push_back(kept);
         if !std::mem::replace(&mut queue.is_served, true) {
-            tokio::task::spawn_local(serve(Rc::clone(core), Rc::clone(topic), index));
+            tasks::spawn(Task::Step, serve(Rc::clone(core), Rc::clone(topic), index));
         }
     }
 
@@ -206,7 +207,7 @@ async fn on_all<F: Future<Output = ()> + 'static>(
     let mut all = JoinSet::new();
     for owner in core.shared.placement.cores() {
         let core = Rc::clone(core);
-        all.spawn_local(async move {
+        tasks::spawn_in(&mut all, Task::Step, async move {
             if core.on_core_async(owner, run).await.is_err() {
                 tracing::warn!(core = owner.0, "leadership handover failed on a core");
             }

@@ -4,10 +4,10 @@
 //! therefore delays neither a consumer's read nor an upload. Threads exist only while there is work.
 
 use std::collections::VecDeque;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::host;
+use super::tasks::{self, Task};
 
 type Job = Box<dyn FnOnce() + Send>;
 
@@ -21,6 +21,17 @@ pub(crate) enum Background {
     Scan,
     /// Reads segments for an upload, a backup or a move to another log directory.
     Transfer,
+}
+
+impl Background {
+    fn task(self) -> Task {
+        match self {
+            Self::Removal => Task::Removal,
+            Self::Expiry => Task::Expiry,
+            Self::Scan => Task::Scan,
+            Self::Transfer => Task::Transfer,
+        }
+    }
 }
 
 #[derive(Default)]
@@ -74,9 +85,7 @@ impl Queues {
         let mut queue = self.lock(kind);
         while let Some(job) = queue.jobs.pop_front() {
             drop(queue);
-            if catch_unwind(AssertUnwindSafe(job)).is_err() {
-                tracing::error!(?kind, "a background job panicked");
-            }
+            tasks::run_job(kind.task(), job, drop);
             queue = self.lock(kind);
         }
         queue.threads -= 1;

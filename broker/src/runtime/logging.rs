@@ -15,6 +15,8 @@ use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, fmt, reload};
 
+use super::log_output;
+
 /// What stands for all loggers that have no level of their own.
 pub const ROOT: &str = "root";
 /// The logger of authorization decisions. It has Kafka's name, and is no module.
@@ -92,6 +94,7 @@ const RENAMED: &[(&str, &str)] = &[
     ("broker::runtime::disks", "broker::directories"),
     ("broker::runtime::stats", "broker::metrics"),
     ("broker::runtime::stats::registry", "broker::metrics::own"),
+    ("broker::runtime::tasks::failure", "broker::core::background"),
     ("broker::server::controller_listener", "broker::quorum::listener"),
     ("broker::server::discover", "broker::quorum::discover"),
     ("broker::server::http", "broker::admin"),
@@ -147,18 +150,21 @@ pub(crate) fn from_environment() -> Result<BTreeMap<String, &'static str>, Strin
 /// What is wrong with `KELDA_LOG`, and what would be valid.
 pub fn start(format: &str) -> Result<(), String> {
     let given = from_environment()?;
+    log_output::start(std::io::stdout())
+        .map_err(|error| format!("cannot start a thread: {error}"))?;
     let mut levels = levels();
     levels.given = given;
     let (filter, handle) = reload::Layer::new(EnvFilter::new(levels.directives()));
     let registry = tracing_subscriber::registry().with(filter);
+    let layer = fmt::layer().with_writer(|| log_output::Lines);
     // A second start, such as in a test, keeps the first.
     let started = if format == "json" {
-        registry.with(fmt::layer().json().flatten_event(true).map_event_format(JsonLine)).try_init()
+        registry.with(layer.json().flatten_event(true).map_event_format(JsonLine)).try_init()
     } else {
         // Tools wait for texts in the log: no colours where no terminal is.
         let colours = std::io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none();
         registry
-            .with(fmt::layer().with_ansi(colours).with_target(false).fmt_fields(EscapedFields))
+            .with(layer.with_ansi(colours).with_target(false).fmt_fields(EscapedFields))
             .try_init()
     };
     if started.is_ok() {

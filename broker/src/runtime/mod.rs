@@ -13,6 +13,7 @@ pub(crate) mod disks;
 pub(crate) mod file_limit;
 pub(crate) mod host;
 pub mod log_limiter;
+pub(crate) mod log_output;
 pub mod logging;
 pub mod out_queue;
 pub(crate) mod owners;
@@ -22,6 +23,8 @@ pub mod pool;
 pub(crate) mod reachability;
 pub(crate) mod resolver;
 pub(crate) mod stats;
+pub(crate) mod tasks;
+pub(crate) mod thread_clock;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

@@ -7,13 +7,13 @@
 //! The other jobs mostly wait for the disk, which serves many at once. Temporary threads join in while they queue up.
 
 use std::collections::VecDeque;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 
 use tokio::sync::oneshot;
 
 use super::background::{Background, Queues};
+use super::tasks::{self, Failed, Task};
 
 type Job = Box<dyn FnOnce() + Send>;
 
@@ -165,10 +165,7 @@ impl Shared {
     }
 
     fn run(&self, kind: Kind, job: Job) -> MutexGuard<'_, State> {
-        // Whoever waits for it hears that it is gone; the thread goes on.
-        if catch_unwind(AssertUnwindSafe(job)).is_err() {
-            tracing::error!("a pool job panicked");
-        }
+        tasks::run_job(Task::PoolJob, job, drop);
         let mut state = self.lock();
         state.queue(kind).running -= 1;
         if kind != Kind::Short {
@@ -189,7 +186,7 @@ impl Pool {
         let shared = &pool.handle.shared;
         for index in 0..count {
             let shared = Arc::clone(shared);
-            started.threads.push(thread(index).spawn(move || shared.work())?);
+            started.threads.push(start_thread(index, move || shared.work())?);
         }
         Ok((pool, started))
     }
@@ -236,7 +233,7 @@ impl Pool {
         drop(state);
         if grows {
             let own = Arc::clone(shared);
-            if thread(shared.threads + running).spawn(move || own.drain()).is_err() {
+            if start_thread(shared.threads + running, move || own.drain()).is_err() {
                 shared.end_temporary(shared.lock());
             }
         }
@@ -245,7 +242,7 @@ impl Pool {
         shared.pushed.notify_one();
     }
 
-    /// Runs a job some time soon.
+    /// Runs a job some time soon. A panic of a job that has no waiter ends the process.
     pub fn spawn(&self, job: impl FnOnce() + Send + 'static) {
         self.push(Box::new(job), Kind::Short);
     }
@@ -286,7 +283,7 @@ impl Pool {
     ) -> Result<R, PoolStopped> {
         let (run, receiver) = with_receiver(job);
         self.spawn_in(kind, run);
-        receiver.await.map_err(|_| PoolStopped)
+        result_of(receiver).await
     }
 
     /// Runs a job soon and gives back what it gave.
@@ -297,7 +294,7 @@ impl Pool {
         &self,
         job: impl FnOnce() -> R + Send + 'static,
     ) -> Result<R, PoolStopped> {
-        self.start_job(job, Kind::Short).await.map_err(|_| PoolStopped)
+        result_of(self.start_job(job, Kind::Short)).await
     }
 
     /// As [`Pool::call`], for a job that may take long.
@@ -308,7 +305,7 @@ impl Pool {
         &self,
         job: impl FnOnce() -> R + Send + 'static,
     ) -> Result<R, PoolStopped> {
-        self.start_job(job, Kind::Long).await.map_err(|_| PoolStopped)
+        result_of(self.start_job(job, Kind::Long)).await
     }
 
     /// As [`Pool::call`], for a job that may take much CPU.
@@ -319,7 +316,7 @@ impl Pool {
         &self,
         job: impl FnOnce() -> R + Send + 'static,
     ) -> Result<R, PoolStopped> {
-        self.start_job(job, Kind::Heavy).await.map_err(|_| PoolStopped)
+        result_of(self.start_job(job, Kind::Heavy)).await
     }
 
     /// As [`Pool::call`], for a job of [`Pool::spawn_slow`].
@@ -329,28 +326,31 @@ impl Pool {
     ) -> Result<R, PoolStopped> {
         let (run, receiver) = with_receiver(job);
         self.spawn_slow(run);
-        receiver.await.map_err(|_| PoolStopped)
+        result_of(receiver).await
     }
 
     fn start_job<R: Send + 'static>(
         &self,
         job: impl FnOnce() -> R + Send + 'static,
         kind: Kind,
-    ) -> oneshot::Receiver<R> {
+    ) -> oneshot::Receiver<Result<R, Failed>> {
         let (run, receiver) = with_receiver(job);
         self.push(run, kind);
         receiver
     }
 }
 
-fn thread(index: usize) -> std::thread::Builder {
-    std::thread::Builder::new().name(format!("pool-{index}")).stack_size(1 << 20)
+fn start_thread(
+    index: usize,
+    run: impl FnOnce() + Send + 'static,
+) -> std::io::Result<JoinHandle<()>> {
+    protocol_compat::threads::spawn(&format!("pool-{index}"), Some(1 << 20), run)
 }
 
 fn run_from(place: &Mutex<Option<Job>>) {
     let job = place.lock().unwrap_or_else(PoisonError::into_inner).take();
     if let Some(job) = job {
-        job();
+        tasks::run_job(Task::SlowJob, job, drop);
     }
 }
 
@@ -358,22 +358,29 @@ impl PoolThreads {
     /// Waits until the threads are gone; every [`Pool`] handle must be dropped before.
     pub fn join(self) {
         for thread in self.threads {
-            if thread.join().is_err() {
-                tracing::error!("a pool thread panicked");
-            }
+            let _ = thread.join();
         }
     }
 }
 
 fn with_receiver<R: Send + 'static>(
     job: impl FnOnce() -> R + Send + 'static,
-) -> (Job, oneshot::Receiver<R>) {
+) -> (Job, oneshot::Receiver<Result<R, Failed>>) {
     let (sender, receiver) = oneshot::channel();
     let run = move || {
-        let result = job();
+        let result = tasks::contain(job);
         super::host::finish_job(move || drop(sender.send(result)));
     };
     (Box::new(run), receiver)
+}
+
+/// A job's panic fails the long-lived task that waits for it. A request gets an error instead.
+async fn result_of<R>(receiver: oneshot::Receiver<Result<R, Failed>>) -> Result<R, PoolStopped> {
+    match tasks::idle(receiver).await {
+        Ok(Ok(result)) => Ok(result),
+        Ok(Err(Failed)) if tasks::current().is_some_and(Task::is_tracked) => tasks::propagate(),
+        Ok(Err(Failed)) | Err(_) => Err(PoolStopped),
+    }
 }
 
 #[cfg(test)]
@@ -455,7 +462,7 @@ mod tests {
             });
         }
         for _ in 0..3 {
-            pool.spawn(|| panic!("on purpose"));
+            drop(pool.start_job::<()>(|| panic!("on purpose"), Kind::Short));
         }
         pool.spawn(move || tell.send(9).expect("somebody listens"));
         assert_eq!(told.recv(), Ok(9), "while the first long one still runs");

@@ -35,6 +35,7 @@ use crate::core::shared::Shared;
 use crate::net::principal::Principal;
 use crate::partition_client::Position;
 use crate::runtime::placement::CoreId;
+use crate::runtime::tasks::{self, Task};
 
 /// The error code of a request that the client should retry.
 pub(crate) const UNAVAILABLE: u32 = 50_301;
@@ -182,7 +183,7 @@ impl Service {
         let (sender, result) = oneshot::channel();
         self.shared.mailbox(CoreId(0)).answer(move |core| {
             let future = run(Rc::clone(core));
-            tokio::task::spawn_local(async move { drop(sender.send(future.await)) });
+            tasks::spawn(Task::Request, async move { drop(sender.send(future.await)) });
         });
         result.await.unwrap_or(Err(ErrorCode::BrokerNotAvailable))
     }
@@ -204,8 +205,9 @@ pub(crate) fn call(
     let running =
         running.and_then(|(runtime, shared)| Some((runtime, Service::of(&shared.upgrade()?)?)));
     let response = running.and_then(|(runtime, service)| {
-        runtime
-            .spawn(async move { sender.send(service.respond(principal, client, request).await) });
+        tasks::spawn_on_runtime(runtime, Task::Request, async move {
+            drop(sender.send(service.respond(principal, client, request).await));
+        });
         response.recv().ok()
     });
     let response =

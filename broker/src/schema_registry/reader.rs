@@ -24,6 +24,7 @@ use crate::partition::each_partition::on_partition;
 use crate::partition_client::{self, OnLeader, TailEvent, TopicTail};
 use crate::runtime::clock::monotonic;
 use crate::runtime::log_limiter::Quiet;
+use crate::runtime::tasks::{self, Task};
 
 /// Requests trigger their own reads. This interval bounds how long a deleted id is still served.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -60,6 +61,10 @@ struct Reader {
 impl Service {
     /// Runs for as long as the registry does, on its thread.
     pub(crate) async fn follow_topic(self) {
+        tasks::supervise(Task::SchemaReader, || self.clone().read_topic()).await;
+    }
+
+    async fn read_topic(self) {
         let registry = Arc::clone(&self.registry);
         registry
             .service

@@ -31,6 +31,7 @@ use protocol_compat::ids::BrokerId;
 use self::dialer::{Dialer, Target};
 use self::listener::{ListenerSecurity, Sources};
 use crate::runtime::lock;
+use crate::runtime::tasks::{self, Task};
 
 /// The name under which the admin HTTP listener has TLS settings and metrics.
 pub(crate) const ADMIN: &str = "KELDA_ADMIN";
@@ -286,8 +287,8 @@ impl Security {
                 ms => Duration::from_millis(ms.unsigned_abs()),
             };
             let security = Arc::downgrade(self);
-            let thread = std::thread::Builder::new().name("certificates".to_owned());
-            if let Err(error) = thread.spawn(move || Self::run(&security, &wakes, interval)) {
+            let run = move || Self::run(&security, &wakes, interval);
+            if let Err(error) = protocol_compat::threads::spawn("certificates", None, run) {
                 tracing::error!(%error, "failed to start the thread that reloads certificates");
             }
             sender
@@ -298,17 +299,21 @@ impl Security {
         while wakes.recv_timeout(interval) != Err(RecvTimeoutError::Disconnected)
             && let Some(security) = security.upgrade()
         {
-            let mut loader = lock(&security.loader);
-            let errors = security.rebuild(loader.is_running);
-            for error in errors.iter().filter(|error| !loader.errors.contains(error)) {
-                tracing::error!(
-                    "failed to reload, keeping the previous security configuration: {error}"
-                );
-            }
-            security.is_failing.store(!errors.is_empty(), Ordering::Relaxed);
-            loader.errors = errors;
-            security.on_reload.get().into_iter().for_each(|call| call());
+            tasks::run_job(Task::Certificates, || security.reload_files(), drop);
         }
+    }
+
+    fn reload_files(&self) {
+        let mut loader = lock(&self.loader);
+        let errors = self.rebuild(loader.is_running);
+        for error in errors.iter().filter(|error| !loader.errors.contains(error)) {
+            tracing::error!(
+                "failed to reload, keeping the previous security configuration: {error}"
+            );
+        }
+        self.is_failing.store(!errors.is_empty(), Ordering::Relaxed);
+        loader.errors = errors;
+        self.on_reload.get().into_iter().for_each(|call| call());
     }
 
     /// Applies the wanted settings and the current files. Returns what could not be applied.

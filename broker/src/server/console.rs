@@ -35,14 +35,17 @@ struct Broker {
 
 /// Logs the URL of the console, whose listener is bound to `address`.
 pub(super) fn announce(config: &BrokerConfig, address: SocketAddr) {
+    tracing::info!(url = %url(config, address), "web console");
+}
+
+pub(super) fn url(config: &BrokerConfig, address: SocketAddr) -> String {
     let is_tls = config.settings.text("kelda.admin.security.protocol") == "SSL";
     let host = match &config.admin_listener {
         Some((host, _)) if !address.ip().is_unspecified() => host,
         _ => "localhost",
     };
     let address = crate::net::transport::address(host, address.port());
-    let url = format!("{}://{address}/console", if is_tls { "https" } else { "http" });
-    tracing::info!(%url, "web console");
+    format!("{}://{address}/console", if is_tls { "https" } else { "http" })
 }
 
 /// The routes of the console, or `None` if it is off.

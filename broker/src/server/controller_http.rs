@@ -4,21 +4,25 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use axum::Router;
-use axum::extract::State;
+use axum::extract::{Request, State};
 use axum::http::{StatusCode, header};
-use axum::response::IntoResponse;
+use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use kelda_client::admin::Condition;
 use kelda_exposition::dialect::Dialects;
 use kelda_exposition::meters::Meters;
 use kelda_exposition::text::Text;
 use tokio::sync::Mutex;
 
 use super::http::CONTENT_TYPE;
+use super::http::probes::{self, Probe};
 use crate::health;
+use crate::health::readiness::Readiness;
 use crate::kraft::ActiveController;
 use crate::metrics::jmx::controller::{Member, write};
 use crate::metrics::security;
 use crate::runtime::clock::monotonic;
+use crate::runtime::host::supervisor;
 use crate::runtime::stats::registry::Metrics;
 use crate::security::Security;
 
@@ -43,44 +47,39 @@ pub(super) fn routes(
     security: Arc<Security>,
 ) -> Router {
     let meters = Arc::new(Mutex::new(Meters::new(monotonic())));
+    let served =
+        Served { controller, metrics, dialects, security, meters, has_caught_up: Arc::default() };
     Router::new()
         .route("/", get(|| async { "/metrics\n/readyz\n/healthz\n/livez\n" }))
         .route("/console", get(|| async { (StatusCode::NOT_FOUND, NO_CONSOLE) }))
         .route("/metrics", get(page))
-        .route("/livez", get(|| async { "ok\n" }))
-        .route("/readyz", get(ready))
-        .route("/readyz/news", get(ready))
-        .route("/healthz", get(ready))
-        .with_state(Served {
-            controller,
-            metrics,
-            dialects,
-            security,
-            meters,
-            has_caught_up: Arc::default(),
-        })
+        .route("/readyz/news", get(news))
+        .with_state(served.clone())
+        .merge(probes::routes(
+            move || readiness(&served),
+            || health::tasks::outage(supervisor()).is_none(),
+        ))
 }
 
-async fn ready(State(served): State<Served>) -> (StatusCode, String) {
-    let (status, text) = readiness(&served);
-    let conflict = served.controller.history_conflict().filter(|_| status != StatusCode::OK);
-    let image = (status == StatusCode::OK).then(|| served.controller.image());
-    let peers = health::peers::lines(&[&served.security.to_controllers], image.as_deref());
-    (status, conflict.unwrap_or_else(|| text.to_owned()) + &peers)
+async fn news(State(served): State<Served>, request: Request) -> Response {
+    probes::respond(Probe::Ready, &request, readiness(&served))
 }
 
-fn readiness(served: &Served) -> (StatusCode, &'static str) {
-    let leadership = *served.controller.leadership().borrow();
-    served
-        .has_caught_up
-        .fetch_or(leadership.is_current || served.controller.is_here(), Ordering::Relaxed);
-    match leadership.leader {
-        Some(_) if !served.has_caught_up.load(Ordering::Relaxed) => {
-            (StatusCode::SERVICE_UNAVAILABLE, "not ready: this controller is catching up\n")
-        }
-        Some(_) => (StatusCode::OK, "ready\n"),
-        None => (StatusCode::SERVICE_UNAVAILABLE, "not ready: the metadata quorum has no leader\n"),
-    }
+fn readiness(served: &Served) -> Readiness {
+    let Served { controller, security, has_caught_up, .. } = served;
+    let leadership = *controller.leadership().borrow();
+    has_caught_up.fetch_or(leadership.is_current || controller.is_here(), Ordering::Relaxed);
+    let condition = match leadership.leader {
+        Some(_) => (!has_caught_up.load(Ordering::Relaxed)).then_some(Condition::CatchingUp),
+        None => Some(Condition::NoQuorumLeader),
+    };
+    let cause = health::tasks::outage(supervisor())
+        .or_else(|| Some(probes::quorum_cause(Some(controller), condition?)));
+    let image = cause.is_none().then(|| controller.image());
+    let peers = health::peers::findings(&[&security.to_controllers], image.as_deref());
+    let others =
+        health::tasks::findings(supervisor()).chain(health::report::security_warnings(security));
+    Readiness { node: None, cause, peers, others: others.collect() }
 }
 
 async fn page(State(served): State<Served>) -> impl IntoResponse {
@@ -97,6 +96,7 @@ async fn page(State(served): State<Served>) -> impl IntoResponse {
     }
     security::write(&mut text, &served.security);
     crate::metrics::peers::write(&mut text, &served.security);
+    health::tasks::write_metrics(&mut text, supervisor());
     let mut page = text.finish().into_bytes();
     served.metrics.write(&mut page);
     ([(header::CONTENT_TYPE, CONTENT_TYPE)], page)

@@ -21,7 +21,8 @@ use crate::net::principal::Principal;
 use crate::net::transport::{self, Reader, Writer};
 use crate::runtime::budget::{Arrival, Budget, Charge, Kind, Owner};
 use crate::runtime::clock::monotonic;
-use crate::runtime::host::{self, BoundListener, TcpListener, TcpStream};
+use crate::runtime::host::{BoundListener, TcpListener, TcpStream};
+use crate::runtime::tasks::{self, Task};
 
 /// Responses that may wait for a peer to read them.
 const UNREAD_MAX: usize = 64;
@@ -44,11 +45,16 @@ pub(super) async fn run(links: Links, name: Arc<str>, listener: BoundListener) -
             sleep(ACCEPT_RETRY).await;
         }
     }
+    tasks::supervise(Task::ControllerListener, || accept_all(&links, &name, &listener)).await;
+    Ok(())
+}
+
+async fn accept_all(links: &Links, name: &Arc<str>, listener: &TcpListener) {
     loop {
-        match listener.accept().await {
+        match tasks::idle(listener.accept()).await {
             Ok((stream, address)) => {
-                let served = serve(links.clone(), stream, address, Arc::clone(&name));
-                host::spawn(async move {
+                let served = serve(links.clone(), stream, address, Arc::clone(name));
+                tasks::spawn_send(Task::Request, async move {
                     if let Err(error) = served.await {
                         tracing::debug!(%address, %error, "controller connection closed");
                     }
@@ -72,7 +78,10 @@ async fn serve(
     let peer = transport::accepted(&stream, address, listener)?;
     let (reader, writer, authenticator) = authenticator::accept(stream, peer.address, &security)?;
     let (responses, unsent) = mpsc::channel::<Bytes>(UNREAD_MAX);
-    let mut writing = host::spawn(write_responses(writer, unsent, Arc::clone(links.memory())));
+    let mut writing = tasks::spawn_send(
+        Task::Request,
+        write_responses(writer, unsent, Arc::clone(links.memory())),
+    );
     let protocol = security.protocol();
     let open = |principal| {
         Session::new(links.clone(), peer.clone(), principal, protocol, responses.clone())

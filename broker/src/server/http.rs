@@ -2,6 +2,7 @@
 //! `/groups/GROUP/timeline` and the web console. Reads only.
 
 pub(super) mod listener;
+pub(super) mod probes;
 mod scrapes;
 
 use std::io;
@@ -10,22 +11,25 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use axum::Router;
-use axum::extract::{Path, State};
+use axum::extract::{Path, Request, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
 use futures_util::FutureExt;
 use hyper::service::Service;
 use hyper_util::service::TowerToHyperService;
+use kelda_client::admin::Condition;
 use kelda_client::escape;
 use tokio::sync::oneshot;
 
 use self::listener::{Handler, HttpListener, Limits};
+use self::probes::Probe;
 use self::scrapes::Scrapes;
 use super::http_security::Protection;
 use crate::coordination::host;
-use crate::core::shared::{BrokerState, Shared};
+use crate::core::shared::Shared;
 use crate::health;
+use crate::health::readiness::Readiness;
 use crate::security::dialer::Dialer;
 
 /// Prometheus refuses an answer that does not say what it is.
@@ -79,11 +83,14 @@ impl Admin {
         dialer: Arc<Dialer>,
         quorum: Arc<std::sync::OnceLock<crate::kraft::ActiveController>>,
     ) -> io::Result<Self> {
-        let waits = move || {
-            let conflict = quorum.get().and_then(|quorum| quorum.history_conflict());
-            let waiting = || "not ready: waiting for the metadata quorum\n".to_owned();
-            let text = conflict.unwrap_or_else(waiting) + &health::peers::lines(&[&dialer], None);
-            std::future::ready((StatusCode::SERVICE_UNAVAILABLE, text))
+        let waits = move |request: Request| {
+            let cause = Some(probes::quorum_cause(quorum.get(), Condition::WaitingForQuorum));
+            let health = Readiness {
+                cause,
+                peers: health::peers::findings(&[&dialer], None),
+                ..Readiness::default()
+            };
+            std::future::ready(probes::respond(Probe::Ready, &request, health))
         };
         let routes = Router::new().route("/livez", get(|| async { "ok\n" })).fallback(waits);
         Self::serve_with(routes, socket.try_clone()?, protection)
@@ -97,6 +104,11 @@ impl Admin {
         let scrapes = Arc::new(Scrapes::new(Arc::clone(&shared)));
         let protection = Protection::new(&shared.config, &shared.security);
         let console = super::console::routes(&shared);
+        let [checked, live] = [(); 2].map(|()| Arc::clone(&shared));
+        let probes = probes::routes(
+            move || health::report::of(&checked),
+            move || health::report::fatal(&live).is_none(),
+        );
         let has_console = console.is_some();
         if has_console {
             super::console::announce(&shared.config, socket.local_addr()?);
@@ -104,13 +116,10 @@ impl Admin {
         let routes = Router::new()
             .route("/", get(move |headers: HeaderMap| async move { index(&headers, has_console) }))
             .route("/metrics", get(page))
-            .route("/livez", get(|| async { "ok\n" }))
-            .route("/readyz", get(ready))
             .route("/readyz/news", get(news))
-            .route("/healthz", get(healthy))
-            .route("/diagnosis", get(diagnosis))
             .route("/groups/{group}/timeline", get(timeline))
             .with_state(Served { shared, scrapes, is_told: Arc::default() })
+            .merge(probes)
             .merge(console.unwrap_or_default());
         Self::serve_with(routes, socket, protection)
     }
@@ -156,26 +165,13 @@ async fn page(State(served): State<Served>) -> Response {
     served.scrapes.respond().await
 }
 
-async fn ready(State(served): State<Served>) -> (StatusCode, String) {
-    readiness(&served.shared, StatusCode::OK)
-}
-
-async fn diagnosis(State(served): State<Served>) -> impl IntoResponse {
-    ([(header::CONTENT_TYPE, "application/json")], health::report::encode(&served.shared))
-}
-
-/// As [`ready`], but a degraded broker fails the check.
-async fn healthy(State(served): State<Served>) -> (StatusCode, String) {
-    readiness(&served.shared, StatusCode::SERVICE_UNAVAILABLE)
-}
-
-/// As [`ready`], for `kelda health --watch`: that the broker is ready is news once, then there is no content.
-async fn news(State(served): State<Served>) -> (StatusCode, String) {
-    let answer = readiness(&served.shared, StatusCode::OK);
-    if answer.0 == StatusCode::OK && served.is_told.swap(true, Ordering::Relaxed) {
-        return (StatusCode::NO_CONTENT, String::new());
+/// As `/readyz`, for `kelda health --watch`: readiness is news once, and then there is no content.
+async fn news(State(served): State<Served>, request: Request) -> Response {
+    let response = probes::respond(Probe::Ready, &request, health::report::of(&served.shared));
+    if response.status() == StatusCode::OK && served.is_told.swap(true, Ordering::Relaxed) {
+        return StatusCode::NO_CONTENT.into_response();
     }
-    answer
+    response
 }
 
 /// What happened in a group, as JSON; `kelda group timeline` asks for it.
@@ -208,54 +204,4 @@ async fn timeline(State(served): State<Served>, Path(group): Path<String>) -> im
         ),
     };
     (StatusCode::NOT_FOUND, [(header::CONTENT_TYPE, "text/plain; charset=utf-8")], text)
-}
-
-/// `degraded` is the status of a broker that serves only some of its partitions.
-fn readiness(shared: &Shared, degraded: StatusCode) -> (StatusCode, String) {
-    if let Some(stall) = shared.progress.stall() {
-        return (StatusCode::SERVICE_UNAVAILABLE, format!("stalled: {stall}\n"));
-    }
-    if let Some(line) = health::displaced(shared) {
-        return (StatusCode::SERVICE_UNAVAILABLE, format!("{line}\n"));
-    }
-    let (status, text) = readiness_of(shared.state.get(), shared.is_cut_off());
-    let problems = if status == StatusCode::OK { health::problems(shared) } else { Vec::new() };
-    let image = (status == StatusCode::OK).then(|| shared.controller.image());
-    let dialers = [&*shared.security.to_controllers, &shared.security.to_brokers];
-    let peers = health::peers::lines(&dialers, image.as_deref());
-    if problems.is_empty() {
-        return (status, format!("{text}{peers}"));
-    }
-    (degraded, format!("degraded\n{}\n{peers}", problems.join("\n")))
-}
-
-fn readiness_of(state: BrokerState, is_cut_off: bool) -> (StatusCode, &'static str) {
-    match state {
-        BrokerState::Running if is_cut_off => {
-            let why = "cut off: no controller or other broker is reachable\n";
-            (StatusCode::SERVICE_UNAVAILABLE, why)
-        }
-        BrokerState::Running => (StatusCode::OK, "ready\n"),
-        BrokerState::Recovery => (StatusCode::SERVICE_UNAVAILABLE, "starting: recovering logs\n"),
-        BrokerState::PendingShutdown | BrokerState::ShuttingDown => {
-            (StatusCode::SERVICE_UNAVAILABLE, "stopping\n")
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_running_broker_is_ready() {
-        for (state, due) in [
-            (BrokerState::Recovery, 503),
-            (BrokerState::Running, 200),
-            (BrokerState::PendingShutdown, 503),
-            (BrokerState::ShuttingDown, 503),
-        ] {
-            assert_eq!(readiness_of(state, false).0.as_u16(), due, "{state:?}");
-        }
-    }
 }

@@ -1,13 +1,11 @@
 //! TLS of the HTTP listeners, and the optional login of the admin listener.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use axum::body::to_bytes;
 use axum::extract::{Extension, Request, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::middleware::{Next, from_fn_with_state};
@@ -28,25 +26,10 @@ use crate::security::{ADMIN, Security, http_protocol};
 
 /// Probes of orchestrators and load balancers carry no credentials.
 const OPEN_ROUTES: [&str; 4] = ["/livez", "/readyz", "/readyz/news", "/healthz"];
-const HEALTH_BYTES_MAX: usize = 1 << 20;
-/// A phrase in a line of a health response, and the line for a client without the login. The first
-/// match applies.
-const PROBLEMS: [(&str, &str); 14] = [
-    ("has taken over node.id", "another process has taken over this node.id"),
-    ("lacks CLUSTER_ACTION", "this node lacks CLUSTER_ACTION"),
-    ("cannot reach ", "a node is unreachable"),
-    (" is offline: ", "replicas are offline"),
-    ("replicas are offline", "replicas are offline"),
-    (" is offline", "a log directory is offline"),
-    ("another history", "a controller belongs to another history of the metadata quorum"),
-    ("waiting for the metadata quorum", "waiting for the metadata quorum"),
-    ("the metadata quorum has no leader", "the metadata quorum has no leader"),
-    (" no leader", "partitions have no leader"),
-    ("catching up", "this controller is catching up"),
-    ("recovering logs", "recovering logs"),
-    ("cut off", "no controller or other broker is reachable"),
-    ("stalled", "a core or a log directory makes no progress"),
-];
+
+/// Marks a request to an open route whose response must have no topics, paths or addresses.
+#[derive(Clone, Copy)]
+pub(super) struct WithoutLogin;
 
 pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
@@ -151,42 +134,18 @@ impl Protection {
 async fn check(
     State(login): State<Arc<Login>>,
     Extension(visitor): Extension<Visitor>,
-    request: Request,
+    mut request: Request,
     next: Next,
 ) -> Response {
     if login.accepts(basic_credentials(request.headers()), visitor.address).await {
         return next.run(request).await;
     }
     if OPEN_ROUTES.contains(&request.uri().path()) {
-        return without_details(next.run(request).await).await;
+        request.extensions_mut().insert(WithoutLogin);
+        return next.run(request).await;
     }
     let challenge = [(header::WWW_AUTHENTICATE, "Basic realm=\"kelda\", charset=\"UTF-8\"")];
     (StatusCode::UNAUTHORIZED, challenge, "login required\n").into_response()
-}
-
-/// Removes topics, paths and addresses from the response of a health check.
-async fn without_details(response: Response) -> Response {
-    let (mut head, body) = response.into_parts();
-    let body = to_bytes(body, HEALTH_BYTES_MAX).await.unwrap_or_default();
-    head.headers.remove(header::CONTENT_LENGTH);
-    Response::from_parts(head, summary(&String::from_utf8_lossy(&body)).into())
-}
-
-/// The state that starts a health response, such as `degraded`, and its kinds of problem. Only
-/// fixed texts pass, so a new kind of line discloses nothing.
-fn summary(text: &str) -> String {
-    let state = text.split([':', '\n']).next().unwrap_or_default();
-    if state == text.trim_end() {
-        return text.to_owned();
-    }
-    let kind = |line: &str| PROBLEMS.iter().position(|(phrase, _)| line.contains(phrase));
-    let mut kinds = text.lines().map(kind);
-    let reason = kinds.next().flatten().map(|index| format!(": {}", PROBLEMS[index].1));
-    let mut summary = format!("{state}{}\n", reason.unwrap_or_default());
-    for index in BTreeSet::from_iter(kinds.flatten()) {
-        summary.extend([PROBLEMS[index].1, "\n"]);
-    }
-    summary + "the details require the admin login\n"
 }
 
 impl Login {
@@ -206,31 +165,4 @@ impl Login {
 pub(super) fn basic_credentials(headers: &HeaderMap) -> Option<Vec<u8>> {
     let (scheme, encoded) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
     STANDARD.decode(encoded.trim()).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_summary_keeps_the_state_and_the_kinds_of_problem() {
-        for text in ["", "ok\n", "ready\n", "stopping\n"] {
-            assert_eq!(summary(text), text);
-        }
-        for (text, expected) in [
-            ("starting: recovering logs\n", "starting: recovering logs\n"),
-            ("not ready: /secret is new\n", "not ready\n"),
-            (
-                "stalled: log directory /secret made no progress for 6000 ms\n",
-                "stalled: a core or a log directory makes no progress\n",
-            ),
-            (
-                "degraded\npartition secret-0 has no leader: ELR []\n2 more partitions have no \
-                 leader\na new line about secret\n",
-                "degraded\npartitions have no leader\n",
-            ),
-        ] {
-            assert_eq!(summary(text), format!("{expected}the details require the admin login\n"));
-        }
-    }
 }

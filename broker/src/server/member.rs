@@ -26,8 +26,11 @@ use crate::runtime::bind::SocketOptions;
 use crate::runtime::host::{self, BoundListener, Controller, bind};
 use crate::runtime::reachability::Unreachable;
 use crate::runtime::stats::registry::Metrics;
+use crate::runtime::tasks::{self, Task};
 use crate::security::Security;
 use crate::security::dialer::Dialer;
+
+const PING_INTERVAL: Duration = Duration::from_secs(5);
 
 /// When it is told that the quorum has no leader yet.
 const TOLD_AFTER: Duration = Duration::from_secs(3);
@@ -201,6 +204,20 @@ fn lock_metadata_dir(
 }
 
 impl Member {
+    /// Watches the node's tasks and its quorum thread, until that thread stops.
+    pub(super) async fn supervise(&self) {
+        let controller = self.active.own().clone();
+        let ping = tasks::spawn_send(Task::Quorum, async move {
+            loop {
+                controller.ping().await;
+                tokio::time::sleep(PING_INTERVAL).await;
+            }
+        });
+        let _tasks = [ping, tasks::spawn_send(Task::Supervisor, host::supervisor().run())]
+            .map(tasks::AbortOnDrop);
+        self.active.own().stopped().await;
+    }
+
     /// Waits until this node knows all that the cluster has decided; false where `stop` came first.
     pub async fn is_current(&self, stop: impl Future<Output = ()>) -> bool {
         let mut leadership = self.active.leadership();
@@ -366,12 +383,12 @@ pub async fn run(config: BrokerConfig, stop: impl Future<Output = ()>) -> Result
         }
         tracing::info!("Kelda started, as a controller");
         let (active, joins) = (member.active.clone(), config.joins_quorum);
-        let introducing = host::spawn(async move {
+        let introducing = tasks::spawn_send(Task::Step, async move {
             introduce_controller(&active, &controller, joins).await;
         });
         tokio::select! {
-        () = &mut stop => {}
-        () = member.active.own().stopped() => {}
+            () = &mut stop => {}
+            () = member.supervise() => {}
         }
         introducing.abort();
     } else if let Err(error) = member.check_joined() {

@@ -1,5 +1,6 @@
 //! Starts a broker and stops it: directories, the metadata quorum, cores, listeners, signals.
 
+mod addresses_file;
 mod console;
 pub(crate) mod controller_http;
 mod controller_listener;
@@ -56,6 +57,7 @@ use crate::runtime::host::{self, BoundListener};
 use crate::runtime::placement::CoreId;
 use crate::runtime::pool::PoolThreads;
 use crate::runtime::stats::registry::Metrics;
+use crate::runtime::tasks::{self, Task};
 use crate::security::Security;
 
 /// Why a broker did not start.
@@ -165,7 +167,7 @@ pub(crate) async fn run_until(
     tracing::info!("[KafkaServer id={node}] started", node = server.shared.node_id());
     tokio::select! {
         () = &mut stop => {}
-        () = server.shared.controller.own().stopped() => stopping(),
+        () = server.member.supervise() => stopping(),
         () = server.shared.directories.all_failed() => {
             // As Apache Kafka: whoever started it learns of it, and may start it again.
             let causes = server.shared.directories.describe_failures();
@@ -218,6 +220,8 @@ impl Server {
         let controller_sockets = member::bind_controllers(&config)?;
         let admin = bind_admin(&config)?;
         let registry = schema_registry::bind(&config)?;
+        let [admin_address, registry_address] =
+            [&admin, &registry].map(|socket| socket.as_ref()?.local_addr().ok());
         let quorum = Arc::new(std::sync::OnceLock::new());
         let wait = |socket| {
             let (protection, dialer) =
@@ -329,6 +333,10 @@ impl Server {
         server.registry =
             registry.map(|it| schema_registry::start(&server.shared, it)).transpose()?;
         server.shared.state.advance(BrokerState::Running);
+        if let Err(error) = addresses_file::write(&server.shared, admin_address, registry_address) {
+            server.stop().await;
+            return Err(error.into());
+        }
         Ok(Some(server))
     }
 
@@ -347,14 +355,15 @@ impl Server {
     ) -> Result<(), String> {
         self.on_first_core(move |core| async move {
             if let Some(descriptors) = descriptors {
-                tokio::task::spawn_local(descriptors.run(Rc::clone(&core)));
+                let descriptors = Rc::new(descriptors);
+                core.supervise(Task::Descriptors, move |core| Rc::clone(&descriptors).run(core));
             }
             register::register(&core.shared).await?;
             if core.shared.is_stopping() {
                 return Ok(());
             }
             let shared = Arc::clone(&core.shared);
-            tokio::task::spawn_local(async move {
+            tasks::spawn(Task::Step, async move {
                 let joins = shared.config.joins_quorum;
                 member::introduce_controller(&shared.controller, &controller, joins).await;
             });
@@ -363,7 +372,7 @@ impl Server {
             core.shared.security.on_reload(move || {
                 mailbox.answer(|core| {
                     let core = Rc::clone(core);
-                    tokio::task::spawn_local(async move { listener::reconcile(&core).await });
+                    tasks::spawn(Task::Step, async move { listener::reconcile(&core).await });
                 });
             });
             listener::reconcile(&core).await;
@@ -382,7 +391,7 @@ impl Server {
         let (sender, receiver) = tokio::sync::oneshot::channel();
         self.shared.mailbox(CoreId(0)).answer(move |core| {
             let future = run(Rc::clone(core));
-            tokio::task::spawn_local(async move {
+            tasks::spawn(Task::Step, async move {
                 let _ = sender.send(future.await);
             });
         });
@@ -442,17 +451,15 @@ fn open_doors(core: &Rc<Core>, sockets: Vec<(Arc<str>, BoundListener)>) {
     core.shared.pool.spawn_in(Background::Removal, move || {
         shared.directories.remove_leftovers(|| shared.is_stopping());
     });
-    tokio::task::spawn_local(crate::cluster::clocks::run(Rc::clone(core)));
-    tokio::task::spawn_local(crate::maintenance::cleaner::run(Rc::clone(core)));
-    tokio::task::spawn_local(crate::partition::scrubber::run(Rc::clone(core)));
-    tokio::task::spawn_local(crate::metrics::history::run(Rc::clone(core)));
-    tokio::task::spawn_local(remote_log::clean_up_deleted_topics(Rc::clone(core)));
+    core.supervise(Task::Clocks, crate::cluster::clocks::run);
+    core.supervise(Task::Cleaner, crate::maintenance::cleaner::run);
+    core.supervise(Task::Scrubber, crate::partition::scrubber::run);
+    core.supervise(Task::History, crate::metrics::history::run);
+    core.supervise(Task::RemoteCleanup, remote_log::clean_up_deleted_topics);
     remote_log::backup::start(core);
     let moving = Rc::clone(core);
-    tokio::task::spawn_local(async move { crate::partition::moves::resume(&moving).await });
-    tokio::task::spawn_local(crate::maintenance::checkpoints::checkpoint_regularly(Rc::clone(
-        core,
-    )));
+    tasks::spawn(Task::Step, async move { crate::partition::moves::resume(&moving).await });
+    core.supervise(Task::Checkpoints, crate::maintenance::checkpoints::checkpoint_regularly);
 }
 
 /// Gives up what this broker leads, and closes its logs.
@@ -495,12 +502,11 @@ async fn close_core(core: Rc<Core>, shutdown: Shutdown) {
     for partition in core.partitions.all() {
         let shares_sync = budget.take(partition.replica.borrow().log());
         let prepare = if shares_sync { Log::prepare_close } else { Log::release_journal };
-        closing.spawn_local(close_partition(
-            Rc::clone(&core),
-            partition,
-            prepare,
-            shutdown.clone(),
-        ));
+        tasks::spawn_in(
+            &mut closing,
+            Task::Step,
+            close_partition(Rc::clone(&core), partition, prepare, shutdown.clone()),
+        );
     }
     while let Some(closed) = closing.join_next().await {
         if let Err(error) = closed {

@@ -78,7 +78,7 @@ impl Shutdown {
                 std::thread::sleep(REPORT_INTERVAL);
             }
         };
-        if let Err(error) = std::thread::Builder::new().name("shutdown".to_owned()).spawn(watch) {
+        if let Err(error) = protocol_compat::threads::spawn("shutdown", None, watch) {
             tracing::warn!(%error, "failed to start a thread: the shutdown has no deadline");
         }
     }
@@ -92,6 +92,7 @@ impl Shutdown {
                 seconds,
                 "the shutdown timed out waiting for {step}: the next start will recover the logs"
             );
+            crate::runtime::log_output::flush_briefly();
             std::process::exit(1);
         } else if silence >= REPORT_INTERVAL / 2 {
             tracing::warn!(seconds, "the shutdown is waiting for {step}");

@@ -11,6 +11,7 @@ use crate::partition::steps::start_in_steps;
 use crate::remote_log;
 use crate::runtime::clock::monotonic;
 use crate::runtime::placement::CoreId;
+use crate::runtime::tasks::{self, Task};
 use crate::share::state::{PRUNE_INTERVAL, prune};
 
 /// The interval of the periodic work, and the longest pause between two rounds of timeouts.
@@ -106,7 +107,7 @@ async fn run_periodic(core: Rc<Core>) {
         let every = Duration::from_millis(core.config().log_retention_check_interval_ms);
         if now.duration_since(pruned) >= PRUNE_INTERVAL {
             pruned = now;
-            tokio::task::spawn_local(prune(Rc::clone(&core)));
+            tasks::spawn(Task::Step, prune(Rc::clone(&core)));
         }
         if now.duration_since(retention) >= every && core.shared.state.has_recovered() {
             retention = now;
@@ -135,7 +136,9 @@ fn expire_produces(core: &Rc<Core>) {
     let connections: Vec<_> = core.connections.borrow().values().map(Rc::clone).collect();
     for connection in connections {
         for pending in connection.overdue_produces(now) {
-            pending.time_out(core);
+            if pending.may_await_followers(core) {
+                pending.time_out(core);
+            }
         }
         core.alarms.set(Alarm::Produce, connection.next_produce_deadline(now));
     }

@@ -27,6 +27,7 @@ use crate::partition::read_error::report_io;
 use crate::partition::{Partition, Place};
 use crate::replica::waiters::PollRef;
 use crate::runtime::placement::CoreId;
+use crate::runtime::tasks::{self, Task};
 
 /// Bytes of a slice that are read at once to find its batches.
 const WALK_BYTES: usize = 16 << 10;
@@ -106,7 +107,7 @@ fn load_in_background(core: &Rc<Core>, key: &ShareKey) -> Result<(), ErrorCode> 
     let partition = place(core, key.topic, key.partition)?;
     if core.shares.loading.borrow_mut().insert(key.clone()) {
         let (core, key) = (Rc::clone(core), key.clone());
-        tokio::task::spawn_local(async move {
+        tasks::spawn(Task::Step, async move {
             // The next request that starts with this partition retries and reports a failure.
             let _ = open(&core, &partition, &key).await;
             core.shares.loading.borrow_mut().remove(&key);
@@ -140,7 +141,7 @@ pub(super) async fn try_take(
     };
     if let Some(ahead) = held.queue.borrow().ahead_of(ticket) {
         if !held.has_yielded.replace(true) {
-            tokio::task::spawn_local(pass_turn(Rc::clone(core), Rc::clone(&held), ahead));
+            tasks::spawn(Task::Step, pass_turn(Rc::clone(core), Rc::clone(&held), ahead));
         }
         return Ok((nothing, false));
     }

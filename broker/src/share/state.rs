@@ -22,6 +22,7 @@ use crate::coordination::host::ask_in;
 use crate::core::Core;
 use crate::fetch::offsets::offset_at;
 use crate::partition::{Partition, Place};
+use crate::runtime::tasks::{self, Task};
 
 /// A share partition on the core of its partition.
 #[derive(Debug)]
@@ -100,7 +101,7 @@ impl Held {
         let asked = self.asked.get() + 1;
         self.asked.set(asked);
         if !self.is_writing.replace(true) {
-            tokio::task::spawn_local(Rc::clone(self).write_all(Rc::clone(core)));
+            tasks::spawn(Task::Step, Rc::clone(self).write_all(Rc::clone(core)));
         }
         asked
     }
@@ -133,11 +134,10 @@ impl Held {
             self.stepped.notify_waiters();
             if !dead.is_empty() {
                 // Kept as on their way, so that no consumer gets them once they have letters.
-                tokio::task::spawn_local(dead_letter_queue::write(
-                    Rc::clone(&core),
-                    Rc::clone(&self),
-                    dead,
-                ));
+                tasks::spawn(
+                    Task::Step,
+                    dead_letter_queue::write(Rc::clone(&core), Rc::clone(&self), dead),
+                );
             }
         }
         self.is_writing.set(false);
@@ -222,7 +222,7 @@ pub(super) async fn open_for(
         }
         held.compared_at.set(core.now());
         let core = Rc::clone(core);
-        let compared = tokio::task::spawn_local(async move { held.evict_if_outdated(&core).await });
+        let compared = tasks::spawn(Task::Step, async move { held.evict_if_outdated(&core).await });
         if !is_known {
             let _ = tokio::time::timeout(COMPARISON_TIMEOUT, compared).await;
         }
@@ -250,7 +250,7 @@ pub(super) async fn open(
     let leader_epoch = partition.replica.borrow().leader_epoch();
     let read = ShareRequest::Read { key: key.clone(), leader_epoch: leader_epoch.0 };
     let state = ask(core, key, read).await.map_err(client_code)?.unwrap_or_default();
-    partition.high_watermark_known().await?;
+    partition.high_watermark_current().await?;
     let start = if state.start_offset < 0 { begin(core, partition, key).await? } else { 0 };
     // Another request may have been faster.
     if let Some(held) = known(core) {

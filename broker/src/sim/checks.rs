@@ -48,6 +48,7 @@ pub(super) async fn within(
 pub(super) fn log_line(process: &Process, level: Level, line: &str) {
     let (exposure, was_damaged) = (&process.exposure, process.machine.was_damaged.get());
     let is_explained = if process.machine.conditions.may_refuse.is_held()
+        || exposure.task_fault.get() && !line.contains("damaged")
         || BUCKET.with_borrow(|bucket| bucket.explains(line))
     {
         true

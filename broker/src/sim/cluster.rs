@@ -1,5 +1,6 @@
 //! Three combined broker and controller nodes, and their settings.
 
+use std::path::PathBuf;
 use std::rc::Rc;
 
 use kelda_config::BrokerConfig;
@@ -74,6 +75,12 @@ impl Cluster {
         Self::start_with(durability, false, &[])
     }
 
+    /// A cluster under `fsync` in which every node can move a replica.
+    pub(super) fn start_with_two_log_dirs() -> Rc<Self> {
+        let log_dirs = [(); 3].map(|()| vec!["/a".into(), "/b".into()]);
+        Self::start_on(0, Some(log_dirs), (Durability::Fsync, false), Vec::new())
+    }
+
     pub(super) fn start_tiered(durability: Durability) -> Rc<Self> {
         Self::start_with(durability, true, &[])
     }
@@ -85,7 +92,8 @@ impl Cluster {
 
     /// A tiered cluster on three further machines for each `number`. It may be a copy of `like`.
     pub(super) fn site(number: u8, overrides: &[String], like: Option<&Self>) -> Rc<Self> {
-        Self::start_on(number * 3, like, (Durability::Fsync, true), overrides.to_vec())
+        let log_dirs = like.map(|it| it.nodes.each_ref().map(|node| node.log_dirs.clone()));
+        Self::start_on(number * 3, log_dirs, (Durability::Fsync, true), overrides.to_vec())
     }
 
     /// As [`Self::site`], without tiered storage.
@@ -100,7 +108,7 @@ impl Cluster {
 
     fn start_on(
         machines: u8,
-        like: Option<&Self>,
+        log_dirs: Option<[Vec<PathBuf>; 3]>,
         (durability, is_tiered): (Durability, bool),
         overrides: Vec<String>,
     ) -> Rc<Self> {
@@ -127,7 +135,7 @@ impl Cluster {
         tracing::info!(?settings, takes_snapshots, "SIM cluster");
         let fixed = SETTINGS.iter().chain(SNAPSHOT_SETTINGS.iter().filter(|_| takes_snapshots));
         settings.extend(fixed.map(ToString::to_string));
-        let original = |id: u8| like.map(|it| &*it.nodes[usize::from(id) - 1]);
+        let original = |id: u8| log_dirs.as_ref().map(|it| it[usize::from(id) - 1].clone());
         let nodes = [1, 2, 3].map(|id| Node::new(id, machines + id, original(id)));
         let metadata = MetadataModel::default();
         let cluster = Rc::new(Self {

@@ -82,6 +82,16 @@ impl Peer {
         Ok(check(response.responses[0].partition_responses[0].error_code, &[])?)
     }
 
+    pub(super) async fn produce_within(
+        &mut self,
+        topic: &str,
+        acks: i16,
+        timeout_ms: i32,
+    ) -> Outcome {
+        self.1.write_all(&produce_frame_within(topic, 1, acks, timeout_ms)).await?;
+        self.acknowledgement().await
+    }
+
     pub(super) async fn produce(&mut self, topic: &str, size: usize, acks: i16) -> Outcome {
         self.1.write_all(&produce_frame(topic, size, acks)).await?;
         self.acknowledgement().await
@@ -94,6 +104,10 @@ fn frame_of<Q: Request>(version: i16, request: &Q) -> Bytes {
 }
 
 fn produce_frame(topic: &str, size: usize, acks: i16) -> Bytes {
+    produce_frame_within(topic, size, acks, 2 * TIMEOUT_MS)
+}
+
+fn produce_frame_within(topic: &str, size: usize, acks: i16, timeout_ms: i32) -> Bytes {
     let mut batch = BatchBuilder::new(BatchOptions::default());
     let (value, timestamp) = (vec![7; size], kelda_client::clock::wall_clock());
     batch.push(NewRecord { value: Some(&value), timestamp, ..NewRecord::default() }).expect("fits");
@@ -101,7 +115,7 @@ fn produce_frame(topic: &str, size: usize, acks: i16) -> Bytes {
     let topic = TopicProduceData::default()
         .with_name(TopicName(text(topic)))
         .with_partition_data(vec![data]);
-    let request = ProduceRequest::default().with_acks(acks).with_timeout_ms(2 * TIMEOUT_MS);
+    let request = ProduceRequest::default().with_acks(acks).with_timeout_ms(timeout_ms);
     frame_of(9, &request.with_topic_data(vec![topic]))
 }
 

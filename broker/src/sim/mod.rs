@@ -9,6 +9,7 @@
 //! tiered     the scenario with tiered storage; coverage counts its cases
 //! registry   schemas that are registered and deleted under faults and restores
 //! mirror     two clusters, one of which copies the other
+//! tasks      kills and parks each kind of task
 //! operator   procedures and slips between the rounds
 //! workload   clients, which compare every response with the model
 //! cluster    three nodes that run server::run_until
@@ -38,6 +39,8 @@ mod registry;
 mod runner;
 mod scenario;
 mod scripts;
+mod slow_syncs;
+mod tasks;
 mod tests;
 mod tiered;
 mod trace;

@@ -64,13 +64,13 @@ pub(super) struct Node {
 }
 
 impl Node {
-    /// A node on a new machine, with the log directories of `like` if it is a copy of that.
-    pub(super) fn new(id: u8, machine: u8, like: Option<&Self>) -> Rc<Self> {
+    /// A node on a new machine, with the `given` log directories or with random ones.
+    pub(super) fn new(id: u8, machine: u8, given: Option<Vec<PathBuf>>) -> Rc<Self> {
         let log_dirs = random::pick(&[&["/a"][..], &["/a", "/b"]]).iter().map(PathBuf::from);
         Rc::new(Self {
             id: BrokerId(id.into()),
             machine: Machine::new(machine),
-            log_dirs: like.map_or_else(|| log_dirs.collect(), |it| it.log_dirs.clone()),
+            log_dirs: given.unwrap_or_else(|| log_dirs.collect()),
             has_lost_data: Cell::new(false),
             has_damaged_files: Cell::new(false),
             process: RefCell::default(),

@@ -1,4 +1,4 @@
-//! A scripted run in which a node starts beside a single other node, whose clock is wrong.
+//! Scripted runs with clocks that are wrong or that step.
 
 use std::time::Duration;
 
@@ -7,6 +7,7 @@ use tokio::time::sleep;
 use super::cluster::Cluster;
 use super::isolation::{Peer, create, log_range};
 use super::node::Stop;
+use super::os::process::Process;
 use super::scenario::await_health;
 
 /// More than the default `retention.ms`.
@@ -34,5 +35,22 @@ pub(super) async fn wrong_clock_of_the_only_peer() -> usize {
         Some(0),
         "a committed record is lost"
     );
+    2
+}
+
+/// The clocks of all nodes and of the producer step at once, in each direction.
+pub(super) async fn step_of_all_clocks() -> usize {
+    let cluster = Cluster::start_configured(&["log.message.timestamp.before.max.ms=3600000"]);
+    await_health(&cluster).await;
+    create(&cluster, TOPIC, &[1]).await;
+    let (client, mut peer) =
+        (Process::try_current().expect("a process"), Peer::connect(2).await.expect("a connection"));
+    for skew_ms in [7_200_000, 0] {
+        sleep(Duration::from_secs(3)).await;
+        let machines = cluster.nodes.iter().map(|node| &node.machine).chain([&client.machine]);
+        machines.for_each(|machine| machine.wall_clock_skew_ms.set(skew_ms));
+        sleep(Duration::from_millis(1)).await;
+        peer.produce(TOPIC, 1, 1).await.expect("a record with the right time is accepted");
+    }
     2
 }

@@ -12,13 +12,19 @@ use std::time::Duration;
 
 use super::mutations::Mutation;
 use super::operator::Procedure;
+use super::os::tasks::LAST_POLLED;
 use super::os::{interpose, process};
 use super::{coverage, trace};
+use crate::runtime::lock;
+use crate::runtime::thread_clock::ThreadClock;
 
-const CHILD_SEED: &str = "KELDA_SIM_CHILD_SEED";
+pub(super) const CHILD_SEED: &str = "KELDA_SIM_CHILD_SEED";
 const DISABLE: &str = "KELDA_SIM_DISABLE";
-/// Only a deadlock or an endless loop takes this much real time.
+/// Only a deadlock takes this much real time.
 const CHILD_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// No poll of a task takes this much CPU time.
+const POLL_CPU_MAX: Duration = Duration::from_secs(10);
 
 /// The choices that an environment variable names, with commas between them, or `all`.
 pub(super) fn selection<T: Copy + fmt::Debug>(variable: &str, choices: &[T]) -> Option<Vec<T>> {
@@ -99,16 +105,25 @@ fn run_child<F: Future<Output = usize> + 'static>(seed: u64, scenario: fn() -> F
         report(1, &format!("{} ({place})", panic.payload_as_str().unwrap_or("panic")));
     }));
     trace::start_logging();
-    let (running, ended) = mpsc::channel::<()>();
+    let (running, ended) = mpsc::channel();
     let simulate = move || {
-        let _running = running;
+        running.send(ThreadClock::current()).expect("a receiver");
         selection(DISABLE, &Mutation::all()).into_iter().flatten().for_each(Mutation::apply);
         process::simulate(seed, async move {
             report(0, &format!("{} records{}", scenario().await, coverage::summary()))
         });
     };
     std::thread::Builder::new().stack_size(16 << 20).spawn(simulate).expect("a thread");
-    let _ = ended.recv_timeout(CHILD_TIMEOUT);
+    let cpu = ended.recv().ok().flatten().expect("the simulation's clock");
+    let (mut polls, mut used) = (0, Duration::ZERO);
+    for _ in 0..CHILD_TIMEOUT.as_secs() {
+        let _ = ended.recv_timeout(Duration::from_secs(1));
+        let ((count, task), now) = (*lock(&LAST_POLLED), cpu.read().expect("a running thread"));
+        if count != polls {
+            (polls, used) = (count, now);
+        }
+        assert!(now - used < POLL_CPU_MAX, "task {task:?} spins without yielding");
+    }
     panic!("the simulation's thread is stuck");
 }
 

@@ -139,7 +139,7 @@ pub(super) async fn await_health(cluster: &Cluster) {
     cluster.nodes.iter().for_each(|node| node.has_lost_data.set(false));
 }
 
-async fn finish(cluster: &Rc<Cluster>, workload: &Workload) -> usize {
+pub(super) async fn finish(cluster: &Rc<Cluster>, workload: &Workload) -> usize {
     await_health(cluster).await;
     let start = Instant::now();
     eventually("no service", async || workload.served_since(start, None)).await;

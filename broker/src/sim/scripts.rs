@@ -88,3 +88,13 @@ fn a_read_error_under_the_remote_metadata_takes_the_replica_offline() {
 fn a_read_error_under_the_backup_takes_the_replica_offline() {
     Runner::new(|| failed_read(Feature::Backup)).run_all(seeds(0..1));
 }
+
+#[test]
+fn a_step_of_all_clocks_rejects_no_record() {
+    Runner::new(super::peer_clock::step_of_all_clocks).run_all(seeds(0..2));
+}
+
+#[test]
+fn a_slow_disk_times_out_no_write_that_needs_no_follower() {
+    Runner::new(super::slow_syncs::writes_outlast_their_timeout).run_all(seeds(0..3));
+}

@@ -7,12 +7,13 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use kelda_client::admin::{Diagnosis, NodeHealth};
 use kelda_client::connect::PropertyArgs;
 use kelda_client::error::CliError;
 use kelda_client::{escape, profiles};
 
 use crate::admin;
-use crate::diagnosis::{Diagnosis, Report};
+use crate::diagnosis;
 
 /// How long a check goes on without news, and without an answer.
 const WATCH: Duration = Duration::from_secs(30);
@@ -56,7 +57,10 @@ impl Health {
             if is_over || !self.watch {
                 let (status, body) = answer?;
                 if !self.watch {
-                    advise(&Report::of_readiness(&body).with_warnings(&listener));
+                    advise(
+                        &diagnosis::report_of(&listener)
+                            .unwrap_or_else(|_| NodeHealth::of_readiness(&body)),
+                    );
                 }
                 return say(status, &body);
             }
@@ -66,8 +70,8 @@ impl Health {
 }
 
 /// Prints the fixes on standard error, so that standard output stays the node's response.
-fn advise(report: &Report) {
-    for line in Diagnosis::of_report(report).paragraphs().flatten() {
+fn advise(report: &NodeHealth) {
+    for line in Diagnosis::of_node(report).paragraphs().flatten() {
         errln!("{}", escape::line(&line));
     }
 }

@@ -81,6 +81,22 @@ tests:
     input_series: [{series: 'kafka_server_replicamanager_offlinereplicacount{instance="a"}', values: 0x5}]
     alert_rule_test: [{alertname: KafkaOfflineReplicas, eval_time: 5m, exp_alerts: []}]
 
+  - name: KeldaTaskStalled fires
+    interval: 1m
+    input_series: [{series: 'kelda_stalled_tasks{instance="a",task="upload"}', values: 0 2}]
+    alert_rule_test:
+      - alertname: KeldaTaskStalled
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: {instance: a, task: upload, severity: warning}
+            exp_annotations:
+              summary: "Task upload of a makes no progress"
+              description: "docs/tasks.md says what the task waits for. If that works, restart the node."
+  - name: KeldaTaskStalled is quiet
+    interval: 1m
+    input_series: [{series: 'kelda_stalled_tasks{instance="a",task="upload"}', values: 1 0}]
+    alert_rule_test: [{alertname: KeldaTaskStalled, eval_time: 1m, exp_alerts: []}]
+
   - name: KeldaStalled fires
     interval: 1m
     input_series: [{series: 'kelda_stalled{instance="a"}', values: 0 1}]

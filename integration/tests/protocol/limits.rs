@@ -295,7 +295,7 @@ fn records_that_wait_for_their_log_are_bounded_and_hold_nobody_else_up() {
     let mut producer = broker.connect();
     let theirs = topic.clone();
     let producer = std::thread::spawn(move || {
-        // Half of them are answered before their records are in the log, and stay in memory as the others do.
+        // Half of them outlast their timeout, which limits only a wait for followers.
         let timeout = |n| if n % 2 == 0 { 1 } else { 60_000 };
         let sent: Vec<i32> = (0..REQUESTS)
             .map(|n| {
@@ -322,9 +322,6 @@ fn records_that_wait_for_their_log_are_bounded_and_hold_nobody_else_up() {
     assert!(steps < ASKED / 2, "{steps} batches were written meanwhile");
     assert!(held() < BOUND + 2e6, "{} bytes", held());
 
-    let has_timed_out = || get(&admin, "/metrics").ok()?.body.find("REQUEST_TIMED_OUT");
-    wait_for(LIMIT, has_timed_out).expect("a request times out while its records wait");
-
     // Nor does who deletes the topic wait for what nobody will read.
     let delete = DeleteTopicsRequest::default()
         .with_topic_names(vec![topic_name(&topic)])
@@ -334,7 +331,7 @@ fn records_that_wait_for_their_log_are_bounded_and_hold_nobody_else_up() {
     let codes = producer.join().expect("no panic");
     // Those that waited in memory hear that the partition is closed, those behind them that there is no such topic.
     let (late, gone) = (codes.contains(&7), codes.contains(&6) || codes.contains(&3));
-    assert!(late && gone, "{codes:?}");
+    assert!(!late && gone, "{codes:?}");
     assert_eq!(wait_for(LIMIT, || (held() == 0.0).then_some(())), Some(()), "{}", held());
 }
 

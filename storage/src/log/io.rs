@@ -161,6 +161,25 @@ impl LogJob {
         self.slot == Slot::Front
     }
 
+    /// Gives the result that stands in for this job's own if the job panics. A compaction then leaves
+    /// its log uncleanable, and any other job fails the log. `None` if the job may hold acknowledged
+    /// records that only a replay of the journal restores.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn on_panic(&self) -> Option<impl FnOnce(DirectoryFailed) -> LogJobDone + use<>> {
+        let (slot, is_slow) = (self.slot, self.is_slow);
+        let done = move |error: DirectoryFailed| {
+            let result = match slot {
+                Slot::Clean if is_slow => Ok(Outcome::Cleaner(Cleaner::Ended(
+                    super::CleaningOutcome::Uncleanable(error.to_string()),
+                ))),
+                _ => Err(error),
+            };
+            LogJobDone { slot, result, retry: None }
+        };
+        matches!(slot, Slot::Back | Slot::Ahead | Slot::Clean).then_some(done)
+    }
+
     /// Whether it may take minutes and nobody waits for it: for a thread of low priority.
     #[must_use]
     pub fn is_slow(&self) -> bool {

@@ -2,10 +2,13 @@
 
 pub mod acl_lint;
 pub mod acls;
+mod conditions;
 mod configs;
+mod diagnosis;
 mod groups;
 mod lag;
 mod moves;
+mod node_health;
 mod offsets;
 mod positions;
 mod problems;
@@ -26,12 +29,15 @@ use kafka_protocol::messages::{BrokerId, TopicName};
 use kafka_protocol::protocol::Request;
 use protocol_compat::ErrorCode;
 
+pub use self::conditions::{Condition, Severity};
 pub use self::configs::{
     Config, ConfigEntry, ConfigOwner, Configs, Resource, alter_configs_request,
 };
+pub use self::diagnosis::Diagnosis;
 pub use self::groups::{Committed, Committer, Group, Listed, Member, assigned, failed, subscribed};
 pub use self::lag::Lag;
 pub use self::moves::{Outcomes, Reassignment, elect_request, reassign_request};
+pub use self::node_health::{Finding, NodeHealth};
 pub use self::positions::{Move, Way};
 pub use self::problems::{Area, Problem, examples, low_space_mark};
 pub use self::share::SHARE;

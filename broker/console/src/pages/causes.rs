@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use kelda_client::admin::{Area, Problem, QuorumState, Status};
+use kelda_client::admin::{Area, Diagnosis, Problem, QuorumState, Status};
 use maud::{Markup, html};
 
 use crate::html;
@@ -58,9 +58,12 @@ fn group(status: &Status) -> Vec<Banner> {
         .collect()
 }
 
-pub(super) fn banners(status: &Status) -> Markup {
+pub(super) fn banners(status: &Status, diagnosis: &Diagnosis) -> Markup {
+    let of_status = status.problems();
+    let reported = diagnosis.problems.iter().filter(|it| !of_status.contains(it));
+    let reported = reported.map(|it| Banner { causes: vec![it.clone()], effects: Vec::new() });
     html! {
-        @for Banner { causes, effects } in group(status) {
+        @for Banner { causes, effects } in group(status).into_iter().chain(reported) {
             div class={ "notice " (if causes.iter().chain(&effects).any(|it| it.is_outage) { "bad" } else { "warn" }) } {
                 @for cause in &causes { p { b { (html::prose(&cause.text)) } br; "Fix: " (html::prose(&cause.fix)) } }
                 @if !effects.is_empty() {
@@ -73,6 +76,9 @@ pub(super) fn banners(status: &Status) -> Markup {
                     }
                 }
             }
+        }
+        @for it in &diagnosis.warnings {
+            div.notice { p { "Warning: " b { (html::prose(&it.text)) } br; "Fix: " (html::prose(&it.fix)) } }
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kelda_client::admin::{BrokerStatus, ConfigOwner, LogDir, Quorum, QuorumState};
+use kelda_client::admin::{BrokerStatus, ConfigOwner, Diagnosis, LogDir, Quorum, QuorumState};
 use kelda_client::client::name_of;
 use kelda_client::{CliError, escape};
 use maud::{Markup, html};
@@ -32,8 +32,12 @@ pub(super) fn overview(visit: &mut Visit, query: &Query) -> Rendered {
         stat_and(name, &count(all - internal), &remark)
     };
     let mirrors = (!is_denied).then(|| super::mirrors::overview(visit));
-    let problems = status.problems();
-    let (tone, health) = match problems.iter().map(|problem| problem.is_outage).max() {
+    // Each broker would log a denial.
+    let diagnosis = match is_denied {
+        true => Diagnosis::join(status.problems(), []),
+        false => visit.cluster.diagnose(&status, PROBE_TIMEOUT, None),
+    };
+    let (tone, health) = match diagnosis.problems.iter().map(|problem| problem.is_outage).max() {
         None if is_denied => ("", "Health unknown"),
         None => ("good", "Healthy"),
         Some(false) => ("warn", "Degraded"),
@@ -51,7 +55,7 @@ pub(super) fn overview(visit: &mut Visit, query: &Query) -> Rendered {
             div.title {
                 h1 { "Cluster" } (badge(tone, health)) span.muted.mono { (status.cluster_id) }
             }
-            (causes::banners(&status))
+            (causes::banners(&status, &diagnosis))
             dl.stats {
                 (stat("Brokers up", &format!("{} of {}", live.len(), status.brokers.len()), brokers_tone))
                 (own("Topics", status.topics().len(), internal.chunk_by(|a, b| a.0 == b.0).count()))

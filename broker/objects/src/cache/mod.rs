@@ -6,6 +6,7 @@
 //! part goes to memory. A part that leaves memory is written to disk in the background, unless a
 //! scan has passed it or the disk is busy. No reader waits for that write, and a failure of the
 //! disk only causes another download.
+#![allow(clippy::disallowed_methods, reason = "a panic fails only the request that waits")]
 
 mod disk;
 mod parts;

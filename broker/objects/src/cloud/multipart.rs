@@ -1,4 +1,5 @@
 //! Uploads in equal parts. A failed or cancelled upload is aborted, so that its parts cost nothing.
+#![allow(clippy::disallowed_methods, reason = "a panic fails only the request that waits")]
 
 use std::time::Duration;
 

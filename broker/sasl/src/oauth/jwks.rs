@@ -5,7 +5,6 @@
 
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
 use std::sync::{Arc, Mutex, Weak};
-use std::thread;
 use std::time::{Duration, Instant};
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
@@ -119,7 +118,7 @@ impl Keys {
             period,
             spacing: backoff.total.min(period),
         };
-        let spawned = thread::Builder::new().name("jwks".to_owned()).spawn(|| refresher.run());
+        let spawned = protocol_compat::threads::spawn("jwks", None, || refresher.run());
         spawned.map_err(|e| ConfigError::new(setting, format!("cannot start a thread: {e}")))?;
         Ok(Self { current, refresh })
     }

@@ -5,7 +5,6 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::thread;
 use std::time::Instant;
 
 use base64::Engine;
@@ -235,8 +234,10 @@ impl Client {
         let cached = cached.as_ref().filter(|it| now < it.retired_ms)?;
         if now >= cached.refresh_ms && !self.refreshing.swap(true, Ordering::AcqRel) {
             let client = Arc::clone(self);
-            let thread = thread::Builder::new().name("oauth-refresh".to_owned());
-            if thread.spawn(move || client.refresh()).is_err() {
+
+            if protocol_compat::threads::spawn("oauth-refresh", None, move || client.refresh())
+                .is_err()
+            {
                 self.refreshing.store(false, Ordering::Release);
             }
         }

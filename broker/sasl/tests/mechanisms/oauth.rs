@@ -1,4 +1,5 @@
 //! OAUTHBEARER with unsigned tokens, and with tokens and key sets that the tests make.
+#![allow(clippy::disallowed_methods, reason = "tests start their own threads")]
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;

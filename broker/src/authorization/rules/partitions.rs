@@ -19,6 +19,11 @@ impl Rule for m::ListOffsetsRequest {
         if caller.is_node() {
             return Verdict::Allow;
         }
+        // With Kelda's tagged field, DESCRIBE would make the broker read thousands of batches.
+        self.topics
+            .iter_mut()
+            .flat_map(|it| &mut it.partitions)
+            .for_each(|it| it.unknown_tagged_fields.clear());
         let denied = caller.remove_denied(Describe, Topic, &mut self.topics, |it| &it.name);
         let topics = denied.into_iter().map(|topic| {
             let partitions = topic.partitions.iter().map(|partition| {

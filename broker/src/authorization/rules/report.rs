@@ -11,10 +11,8 @@ use serde_json::Value;
 
 use crate::authorization::Caller;
 use crate::mirror::MirrorQuery;
+use crate::net::cost::JSON_FIELD_BYTES_MAX;
 
-/// The largest value of such a field. It fits a [`Series::Lag`] with the longest names, and
-/// bounds what a caller without any ACL can make the broker parse.
-const FIELD_BYTES_MAX: usize = 256 << 10;
 const TAGS: [i32; 6] = [ACTIVITY_TAG, TIMELINE_TAG, HEALTH_TAG, MIRROR_TAG, SERIES_TAG, COPIES_TAG];
 
 /// The response to a request with a field that is too large. Call this before reading any field.
@@ -22,8 +20,8 @@ pub(crate) fn refuse_oversized(
     request: &DescribeClusterRequest,
 ) -> Option<DescribeClusterResponse> {
     let size = |tag| request.unknown_tagged_fields.get(tag).map_or(0, Bytes::len);
-    let tag = TAGS.iter().find(|tag| size(tag) > FIELD_BYTES_MAX)?;
-    let message = format!("Tagged field {tag} exceeds {FIELD_BYTES_MAX} bytes.");
+    let tag = TAGS.iter().find(|tag| size(tag) > JSON_FIELD_BYTES_MAX)?;
+    let message = format!("Tagged field {tag} exceeds {JSON_FIELD_BYTES_MAX} bytes.");
     let response = DescribeClusterResponse::default()
         .with_error_code(ErrorCode::InvalidRequest.code())
         .with_error_message(Some(message.into()));

@@ -19,6 +19,7 @@ use crate::core::Core;
 use crate::partition::each_partition::on_partition;
 use crate::partition::origin::{AppendOrigin, commit_trusted};
 use crate::partition::{Partition, Place};
+use crate::runtime::tasks::{self, Task};
 #[doc(hidden)]
 pub use kelda_coordinator::marker::Marker;
 
@@ -47,7 +48,11 @@ pub async fn write_all(core: &Rc<Core>, shard: PartitionIndex, mut markers: Mark
     let (own, others) = by_leader(core, &places);
     let mut elsewhere = JoinSet::new();
     for (leader, places) in others {
-        elsewhere.spawn_local(write_markers(Rc::clone(core), leader, marker, places));
+        tasks::spawn_in(
+            &mut elsewhere,
+            Task::Step,
+            write_markers(Rc::clone(core), leader, marker, places),
+        );
     }
     let asked = own.iter().map(|(topic, index)| (Arc::clone(topic), *index, marker));
     let codes = write_each(core, asked).await;
@@ -95,7 +100,7 @@ pub async fn write_each(
         }
         let core = Rc::clone(core);
         let write = async move { write(&core, &topic, index, marker).await };
-        under_way.push_back(tokio::task::spawn_local(write));
+        under_way.push_back(tasks::spawn(Task::Step, write));
     }
     for task in under_way {
         codes.push(outcome(task).await);

@@ -18,6 +18,7 @@ use tokio::sync::oneshot;
 use super::remote::ask_anywhere;
 use crate::core::Core;
 use crate::partition::{Partition, Place};
+use crate::runtime::tasks::{self, Task};
 #[doc(hidden)]
 pub use kelda_coordinator::marker::Transactional;
 
@@ -170,7 +171,7 @@ pub fn enter(
     }
     all.insert(key, Entrance { who: who.clone(), entry, waiting: vec![waiting] });
     // It begins when the request is read to its end: one question for all of its partitions.
-    tokio::task::spawn_local(ask_for(Rc::clone(core), key));
+    tasks::spawn(Task::Step, ask_for(Rc::clone(core), key));
 }
 
 /// As [`enter`], for who can wait.

@@ -35,6 +35,7 @@ use crate::net::nodes;
 use crate::runtime::clock::monotonic;
 use crate::runtime::stats::counters::Flow;
 use crate::runtime::stats::latency::LatencyView;
+use crate::runtime::tasks;
 
 const FLOWS: [Flow; 3] = [Flow::MessagesIn, Flow::BytesIn, Flow::BytesOut];
 /// The time for one measurement of lag, which is shorter than an interval.
@@ -202,7 +203,7 @@ async fn next_interval(delay_ms: i64) -> i64 {
 pub(crate) async fn run(core: Rc<Core>) {
     let config = core.config();
     if config.admin_listener.is_none() || config.settings.text("kelda.console.access") == "off" {
-        return;
+        return tasks::retire();
     }
     *core.shared.history.lock() = Some(Store::new(core.shared.node_id()));
     tokio::join!(take_frames(&core), copy_frames(&core));

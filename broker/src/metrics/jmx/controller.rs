@@ -36,7 +36,7 @@ pub(super) fn applied(text: &mut Text, member: &Member<'_>, applied: i64) {
     );
     text.gauge(
         "kafka_server_broker_metadata_metrics_metadata_load_error_count",
-        "Always 0: metadata errors are not counted.",
+        "Always 0: a metadata error ends the process.",
         0,
     );
 }
@@ -66,7 +66,7 @@ fn cluster(text: &mut Text, member: &Member<'_>) {
     );
     text.gauge(&name("activebrokercount"), "Unfenced brokers.", image.brokers().count() - fenced);
     text.gauge(&name("fencedbrokercount"), "Fenced brokers.", fenced);
-    text.gauge(&name("metadataerrorcount"), "Always 0: metadata errors are not counted.", 0);
+    text.gauge(&name("metadataerrorcount"), "Always 0: a metadata error ends the process.", 0);
     text.gauge(
         &name("lastappliedrecordoffset"),
         "Offset of the last metadata record.",

@@ -34,7 +34,7 @@ pub fn write(text: &mut Text, shared: &Shared, scrape: &Scrape, rows: &[Row<'_>]
 
 /// The families that have no series for each topic or partition.
 pub(super) fn broker(text: &mut Text, shared: &Shared, scrape: &Scrape, offsets: usize) {
-    replicas::write(text, &scrape.view);
+    replicas::write(text, shared, &scrape.view);
     directories(text, shared);
     super::cleaner::write(text, shared);
     // In this order, so that a follower's image is at least as new as its committed offset.
@@ -62,11 +62,22 @@ type Timed<'a> = (Vec<(&'a str, &'a str)>, &'a LatencyView, u64);
 
 /// A family of quantiles in milliseconds, and one of counts.
 fn times(text: &mut Text, name: &str, help: &str, rows: &[Timed<'_>]) {
+    times_with(text, name, help, rows, |ms| ms);
+}
+
+/// As [`times`], with each quantile passed through `shown`.
+fn times_with(
+    text: &mut Text,
+    name: &str,
+    help: &str,
+    rows: &[Timed<'_>],
+    shown: impl Fn(f64) -> f64,
+) {
     let mut family = text.family(name, Kind::Gauge, help);
     for (labels, times, _) in rows {
         for ((quantile, _), value) in QUANTILES.iter().zip(times.quantiles_ms()) {
             let labels = [&labels[..], &[("quantile", *quantile)]].concat();
-            family.sample(&Labels::new(&labels), value);
+            family.sample(&Labels::new(&labels), shown(value));
         }
     }
     // jmx_exporter 0.x writes the one, 1.x the other.
@@ -185,7 +196,11 @@ fn groups(text: &mut Text, scrape: &Scrape, offsets: usize) {
         count(State::CompletingRebalance),
     );
     text.gauge(&name("numgroupsstable"), "Groups in state Stable.", count(State::Stable));
-    text.gauge(&name("numgroupsdead"), "Groups in state Dead.", 0);
+    text.gauge(
+        &name("numgroupsdead"),
+        "Always 0: a group is removed at once, and never in state Dead.",
+        0,
+    );
     text.gauge(&name("numoffsets"), "Committed offsets.", offsets);
 }
 

@@ -7,10 +7,12 @@ use kelda_exposition::text::{Kind, Labels, Text};
 
 use crate::core::shared::Shared;
 use crate::metrics::view::{ListenerView, Scrape};
+use crate::runtime::clock::monotonic;
+use crate::runtime::lock;
 
 pub(super) fn write(text: &mut Text, shared: &Shared, scrape: &Scrape) {
     let listeners: Vec<&str> = shared.listening.iter().map(|(name, _)| &**name).collect();
-    queues(text, scrape, &listeners);
+    queues(text, shared, scrape, &listeners);
     idle(text, scrape);
     connections(text, &scrape.view.listeners, &listeners);
     let view = &scrape.view;
@@ -31,7 +33,7 @@ pub(super) fn write(text: &mut Text, shared: &Shared, scrape: &Scrape) {
     );
 }
 
-fn queues(text: &mut Text, scrape: &Scrape, listeners: &[&str]) {
+fn queues(text: &mut Text, shared: &Shared, scrape: &Scrape, listeners: &[&str]) {
     text.gauge(
         "kafka_network_requestchannel_requestqueuesize",
         "Messages queued for the cores.",
@@ -40,19 +42,26 @@ fn queues(text: &mut Text, scrape: &Scrape, listeners: &[&str]) {
     let mut family = text.family(
         "kafka_network_requestchannel_responsequeuesize",
         Kind::Gauge,
-        "Always 0: there is no response queue.",
+        "Connections whose responses wait for room in their sockets.",
     );
-    family.sample(&Labels::default(), 0);
-    for core in 0..scrape.view.idle.len() {
-        family.sample(&Labels::new(&[("processor", &core.to_string())]), 0);
+    let cores = lock(&shared.queues.cores).clone();
+    family
+        .sample(&Labels::default(), cores.values().map(|it| it.blocked_connections).sum::<usize>());
+    for (core, queues) in cores {
+        family
+            .sample(&Labels::new(&[("processor", &core.to_string())]), queues.blocked_connections);
     }
     let mut family = text.family(
         "kafka_network_acceptor_acceptorblockedpercent",
         Kind::Gauge,
-        "Always 0: the acceptor never blocks.",
+        "Recent share of the time in which the listener waited at a connection limit.",
     );
     for listener in listeners {
-        family.sample(&Labels::new(&[("listener", listener)]), 0);
+        let (waits, now) = (
+            lock(&shared.queues.acceptor_waits).get(*listener).copied().unwrap_or_default(),
+            monotonic(),
+        );
+        family.sample(&Labels::new(&[("listener", listener)]), waits.rate(now));
     }
 }
 

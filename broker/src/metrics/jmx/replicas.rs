@@ -3,11 +3,13 @@
 use kelda_exposition::text::{Kind, Labels, Text};
 
 use super::super::view::{LedView, View};
+use crate::core::shared::Shared;
+use crate::runtime::lock;
 
 /// Writes all of them.
-pub(super) fn write(text: &mut Text, view: &View) {
+pub(super) fn write(text: &mut Text, shared: &Shared, view: &View) {
     broker(text, view);
-    followers(text, view);
+    followers(text, shared, view);
 }
 
 fn broker(text: &mut Text, view: &View) {
@@ -56,7 +58,7 @@ fn broker(text: &mut Text, view: &View) {
     }
 }
 
-fn followers(text: &mut Text, view: &View) {
+fn followers(text: &mut Text, shared: &Shared, view: &View) {
     text.counter(
         "kafka_server_brokertopicmetrics_replicationbytesin_total",
         "Bytes of batches fetched from leaders.",
@@ -67,10 +69,16 @@ fn followers(text: &mut Text, view: &View) {
         "Bytes of batches sent to followers.",
         view.replication.bytes_out.get(),
     );
+    let rate =
+        lock(&shared.queues.cores).values().filter_map(|it| it.min_fetch_rate).reduce(f64::min);
     let lag = view.partitions.iter().map(|partition| partition.lag).max().unwrap_or(0);
     for (suffix, help, value) in [
-        ("maxlag", "Maximum lag of a follower on this broker, in records.", lag),
-        ("minfetchrate", "Always 0: the fetch rate is not measured.", 0),
+        ("maxlag", "Maximum lag of a follower on this broker, in records.", lag as f64),
+        (
+            "minfetchrate",
+            "Responses per second of the slowest replica fetcher.",
+            rate.unwrap_or(0.0),
+        ),
     ] {
         let name = format!("kafka_server_replicafetchermanager_{suffix}");
         let mut family = text.family(&name, Kind::Gauge, help);

@@ -3,13 +3,13 @@
 use kelda_exposition::text::{Kind, Labels, Text};
 use protocol_compat::api_table;
 
-use super::times;
+use super::times_with;
 use crate::metrics::view::Scrape;
 use crate::net::context::{FETCH, PRODUCE};
 use crate::runtime::stats::counters::{ApiView, FOLLOWER_FETCH};
 use crate::runtime::stats::latency::LatencyView;
 
-/// The part of a request's time that a family shows; `None` for parts that do not exist here.
+/// The part of a request's time that a family shows; `None` for a part that is not measured.
 type Phase = fn(&ApiView) -> Option<&LatencyView>;
 
 const PHASES: [(&str, &str, Phase); 7] = [
@@ -18,11 +18,11 @@ const PHASES: [(&str, &str, Phase); 7] = [
     ("remotetimems", "Time waiting for disks, replicas, cores or clients.", |api| {
         Some(&api.remote)
     }),
-    // There are no such queues: requests are handled where they are read, and answers leave at the end of the turn.
-    ("requestqueuetimems", "Always 0: there is no such queue.", |_| None),
-    ("responsequeuetimems", "Always 0: there is no such queue.", |_| None),
-    ("responsesendtimems", "Always 0: there is no response queue.", |_| None),
-    ("throttletimems", "Always 0: throttle time is reported per quota.", |_| None),
+    // Dashboards query these. Timing them would cost each request further clock readings.
+    ("requestqueuetimems", "Not measured, and so NaN.", |_| None),
+    ("responsequeuetimems", "Not measured, and so NaN.", |_| None),
+    ("responsesendtimems", "Not measured, and so NaN.", |_| None),
+    ("throttletimems", "Not measured, and so NaN.", |_| None),
 ];
 
 /// What Kafka counts fetches of consumers as, too.
@@ -73,6 +73,13 @@ pub(super) fn write(text: &mut Text, scrape: &Scrape) {
                 (vec![("request", *name)], of(api).unwrap_or(&untimed), api.total.count())
             })
             .collect();
-        times(text, &format!("kafka_network_requestmetrics_{phase}"), help, &rows);
+        let name = format!("kafka_network_requestmetrics_{phase}");
+        times_with(
+            text,
+            &name,
+            help,
+            &rows,
+            |ms| if of(&nothing).is_some() { ms } else { f64::NAN },
+        );
     }
 }

@@ -29,8 +29,8 @@ pub(super) fn write(text: &mut Text, view: &View, (clock, now): (Instant, Timest
     );
     text.gauge(
         &name("unknowndestinationqueuesize"),
-        "Always 0: markers without a leader count as retries.",
-        0,
+        "Not measured, and so NaN: markers without a leader count as retries.",
+        f64::NAN,
     );
     let mut family = text.family(
         "kelda_transactional_ids",

@@ -21,6 +21,7 @@ use crate::core::Core;
 use crate::net::peer::foreign::ForeignConnection;
 use crate::runtime::budget::{Account, Owner};
 use crate::runtime::lock;
+use crate::runtime::tasks;
 
 /// The connections to one broker for requests other than a feed's.
 const CONNECTIONS_MAX: usize = 8;
@@ -109,7 +110,7 @@ impl SourceClient {
         let new =
             || Rc::new(Pool { idle: RefCell::default(), permits: Semaphore::new(CONNECTIONS_MAX) });
         let pool = Rc::clone(self.pools.borrow_mut().entry(to.clone()).or_insert_with(new));
-        let _permit = pool.permits.acquire().await;
+        let _permit = tasks::idle(pool.permits.acquire()).await;
         loop {
             let idle = pool.idle.borrow_mut().pop();
             let (was_idle, mut connection) = match idle {

@@ -4,12 +4,13 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::Address;
 use crate::core::Core;
 use crate::mirror::link::LocalLink;
 use crate::runtime::lock;
+use crate::runtime::tasks;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 const INTERVAL_MIN: Duration = Duration::from_millis(250);
@@ -30,9 +31,9 @@ pub(in crate::mirror) async fn run(core: Rc<Core>, link: Rc<LocalLink>) {
         source.report(TASK, outcome);
         pause = if has_failed { (pause * 2).min(INTERVAL) } else { INTERVAL_MIN };
         let size = TIME_PER_PARTITION * source.view().partition_count();
-        sleep(pause + size).await;
+        tasks::pause(pause + size).await;
         if !has_failed {
-            let _ = timeout(INTERVAL + size * 10, source.outdated.notified()).await;
+            let _ = timeout(INTERVAL + size * 10, tasks::idle(source.outdated.notified())).await;
         }
     }
 }

@@ -12,6 +12,7 @@ use crate::net::replies::PlaceId;
 use crate::net::scratch::STEP_BYTES;
 use crate::runtime::clock::monotonic;
 use crate::runtime::out_queue::{OutQueue, Sent};
+use crate::runtime::tasks::{self, Task};
 
 impl Connection {
     fn charge_unsent(&self, sending: &Sending) {
@@ -104,13 +105,17 @@ impl Connection {
             Ok(false) => {}
             Ok(true) => {
                 let this = Rc::clone(self);
-                tokio::task::spawn_local(async move { this.send_when_writable().await });
+                tasks::spawn(Task::Request, async move { this.send_when_writable().await });
             }
             Err(error) => {
                 tracing::debug!(peer = %self.peer.address, %error, "failed to send response");
                 self.shut();
             }
         }
+    }
+
+    pub(crate) fn has_unsent_responses(&self) -> bool {
+        self.sending.borrow().blocked
     }
 
     /// Closes the connection if its socket is full and its responses cannot be kept.

@@ -25,9 +25,9 @@ use self::race::race;
 use super::identity::Identity;
 use super::outbound::{FAILURE_BACKOFF, Outbound, is_rejection};
 use super::{addresses, transport};
-use crate::runtime::host;
 use crate::runtime::reachability::{Cause, Node, Unreachable};
 use crate::runtime::resolver::{Answer, Resolver};
+use crate::runtime::tasks::{self, Task};
 use crate::security::dialer::Dialer;
 
 /// TCP doubles its pause between SYNs, so after this time a new connection is faster.
@@ -148,7 +148,10 @@ pub(crate) async fn connect(
                 resolver.set_confirmed(&to.host, Some(address));
             } else if to.host.parse::<std::net::IpAddr>().is_err() {
                 let moved = connection.moved_flag();
-                host::spawn(follow_name(Arc::clone(resolver), to.clone(), address, moved));
+                tasks::spawn_send(
+                    Task::Step,
+                    follow_name(Arc::clone(resolver), to.clone(), address, moved),
+                );
             }
             Ok(connection)
         }

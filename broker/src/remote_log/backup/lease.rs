@@ -24,6 +24,7 @@ use crate::remote_log::{RemoteStorage, lock};
 use crate::runtime::clock::monotonic;
 use crate::runtime::host;
 use crate::runtime::log_limiter::Quiet;
+use crate::runtime::tasks::{self, Task};
 
 /// A lease lasts for this many renewal intervals, and an interval for this many renewals.
 const RENEWALS: u32 = 3;
@@ -162,7 +163,7 @@ impl Host for Broker {
         }
         let (core, is_writing) = (Rc::clone(&self.core), Rc::clone(&self.is_writing));
         let (fs, path) = (Arc::clone(&core.shared.fs), self.directory.join(name));
-        let job = tokio::task::spawn_local(async move {
+        let job = tasks::spawn(Task::Step, async move {
             let result = core.shared.pool.call(move || write_state(&*fs, &path, bytes)).await;
             is_writing.set(false);
             matches!(result, Ok(Ok(())))

@@ -25,6 +25,7 @@ use crate::partition::{Partition, reader};
 use crate::remote_log::{RemoteStorage, may_write};
 use crate::runtime::background::Background;
 use crate::runtime::clock::monotonic;
+use crate::runtime::tasks;
 
 const CHUNK_BYTES: usize = 2 << 20;
 const READ_BYTES: u32 = 1 << 20;
@@ -152,7 +153,7 @@ pub(super) async fn step(core: &Rc<Core>, key: Key, is_copied: bool) -> Result<b
     // The other copies wait for the schemas while they hold their slots.
     let _turn = match schemas::key(core) == Some(key) {
         true => (Some(core.remote_logs.copies.schemas.lock().await), None),
-        false => (None, Some(storage.backup.slots.acquire().await)),
+        false => (None, Some(tasks::idle(storage.backup.slots.acquire()).await)),
     };
     let known = copiers.borrow_mut().remove(&key);
     let leader = open_partition(core, key).and_then(|it| Some((term(&it)?, Rc::downgrade(&it))));

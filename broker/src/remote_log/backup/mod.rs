@@ -9,6 +9,7 @@ mod round;
 pub(super) mod schemas;
 
 use std::rc::Rc;
+use std::sync::Arc;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -27,6 +28,7 @@ use super::{RemoteStorage, lock};
 use crate::core::Core;
 use crate::core::shared::Shared;
 use crate::runtime::clock::monotonic;
+use crate::runtime::tasks::Task;
 
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 const POSITIONS_POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -101,10 +103,11 @@ pub(crate) fn start(core: &Rc<Core>) {
     let storage = core.shared.remote_storage.clone();
     let Some(storage) = storage.filter(|it| !it.config().is_read_only) else { return };
     if let Some(interval) = storage.config().backup_interval {
-        tokio::task::spawn_local(round::run(Rc::clone(core), storage.clone(), interval));
-        tokio::task::spawn_local(schemas::copy_promptly(Rc::clone(core)));
+        let storage = Arc::clone(&storage);
+        core.supervise(Task::Backup, move |core| round::run(core, Arc::clone(&storage), interval));
+        core.supervise(Task::SchemaBackup, schemas::copy_promptly);
     }
-    tokio::task::spawn_local(lease::run(Rc::clone(core), storage));
+    core.supervise(Task::BackupLease, move |core| lease::run(core, Arc::clone(&storage)));
 }
 
 /// Brings the next backup forward, so that a restore does not return records that a client deleted.

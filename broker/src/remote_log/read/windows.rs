@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use kelda_objects::ErrorKind;
 use protocol_compat::ErrorCode;
+use protocol_compat::batch::BATCH_OVERHEAD_BYTES;
 use protocol_compat::hot::fetch_response::AbortedTransaction;
 use protocol_compat::ids::{Offset, PartitionIndex, TopicId};
 use storage::disk::File;
@@ -36,6 +37,7 @@ use crate::remote_log::stats::{Count, count};
 use crate::runtime::backoff::Backoff;
 use crate::runtime::budget::{Kind, LocalCharge};
 use crate::runtime::clock::monotonic;
+use crate::runtime::tasks::{self, Task};
 
 /// The windows of one partition.
 const WINDOWS_MAX: usize = 64;
@@ -120,10 +122,15 @@ impl Content {
     fn serve(&self, wanted: &Wanted) -> (Served, bool) {
         let Batches { bytes, ends, is_transactional } = &self.batches;
         let end = wanted.end.min(self.end(wanted.read_committed));
-        let first = ends.partition_point(|(last, _)| *last < wanted.from);
-        let start = first.checked_sub(1).map_or(0, |at| ends[at].1);
-        let visible = &ends[first..ends.partition_point(|(last, _)| *last < end).max(first)];
-        let count = visible.partition_point(|(_, end)| end - start <= wanted.max_bytes).max(1);
+        let start_of = |at: usize| at.checked_sub(1).map_or(0, |at| ends[at].1);
+        // A topic that was compacted before it was tiered has empty batches at its epoch changes.
+        let is_empty = |at: &usize| (ends[*at].1 - start_of(*at)) as usize == BATCH_OVERHEAD_BYTES;
+        let [first, below_end] =
+            [wanted.from, end].map(|offset| ends.partition_point(|(last, _)| *last < offset));
+        let first = first + (first..below_end.saturating_sub(1)).take_while(is_empty).count();
+        let (start, visible) = (start_of(first), &ends[first..below_end.max(first)]);
+        let count = visible.partition_point(|(_, end)| end - start <= wanted.max_bytes);
+        let count = (first..first + count).take_while(|at| !is_empty(at)).count().max(1);
         let Some(&(last, stop)) = visible.get(count - 1) else { return (Served::Loading, false) };
         let slice = LogSlice {
             file: Arc::new(Records([(0, bytes.clone())])),
@@ -342,13 +349,10 @@ impl Load {
             is_spent: Cell::new(false),
             content: RefCell::new(None),
         });
-        tokio::task::spawn_local(fill(
-            handle.clone(),
-            Rc::downgrade(&window),
-            wanted,
-            reader,
-            memory,
-        ));
+        tasks::spawn(
+            Task::Step,
+            fill(handle.clone(), Rc::downgrade(&window), wanted, reader, memory),
+        );
         windows.push(window);
     }
 }
@@ -454,7 +458,7 @@ async fn load(
             && current.cursor.is_near_end()
             && !std::mem::replace(&mut current.has_prefetched, true)
         {
-            tokio::task::spawn_local(prefetch(handle.clone(), current.cursor.end()));
+            tasks::spawn(Task::Step, prefetch(handle.clone(), current.cursor.end()));
         }
         break (batches, Some(Reader { cursor, ..current.clone() }), Some(current));
     };

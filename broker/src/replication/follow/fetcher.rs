@@ -27,6 +27,7 @@ use crate::partition::place::set_withdrawn;
 use crate::partition::{self, Partition, Place};
 use crate::remote_log::rebuild::after_remote_segments;
 use crate::runtime::budget::{Kind, LocalCharge, Owner};
+use crate::runtime::tasks::{self, Task};
 
 const FETCH: i16 = 1;
 const LIST_OFFSETS: (i16, i16) = (2, 9);
@@ -62,12 +63,10 @@ enum What {
 /// Follows a leader.
 pub(super) async fn run(core: Rc<Core>, feed: Rc<Feed>) {
     // A leader cannot tell a Fetch without a broker epoch from one of the registered process.
-    while core.shared.broker_epoch() < 0 {
-        sleep(RETRY).await;
-    }
+    core.shared.await_registration().await;
     loop {
         if feed.session.borrow().is_empty() {
-            feed.news.notified().await;
+            tasks::idle(feed.news.notified()).await;
             continue;
         }
         let ended = match connect(&core, &feed).await {
@@ -171,6 +170,7 @@ impl<'a> Fetcher<'a> {
                 self.ask().await?;
                 // Nothing could be asked yet.
                 if self.asked.is_empty() {
+                    tasks::cooperate().await;
                     continue;
                 }
             }
@@ -211,6 +211,7 @@ impl<'a> Fetcher<'a> {
             };
             let _charge = self.charge.take();
             self.since = Instant::now();
+            self.feed.responses.borrow_mut().record(self.since.into_std(), 1.0);
             if std::mem::take(&mut self.is_late) {
                 self.core.shared.suspects.remove(self.feed.leader);
             }
@@ -303,7 +304,7 @@ impl<'a> Fetcher<'a> {
         self.rounds.forget(&plan.forgotten);
         if wanted.is_empty() && plan.session_id == 0 {
             // The leader would answer at once, with nothing.
-            self.feed.news.notified().await;
+            tasks::idle(self.feed.news.notified()).await;
             return Ok(());
         }
         let replica = (self.core.shared.node_id(), BrokerEpoch(self.core.shared.broker_epoch()));
@@ -422,7 +423,7 @@ impl<'a> Fetcher<'a> {
             return;
         }
         let feed = Rc::clone(self.feed);
-        tokio::task::spawn_local(async move {
+        tasks::spawn(Task::Step, async move {
             let is_here = partition.settled().await;
             drop(partition);
             feed.unsettled.borrow_mut().remove(&place);
@@ -459,7 +460,7 @@ impl<'a> Fetcher<'a> {
         self.feed.session.borrow_mut().remove(place);
         let core = Rc::clone(self.core);
         let leader = self.feed.leader;
-        tokio::task::spawn_local(async move {
+        tasks::spawn(Task::Step, async move {
             end.await;
             let topic = core.partitions.topic_by_id(place.0);
             let is_followed =

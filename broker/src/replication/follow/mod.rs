@@ -25,6 +25,8 @@ use tokio::sync::Notify;
 
 use crate::core::Core;
 use crate::runtime::log_limiter::Quiet;
+use crate::runtime::stats::recent::Recent;
+use crate::runtime::tasks::{self, Task};
 use session::Session;
 
 /// Partitions of a core that follow, by their leaders.
@@ -54,6 +56,7 @@ struct Feed {
     news: Notify,
     /// Partitions that are asked for once all that they have counts.
     unsettled: RefCell<BTreeSet<Place>>,
+    responses: RefCell<Recent>,
 }
 
 impl Feed {
@@ -77,11 +80,19 @@ impl Following {
                 session: RefCell::default(),
                 news: Notify::new(),
                 unsettled: RefCell::default(),
+                responses: RefCell::default(),
             });
-            tokio::task::spawn_local(fetcher::run(Rc::clone(core), Rc::clone(&feed)));
+            tasks::spawn(Task::ReplicaFetcher, fetcher::run(Rc::clone(core), Rc::clone(&feed)));
             feed
         });
         feed.add(place);
+    }
+
+    /// The responses per second of the slowest fetcher that has partitions.
+    pub(crate) fn min_fetch_rate(&self, now: std::time::Instant) -> Option<f64> {
+        let leaders = self.leaders.borrow();
+        let active = leaders.values().filter(|feed| !feed.session.borrow().is_empty());
+        active.map(|feed| feed.responses.borrow().rate(now)).reduce(f64::min)
     }
 
     fn leader_count(&self) -> usize {

@@ -24,6 +24,7 @@ pub(crate) use self::change::{Change, Sender};
 pub(crate) use self::limit::Kind;
 use self::limit::Limit;
 use super::clock::monotonic;
+use super::tasks::{self, Task};
 
 const QUEUED_MAX: usize = 16_384;
 /// Events in one write.
@@ -52,9 +53,7 @@ pub(crate) fn start(path: &Path) -> io::Result<()> {
     let mut output = Output { file: open(path)?, path: path.to_owned(), is_failing: false };
     let (sender, messages) = sync_channel(QUEUED_MAX);
     if QUEUE.set(sender).is_ok() {
-        std::thread::Builder::new()
-            .name("audit".to_owned())
-            .spawn(move || output.run(&messages))?;
+        protocol_compat::threads::spawn("audit", None, move || output.run(&messages))?;
     }
     Ok(())
 }
@@ -179,7 +178,8 @@ impl Output {
                     Message::Flush(sender) => waiting.push(sender),
                 }
             }
-            let written = self.write(&text);
+            let mut written = Err(io::Error::other(tasks::Failed));
+            tasks::run_job(Task::AuditLog, || written = self.write(&text), drop);
             if let Err(error) = &written {
                 DROPPED.fetch_add(events, Ordering::Relaxed);
                 if !self.is_failing {

@@ -1,11 +1,14 @@
 //! The real sockets, threads and disks.
 
+use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io;
 use std::os::fd::AsFd;
-use std::sync::Arc;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Arc, LazyLock};
 use std::thread::JoinHandle;
 
 use kelda_objects::{Cache, CacheConfig, Store, StoreConfig};
+use protocol_compat::threads;
 use socket2::SockRef;
 use storage::disk::FileSystem;
 use storage::disk::plain::PlainFs;
@@ -15,6 +18,8 @@ use tokio::task::LocalSet;
 
 use crate::runtime::out_queue::{OutQueue, Sent};
 use crate::runtime::pool::{Pool, PoolThreads};
+use crate::runtime::tasks::{self, Supervisor};
+use crate::runtime::thread_clock::ThreadClock;
 
 pub(crate) use std::net::TcpListener as BoundListener;
 
@@ -33,6 +38,58 @@ pub(crate) use crate::runtime::disks::engine;
 
 /// A low-priority thread gets a tenth of a contended CPU.
 const NICENESS: i32 = 10;
+
+pub(crate) fn supervisor() -> &'static Supervisor {
+    static OF_PROCESS: LazyLock<Supervisor> = LazyLock::new(Supervisor::default);
+    &OF_PROCESS
+}
+
+pub(crate) fn thread_clock() -> Option<ThreadClock> {
+    ThreadClock::current()
+}
+
+/// Sends the panics of all threads to the log, instead of standard error, which may block.
+pub(crate) fn log_panics() {
+    std::panic::set_hook(Box::new(|panic| {
+        let thread = std::thread::current();
+        let backtrace =
+            Some(Backtrace::capture()).filter(|it| it.status() == BacktraceStatus::Captured);
+        tracing::error!(
+            task = tasks::current().map(tracing::field::display),
+            backtrace = backtrace.map(tracing::field::display),
+            "thread {} panicked at {}: {}",
+            thread.name().unwrap_or("without a name"),
+            panic.location().map(ToString::to_string).unwrap_or_default(),
+            panic.payload_as_str().unwrap_or("no message"),
+        );
+        // A library's thread aborts the process without another flush.
+        if tasks::current().is_none() {
+            crate::runtime::log_output::flush_briefly();
+        }
+    }));
+}
+
+/// Ends the process like a crash. This call returns only in the simulation.
+pub(crate) fn abort() {
+    crate::runtime::log_output::flush_briefly();
+    std::process::abort();
+}
+
+/// Precedes each poll of a task. The simulation uses it to kill and park tasks.
+#[cfg(not(test))]
+pub(crate) struct TaskHook;
+
+#[cfg(not(test))]
+impl TaskHook {
+    pub(crate) fn new(_: tasks::Task) -> Self {
+        Self
+    }
+
+    #[inline]
+    pub(crate) fn is_parked(&mut self) -> bool {
+        false
+    }
+}
 
 pub(crate) fn file_system() -> Arc<dyn FileSystem> {
     Arc::new(PlainFs)
@@ -109,22 +166,18 @@ pub(crate) async fn start_step() {}
 
 /// Runs a blocking job on a new low-priority thread.
 pub(crate) fn spawn_low_priority(job: impl FnOnce() + Send + 'static) -> io::Result<()> {
-    let thread = std::thread::Builder::new().name("slow".to_owned()).stack_size(1 << 20);
     let run = move || {
         // On Linux this applies to the calling thread only.
         let _ = rustix::process::setpriority_process(None, NICENESS);
-        job();
+        // The waiter of the job gets an error.
+        drop(catch_unwind(AssertUnwindSafe(job)));
     };
-    thread.spawn(run).map(drop)
+    threads::spawn("slow", Some(1 << 20), run).map(drop)
 }
 
 /// Runs a blocking job on a new thread.
 pub(crate) fn spawn_background(job: impl FnOnce() + Send + 'static) -> io::Result<()> {
-    std::thread::Builder::new()
-        .name("background".to_owned())
-        .stack_size(1 << 20)
-        .spawn(job)
-        .map(drop)
+    threads::spawn("background", Some(1 << 20), job).map(drop)
 }
 
 /// A single-threaded runtime whose thread has not started yet.
@@ -158,7 +211,7 @@ impl EventLoop {
                 }
             });
         };
-        let handle = std::thread::Builder::new().name(name.to_owned()).spawn(run)?;
+        let handle = threads::spawn(name, None, run)?;
         Ok(Thread { stop, handle })
     }
 }
@@ -174,9 +227,6 @@ impl Thread {
     /// Cancels the loop and waits for its thread.
     pub(crate) fn stop(self) {
         drop(self.stop);
-        let thread = self.handle.thread().clone();
-        if self.handle.join().is_err() {
-            tracing::error!(thread = thread.name(), "a thread panicked");
-        }
+        let _ = self.handle.join();
     }
 }

@@ -2,6 +2,7 @@
 
 pub mod counters;
 pub mod latency;
+pub(crate) mod queues;
 pub mod quorum;
 pub mod recent;
 pub(crate) mod registry;

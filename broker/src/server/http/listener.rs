@@ -23,6 +23,7 @@ use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
+use crate::runtime::tasks::{self, Task};
 use crate::server::http_security::Protection;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -69,14 +70,15 @@ impl HttpListener {
         let ((stop, stopped), [name, blocking]) = (oneshot::channel(), limits.threads);
         let serve = async move {
             let listener = TcpListener::from_std(socket)?;
-            tokio::spawn(task);
+            tasks::spawn_send(Task::Step, task);
+            let accept = || accept(&listener, &handler, &protection, limits);
             tokio::select! {
-                () = accept(listener, handler, protection, limits) => {}
+                () = tasks::supervise(Task::HttpListener, accept) => {}
                 _ = stopped => {}
             }
             Ok(())
         };
-        let thread = std::thread::Builder::new().name(name.to_owned()).spawn(move || {
+        let thread = protocol_compat::threads::spawn(name, None, move || {
             let mut runtime = tokio::runtime::Builder::new_current_thread();
             runtime.enable_all().thread_name(blocking).thread_stack_size(STACK_BYTES);
             if let Err(error) = runtime.build().and_then(|runtime| runtime.block_on(serve)) {
@@ -89,9 +91,7 @@ impl HttpListener {
     /// Closes all connections, and ends the thread.
     pub(crate) fn stop(self) {
         let _ = self.stop.send(());
-        if self.thread.join().is_err() {
-            tracing::error!("the thread of an HTTP listener panicked");
-        }
+        let _ = self.thread.join();
     }
 }
 
@@ -114,12 +114,17 @@ fn least_useful<T>(connections: &[(T, Arc<Usage>)]) -> Option<usize> {
     })
 }
 
-async fn accept(listener: TcpListener, handler: Handler, protection: Protection, limits: Limits) {
+async fn accept(
+    listener: &TcpListener,
+    handler: &Handler,
+    protection: &Protection,
+    limits: Limits,
+) {
     // Counts connections and requests. Each connection has the count of its last use.
     let clock = Arc::new(AtomicU64::new(0));
     let mut connections: Vec<(AbortHandle, Arc<Usage>)> = Vec::new();
     loop {
-        let (stream, address) = match listener.accept().await {
+        let (stream, address) = match tasks::idle(listener.accept()).await {
             Ok(accepted) => accepted,
             Err(error) => {
                 tracing::debug!(%error, "{} listener failed to accept connection", limits.threads[0]);
@@ -138,8 +143,8 @@ async fn accept(listener: TcpListener, handler: Handler, protection: Protection,
         let usage =
             Arc::new(Usage { address: address.ip(), last_use, is_busy: AtomicBool::new(false) });
         let (handler, protection, clock, used) =
-            (Arc::clone(&handler), protection.clone(), Arc::clone(&clock), Arc::clone(&usage));
-        let task = tokio::spawn(async move {
+            (Arc::clone(handler), protection.clone(), Arc::clone(&clock), Arc::clone(&usage));
+        let task = tasks::spawn_send(Task::Request, async move {
             let opened = timeout(HANDSHAKE_TIMEOUT, protection.open(stream, address)).await;
             let Ok(Ok((stream, visitor))) = opened else { return };
             let service = service_fn(move |request: Request<Incoming>| {

@@ -21,6 +21,7 @@ use self::reader::Reader;
 use self::site::{Site, partitions_in};
 use super::checks::{eventually, within};
 use super::client::{Client, TIMEOUT_MS, ensure};
+use super::cluster::Cluster;
 use super::node::Stop;
 use super::os::network::Partition;
 use super::random;
@@ -38,13 +39,7 @@ struct Run {
 
 /// Returns the number of acknowledged records.
 pub(super) async fn two_clusters() -> usize {
-    let run = Rc::new(Run {
-        source: Site::start(0, 1),
-        mirror: Site::start(1, 0),
-        ledger: Rc::default(),
-    });
-    run.heal().await;
-    run.source.create_topics().await;
+    let run = Run::start().await;
     let mut clients = Clients::start(&run.source, &run.ledger);
     random::pause(0..2000).await;
     run.mirror.create_link().await;
@@ -76,7 +71,42 @@ pub(super) async fn two_clusters() -> usize {
     run.ledger.len()
 }
 
+/// Runs `fault` on a cluster that copies its source, or that `writes_back`. Both must end up equal.
+pub(super) async fn beside(writes_back: bool, fault: impl AsyncFnOnce(&Rc<Cluster>)) -> usize {
+    let run = Run::start().await;
+    let write = async |site| {
+        eventually("no service", async || clients::write(site, &run.ledger, (OUTPUT, 0)).await)
+            .await;
+    };
+    run.mirror.create_link().await;
+    write(&run.source).await;
+    run.await_copy(&run.source, &run.mirror).await;
+    let (mut original, mut copy) = (&run.source, &run.mirror);
+    if writes_back {
+        run.mirror.insist(json!({"op": "promote", "quiet_ms": 1500, "timeout_ms": 30_000})).await;
+        run.mirror.await_state("writable").await;
+        run.mirror.insist(json!({"op": "return", "is_final": false})).await;
+        (original, copy) = (copy, original);
+    }
+    write(original).await;
+    fault(&run.mirror.cluster).await;
+    write(original).await;
+    run.await_equal((original, copy)).await;
+    run.ledger.len()
+}
+
 impl Run {
+    async fn start() -> Rc<Self> {
+        let run = Rc::new(Self {
+            source: Site::start(0, 1),
+            mirror: Site::start(1, 0),
+            ledger: Rc::default(),
+        });
+        run.heal().await;
+        run.source.create_topics().await;
+        run
+    }
+
     async fn heal(&self) {
         await_health(&self.source.cluster).await;
         await_health(&self.mirror.cluster).await;

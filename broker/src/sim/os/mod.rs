@@ -8,6 +8,7 @@ pub(super) mod machine;
 pub(super) mod network;
 pub(super) mod process;
 mod socket;
+pub(super) mod tasks;
 mod threads;
 
 use std::io;
@@ -15,6 +16,7 @@ use std::io;
 pub(crate) use self::bucket::object_store;
 pub(crate) use self::disk::*;
 pub(crate) use self::socket::*;
+pub(crate) use self::tasks::{TaskHook, abort, supervisor, thread_clock};
 pub(crate) use self::threads::*;
 
 /// A run must not depend on the memory of the machine.

@@ -17,6 +17,7 @@ use tokio::time::{Instant, Sleep, sleep};
 use super::machine::{Condition, Hold, Machine};
 use super::{interpose, network};
 use crate::core::Core;
+use crate::runtime::tasks::{Supervisor, Task};
 use crate::sim::{random, trace};
 
 /// More thread switches than this without time passing are a busy loop.
@@ -63,6 +64,8 @@ pub(in crate::sim) struct Exposure {
     pub shortage: Cell<bool>,
     /// A hung disk or a pause.
     pub stall: Cell<bool>,
+    /// A task was killed or parked.
+    pub task_fault: Cell<bool>,
 }
 
 /// Receives each metadata image that a process publishes.
@@ -74,6 +77,9 @@ pub(in crate::sim) struct Process {
     pub disk: SimDisk,
     pub cores: RefCell<Vec<Rc<Core>>>,
     pub exposure: Exposure,
+    /// How often each kind of task has been polled.
+    pub polls: RefCell<[u64; Task::ALL.len()]>,
+    pub supervisor: &'static Supervisor,
     pub(super) observer: ImageObserver,
     running: Condition,
     life: RefCell<Option<Hold>>,
@@ -84,7 +90,9 @@ impl Process {
         let (disk, running) = (machine.disk.borrow().clone(), Condition::default());
         let life = RefCell::new(Some(running.hold()));
         let (cores, exposure) = Default::default();
-        Rc::new(Self { machine, disk, cores, exposure, observer, running, life })
+        let polls = RefCell::new([0; _]);
+        let supervisor = Box::leak(Box::default());
+        Rc::new(Self { machine, disk, cores, exposure, supervisor, polls, observer, running, life })
     }
 
     pub(in crate::sim) fn try_current() -> Option<Rc<Self>> {

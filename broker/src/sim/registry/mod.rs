@@ -36,6 +36,18 @@ struct Operator {
     clients: Rc<Clients>,
 }
 
+/// Runs `fault` beside the clients, in a cluster that also has a backup.
+pub(super) async fn beside(fault: impl AsyncFnOnce(&Rc<Cluster>)) -> usize {
+    let cluster =
+        Cluster::site(0, &[SETTINGS[0], "kelda.backup.interval.ms=2000"].map(str::to_owned), None);
+    await_health(&cluster).await;
+    let operator = Operator { clients: Clients::start(&cluster), cluster };
+    operator.work().await;
+    fault(&operator.cluster).await;
+    operator.work().await;
+    operator.clients.issued_count()
+}
+
 /// Returns the number of ids that were issued.
 pub(super) async fn operated_registry() -> usize {
     let cluster = Cluster::start_configured(SETTINGS);

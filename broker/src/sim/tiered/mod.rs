@@ -37,7 +37,7 @@ const PROCEDURES: [Procedure; 3] =
     [Procedure::RollingRestart, Procedure::MovedPartition, Procedure::ClockAhead];
 
 /// Starts a cluster and its clients, and waits for the topic of the remote log metadata.
-async fn start(durability: Durability) -> Rc<Workload> {
+pub(super) async fn start(durability: Durability) -> Rc<Workload> {
     let cluster = Cluster::start_tiered(durability);
     await_health(&cluster).await;
     let start = Instant::now();
@@ -177,7 +177,7 @@ async fn elect(cluster: &Rc<Cluster>, log: &LogModel, leader: BrokerId) {
     .await;
 }
 
-async fn finish(workload: &Workload) -> usize {
+pub(super) async fn finish(workload: &Workload) -> usize {
     let cluster = &workload.cluster;
     cluster.nodes.iter().for_each(|node| node.machine.wall_clock_skew_ms.set(0));
     await_health(cluster).await;

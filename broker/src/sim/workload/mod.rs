@@ -83,6 +83,8 @@ pub(super) struct Workload {
     is_stopping: Cell<bool>,
     /// Held while the administrator must leave the replicas where they are.
     pub replicas_stay: Condition,
+    /// Held while no client may start a step.
+    pub paused: Condition,
     compacts_transactions: bool,
     /// The group's last acknowledged offset.
     committed_offset: Cell<Option<i64>>,
@@ -100,6 +102,7 @@ impl Workload {
             is_stopping,
             compacts_transactions,
             replicas_stay: Condition::default(),
+            paused: Condition::default(),
             committed_offset,
             issued,
         });
@@ -142,6 +145,7 @@ impl Workload {
             let mut client = Client::new(&workload.cluster);
             while !(workload.is_stopping.get() && progress.is_between_steps.get()) {
                 progress.is_between_steps.set(false);
+                workload.paused.released().await;
                 let start = Instant::now();
                 if let Err(error) = actor.step(&workload, &mut client).await {
                     tracing::debug!(%error, "SIM {name} retries");

@@ -5,7 +5,8 @@ use std::time::Duration;
 use clap::Args;
 use indicatif::HumanBytes;
 use kelda_client::admin::{
-    BrokerStatus, LogDir, PROBE_TIMEOUT, Place, Quorum, QuorumMember, QuorumState, Status,
+    BrokerStatus, Diagnosis, LogDir, PROBE_TIMEOUT, Place, Quorum, QuorumMember, QuorumState,
+    Status,
 };
 use kelda_client::client::name_of;
 use kelda_client::connect::ConnectArgs;
@@ -14,7 +15,7 @@ use kelda_client::escape;
 use serde_json::{Value, json};
 
 use crate::admin::Listener;
-use crate::diagnosis::Diagnosis;
+use crate::diagnosis;
 use crate::group::table;
 use crate::{counted, say};
 
@@ -63,7 +64,7 @@ impl Command {
     pub(super) fn run(self) -> Result<(), CliError> {
         let (connect, admin) = (self.connect.load()?, self.probe.admin(&self.connect)?);
         let (connected, diagnosis) =
-            Diagnosis::of_cluster(&connect, self.probe.within(), admin.as_ref());
+            diagnosis::of_cluster(&connect, self.probe.within(), admin.as_ref());
         let (_, status) = connected.inspect_err(|_| {
             diagnosis.paragraphs().flatten().for_each(|line| errln!("{}", escape::line(&line)));
         })?;

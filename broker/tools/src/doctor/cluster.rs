@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kelda_backup::restore::topic::PLAN_CONFIG;
-use kelda_client::admin::{Area, Configs, Quorum, QuorumState, Status, examples};
+use kelda_client::admin::{Area, Configs, Diagnosis, Quorum, QuorumState, Status, examples};
 use kelda_client::clock::wall_clock;
 use kelda_client::connect::Connect;
 use kelda_client::error::CliError;
 
 use super::{Check, Finding};
 use crate::admin::Listener;
-use crate::diagnosis::Diagnosis;
+use crate::diagnosis;
 use crate::{counted, mirror};
 
 const CONNECTION: Check = Check("connection");
@@ -26,7 +26,7 @@ const CLOCK_OFFSET_MAX_MS: i64 = 5_000;
 
 pub(super) fn check(connect: &Connect, within: Duration, admin: Option<&Listener>) -> Vec<Finding> {
     let before_ms = wall_clock().0;
-    let (connected, diagnosis) = Diagnosis::of_cluster(connect, within, admin);
+    let (connected, diagnosis) = diagnosis::of_cluster(connect, within, admin);
     let after_ms = wall_clock().0.max(before_ms);
     let inspected = connected.and_then(|(mut cluster, status)| {
         let keys = [MIN_ISR, UNCLEAN, DURABILITY, PLAN_CONFIG];

@@ -21,7 +21,7 @@ use self::startup::{Preflight, Startup};
 use self::user::User;
 use crate::admin::Listener;
 use crate::cluster::Probe;
-use crate::diagnosis::Diagnosis;
+use crate::diagnosis;
 use crate::{counted, node_config, say};
 
 #[derive(Debug, Args)]
@@ -142,7 +142,7 @@ impl Doctor {
                 admin.as_ref(),
             ));
         } else if let Some(admin) = &admin {
-            let own = cluster::findings(&Diagnosis::of_node(admin));
+            let own = cluster::findings(&diagnosis::of_node(admin));
             findings.extend(Check("brokers").or_ok(own, "the running node reports no problem"));
         }
         self.print(&findings);

@@ -1,13 +1,11 @@
 //! A node's identity, directories, threads and monitoring.
 
-use std::fs::{self, File};
-use std::io::Write;
+use std::fs;
 
 use anyhow::{Result, ensure};
 use integration::harness::http;
 use integration::wire::router::{create_request, delete_request};
 use kafka_protocol::ResponseError::{TopicDeletionDisabled, UnknownTopicOrPartition};
-use rustix::fs::{CWD, Mode, OFlags};
 
 use super::rig::{Rig, equal, rejected, stays, until};
 use super::{Case, case};
@@ -93,18 +91,21 @@ fn is_node_7(rig: &mut Rig) -> Result<()> {
     equal(rig.client().metadata(12, &[], false).brokers[0].node_id.0, 7)
 }
 
-/// Blocks a core by letting it log to a full pipe.
+/// Stops the thread of a core as a debugger does.
+#[allow(unsafe_code, reason = "rustix has no ptrace")]
 fn reports_a_blocked_core(rig: &mut Rig) -> Result<()> {
-    let path = rig.node().data().with_file_name("broker.log");
-    rustix::fs::mkfifoat(CWD, &path, Mode::RWXU)?;
-    let flags = OFlags::RDWR | OFlags::NONBLOCK | OFlags::CLOEXEC;
-    let mut pipe = File::from(rustix::fs::open(&path, flags, Mode::empty())?);
-    rig.cluster.node(1).spawn();
-    fs::remove_file(path)?;
-    rig.cluster.node(1).wait_until_served();
+    rig.cluster.start_all();
     let readiness = || http::get(rig.cluster.pages(1), "/readyz");
     until(|| readiness().is_ok_and(|it| it.status == 200))?;
-    while pipe.write(&[0; 16]).is_ok() {}
-    rig.client().send(7, &create_request("t", &[&[1]], &[]))?;
-    until(|| readiness().is_ok_and(|it| it.status == 503 && it.body.contains("500 ms")))
+    let mut threads =
+        fs::read_dir(format!("/proc/{}/task", rig.node().pid().expect("a process")))?.flatten();
+    let core =
+        threads.find(|it| fs::read(it.path().join("comm")).is_ok_and(|name| name == b"core-0\n"));
+    let core: libc::pid_t = core.expect("a core").file_name().to_string_lossy().parse()?;
+    // SAFETY: none of these requests reads or writes memory.
+    let trace = |request| equal(unsafe { libc::ptrace(request, core, 0_usize, 0_usize) }, 0);
+    trace(libc::PTRACE_SEIZE).and_then(|()| trace(libc::PTRACE_INTERRUPT))?;
+    let reported =
+        until(|| readiness().is_ok_and(|it| it.status == 503 && it.body.contains("500 ms")));
+    trace(libc::PTRACE_DETACH).and(reported)
 }

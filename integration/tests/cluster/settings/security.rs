@@ -143,7 +143,8 @@ const TESTS: [(&str, &[&str]); 26] = [
             "denials_and_changes_are_logged_without_secrets: kelda.audit.log.file",
         ],
     ),
-    (
+    ("integration/tests/faults/silence.rs", &["a_blocked_standard_output_stalls_nothing_and_its_losses_are_counted: kelda.addresses.file"]),
+(
         "integration/tests/security/providers/kerberos.rs",
         &[
             "a_keytab_logs_in_once_and_the_rules_name_the_user:

@@ -38,6 +38,7 @@ pub(super) fn check(
                 "each" => values.iter().all(|it| *it == number),
                 "sum" => sum == number,
                 "batches" => sum == number * workload.batch_bytes,
+                "unmeasured" => values.iter().all(|it| it.is_nan()),
                 "positive" => sum > 0.0,
                 "max" => values.iter().all(|it| it.is_nan() || (0.0..=number).contains(it)),
                 _ => bail!("unknown rule: {line}"),

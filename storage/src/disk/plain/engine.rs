@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::thread::{self, JoinHandle};
+use std::thread::JoinHandle;
 
 use bytes::Bytes;
 
@@ -60,8 +60,9 @@ impl PlainEngine {
         drop(state);
         for _ in 0..missing.min(WORKERS_MAX - self.workers.len()) {
             let shared = Arc::clone(&self.shared);
-            let thread = thread::Builder::new().name("disk".to_owned()).stack_size(STACK_BYTES);
-            match thread.spawn(move || shared.work()) {
+
+            match protocol_compat::threads::spawn("disk", Some(STACK_BYTES), move || shared.work())
+            {
                 Ok(worker) => self.workers.push(worker),
                 Err(error) => {
                     tracing::warn!(%error, "failed to start a disk I/O thread");

@@ -1,0 +1,76 @@
+//! The health routes of every kind of node: `/livez`, `/readyz`, `/healthz` and `/diagnosis`.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::Request;
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use kelda_client::admin::{Condition, Finding};
+
+use crate::health::readiness::{self, Readiness};
+use crate::kraft::ActiveController;
+use crate::server::http_security::WithoutLogin;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::server) enum Probe {
+    Live,
+    Ready,
+    Healthy,
+    Diagnosis,
+}
+
+type Handler = Arc<dyn Fn(Probe, &Request) -> Response + Send + Sync>;
+
+/// The routes of a node whose health `check` returns. `is_live` must wait for nothing.
+pub(in crate::server) fn routes(
+    check: impl Fn() -> Readiness + Send + Sync + 'static,
+    is_live: impl Fn() -> bool + Send + Sync + 'static,
+) -> Router {
+    let handle: Handler = Arc::new(move |probe, request| match probe {
+        Probe::Live if is_live() => "ok\n".into_response(),
+        _ => respond(probe, request, check()),
+    });
+    let route = |probe| {
+        let handle = Arc::clone(&handle);
+        get(move |request: Request| std::future::ready(handle(probe, &request)))
+    };
+    Router::new()
+        .route("/livez", route(Probe::Live))
+        .route("/readyz", route(Probe::Ready))
+        .route("/healthz", route(Probe::Healthy))
+        .route("/diagnosis", route(Probe::Diagnosis))
+}
+
+pub(in crate::server) fn respond(
+    probe: Probe,
+    request: &Request,
+    mut health: Readiness,
+) -> Response {
+    let fails = match probe {
+        Probe::Live | Probe::Ready => health.cause.is_some(),
+        Probe::Healthy => health.cause.is_some() || health.is_degraded(),
+        Probe::Diagnosis => false,
+    };
+    let status = if fails { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::OK };
+    if request.extensions().get::<WithoutLogin>().is_some() {
+        health = health.without_details();
+    }
+    if probe == Probe::Diagnosis || request.uri().query() == Some("format=json") {
+        return (status, [(header::CONTENT_TYPE, "application/json")], health.report().encode())
+            .into_response();
+    }
+    (status, health.text()).into_response()
+}
+
+/// A conflict of histories explains any `condition` of a node without a quorum.
+pub(in crate::server) fn quorum_cause(
+    quorum: Option<&ActiveController>,
+    condition: Condition,
+) -> Finding {
+    match quorum.and_then(ActiveController::history_conflict) {
+        Some(conflict) => readiness::cause(Condition::OtherHistory, &conflict),
+        None => readiness::plain_cause(condition),
+    }
+}
