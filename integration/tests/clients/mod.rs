@@ -1,5 +1,6 @@
 //! Stock clients and the frameworks built on them.
 
+mod aged;
 mod compat;
 #[cfg(feature = "kafka")]
 mod connect;

@@ -34,6 +34,7 @@ mod size_limits;
 mod streams_groups;
 mod system_topics;
 mod telemetry;
+mod tolerance;
 mod transactional_logs;
 mod transactions;
 mod txn_offsets;

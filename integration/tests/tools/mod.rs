@@ -1,7 +1,8 @@
 //! What operators use: command-line tools, metrics and the container image.
 
-#[cfg(feature = "kafka")]
 mod cli;
+#[cfg(feature = "kafka")]
+mod conditions;
 mod daily;
 mod escaping;
 mod guards;

@@ -4,7 +4,7 @@ use std::fs;
 
 use anyhow::{Result, ensure};
 use integration::harness::http;
-use integration::wire::router::{create_request, delete_request};
+use integration::wire::router::delete_request;
 use kafka_protocol::ResponseError::{TopicDeletionDisabled, UnknownTopicOrPartition};
 
 use super::rig::{Rig, equal, rejected, stays, until};
