@@ -1,23 +1,27 @@
 //! Every stock client reads topics that restarts, elections, compaction, trims and tiering have aged.
+#![allow(clippy::unwrap_used, reason = "the helpers of tests fail as the tests do")]
 
 use std::collections::BTreeMap;
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use integration::compat::clients;
 use integration::harness::{Cluster, eventually, repository, run};
 use integration::wire::Client;
-use integration::wire::batch::{Batch, Record, now_ms};
+use integration::wire::batch::{self, Batch, Record, now_ms};
 use integration::wire::requests::{produce_request, text};
 use integration::wire::router::Router;
 use integration::wire::transactions::{Generation, Transactional};
-use kafka_protocol::messages::TransactionalId;
+use kafka_protocol::messages::{InitProducerIdRequest, TransactionalId};
 
 const COMPACTED: &[(&str, &str)] =
     &[("cleanup.policy", "compact"), ("segment.ms", "1"), ("min.cleanable.dirty.ratio", "0")];
 const TIERED: &[(&str, &str)] =
     &[("remote.storage.enable", "true"), ("segment.ms", "1"), ("local.retention.ms", "1")];
+
+/// A batch with only this key comes from a new idempotent producer, so it stays as an empty one.
+const ONCE: &str = "a";
 
 struct Topic {
     name: String,
@@ -47,6 +51,11 @@ impl Topic {
         if let Some((producer, ..)) = &transaction {
             batch = Batch { records: batch.records, ..producer.batch(&self.name, 0, "") };
         }
+        if keys == [ONCE] {
+            let producer =
+                leader.call(1, &InitProducerIdRequest::default().with_transactional_id(None));
+            batch = batch.from_producer(producer.producer_id.0, 0, 0);
+        }
         let id = commits.map(|_| TransactionalId(text(&value)));
         let request = produce_request(&self.name, 0, -1, batch.bytes()).with_transactional_id(id);
         let response = leader.call(9, &request).responses.remove(0).partition_responses.remove(0);
@@ -60,28 +69,30 @@ impl Topic {
         }
     }
 
-    fn is_aged(&self, leader: &mut Client) -> anyhow::Result<()> {
-        if self.name.starts_with("compacted") {
-            let offsets = leader
-                .read_all(&self.name, 0, 0)
-                .1
-                .into_iter()
-                .filter(|it| it.value.as_ref().is_some_and(|it| it.starts_with(b"value")));
-            ensure!(
-                offsets.map(|it| it.offset).eq(self.expected.keys().copied()),
-                "{} is not compacted",
-                self.name
-            );
-        } else if self.name.starts_with("tiered") {
-            ensure!(leader.list_offset(8, &self.name, 0, -4).offset > 10, "{} is local", self.name);
-        }
+    fn is_compacted(&self, leader: &mut Client) -> anyhow::Result<()> {
+        let offsets = leader
+            .read_all(&self.name, 0, 0)
+            .1
+            .into_iter()
+            .filter(|it| it.value.as_ref().is_some_and(|it| it.starts_with(b"value")));
+        ensure!(
+            offsets.map(|it| it.offset).eq(self.expected.keys().copied()),
+            "{} is not compacted",
+            self.name
+        );
+
         Ok(())
     }
 }
 
 fn age(cluster: &mut Cluster, router: &Router) -> Vec<Topic> {
     let mut topics = Vec::new();
-    for (kind, configs) in [("compacted", COMPACTED), ("trimmed", &[]), ("tiered", TIERED)] {
+    for (kind, configs) in [
+        ("compacted", COMPACTED),
+        ("compacted-then-tiered", COMPACTED),
+        ("trimmed", &[]),
+        ("tiered", TIERED),
+    ] {
         for has_transactions in [false, true] {
             let name = format!("{kind}{}", if has_transactions { "-transactions" } else { "" });
             cluster.create(&name, 1, configs);
@@ -102,9 +113,10 @@ fn age(cluster: &mut Cluster, router: &Router) -> Vec<Topic> {
             cluster.elect_preferred(&topic.name);
             topic.write(
                 router,
-                if round == 0 { &["constant", "a", "b"] } else { &["a", "b"] },
+                if round == 0 { &["constant", "stable", "a", "b"] } else { &["a", "b"] },
                 None,
             );
+            topic.write(router, &[ONCE], None);
             for commits in [true, false] {
                 topic.write(router, &["b", "c"], topic.has_transactions.then_some(commits));
             }
@@ -117,7 +129,33 @@ fn age(cluster: &mut Cluster, router: &Router) -> Vec<Topic> {
             assert_eq!(leader.delete_records(&topic.name, 0, 4), (0, 4));
             topic.expected.retain(|offset, _| *offset >= 4);
         }
-        eventually(|| topic.is_aged(&mut leader)).unwrap();
+        if topic.name.starts_with("compacted") {
+            eventually(|| topic.is_compacted(&mut leader)).unwrap();
+        }
+        if topic.name.contains("tiered") {
+            cluster.alter(&topic.name, "cleanup.policy", "delete");
+            TIERED.iter().for_each(|(name, value)| cluster.alter(&topic.name, name, value));
+            eventually(|| {
+                ensure!(
+                    leader.list_offset(8, &topic.name, 0, -4).offset > 25,
+                    "{} is local",
+                    topic.name
+                );
+                Ok(())
+            })
+            .unwrap();
+        }
+        for offset in 4..*topic.expected.keys().next_back().unwrap() {
+            let response = eventually(|| {
+                leader
+                    .fetch(&topic.name, 0, offset)
+                    .records
+                    .filter(|it| !it.is_empty())
+                    .context("still loading")
+            });
+            let batches = batch::read(&response.unwrap()).0;
+            assert!(batches[0].records_count > 0, "{} at {offset}: {batches:?}", topic.name);
+        }
     }
     topics
 }

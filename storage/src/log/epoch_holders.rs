@@ -11,6 +11,9 @@ use super::io::LogSlice;
 use super::log::Log;
 use super::segment_reader::Found;
 
+/// Bounds the time of one read. Each producer and each epoch leaves at most one empty batch.
+const SKIPS_MAX: usize = 4_096;
+
 impl Log {
     /// The starts of the epochs from `from` on. No batch is kept for epoch 0.
     fn epoch_starts(&self, from: Offset) -> impl Iterator<Item = Offset> {
@@ -27,8 +30,9 @@ impl Log {
                 .is_some_and(|it| it <= header.next_offset())
     }
 
-    /// As [`Self::read`] with `min_one_batch`, but starts after such batches and ends before the
-    /// next one. The last batch below `end` is always returned, so that a consumer reaches the end.
+    /// As [`Self::read`] with `min_one_batch`, but starts at a batch with records, and ends before
+    /// the next such empty batch. The last batch below `end` is never skipped, so that a consumer
+    /// reaches the end.
     ///
     /// # Errors
     /// As for [`Self::read`].
@@ -41,9 +45,14 @@ impl Log {
     ) -> Result<LogSlice, ReadError> {
         let last_start = self.leader_epochs().last().map(|it| it.start_offset);
         let mut slice = self.read(from, max_bytes, end, true)?;
-        if slice.first_batch_size as usize == BATCH_OVERHEAD_BYTES {
-            while let Some((.., batch)) = self.locate(from)?
-                && self.is_epoch_holder(&batch)
+        // A cut can isolate any other empty batch, after which kafka-go reads old records again.
+        if slice.first_batch_size as usize == BATCH_OVERHEAD_BYTES
+            && self.epoch_starts(Offset(0)).next().is_some()
+        {
+            let mut skips = 0..SKIPS_MAX;
+            while skips.next().is_some()
+                && let Some((.., batch)) = self.locate(from)?
+                && batch.header.records_count == 0
                 && batch.header.next_offset() < end
             {
                 from = batch.header.next_offset();

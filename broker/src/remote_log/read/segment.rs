@@ -102,6 +102,17 @@ pub(in crate::remote_log) struct Batches {
 }
 
 impl Batches {
+    pub(super) fn start_of(&self, at: usize) -> u32 {
+        at.checked_sub(1).map_or(0, |at| self.ends[at].1)
+    }
+
+    /// A topic that was compacted before it was tiered has batches without records.
+    pub(super) fn has_records_at(&self, at: usize) -> bool {
+        (self.ends[at].1 - self.start_of(at)) as usize > BATCH_OVERHEAD_BYTES
+    }
+}
+
+impl Batches {
     pub(in crate::remote_log) fn iter(&self) -> impl Iterator<Item = (BatchHeader, Bytes)> {
         let mut start = 0;
         self.ends.iter().filter_map(move |(_, end)| {

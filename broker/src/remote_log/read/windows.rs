@@ -15,7 +15,6 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use kelda_objects::ErrorKind;
 use protocol_compat::ErrorCode;
-use protocol_compat::batch::BATCH_OVERHEAD_BYTES;
 use protocol_compat::hot::fetch_response::AbortedTransaction;
 use protocol_compat::ids::{Offset, PartitionIndex, TopicId};
 use storage::disk::File;
@@ -122,13 +121,12 @@ impl Content {
     fn serve(&self, wanted: &Wanted) -> (Served, bool) {
         let Batches { bytes, ends, is_transactional } = &self.batches;
         let end = wanted.end.min(self.end(wanted.read_committed));
-        let start_of = |at: usize| at.checked_sub(1).map_or(0, |at| ends[at].1);
-        // A topic that was compacted before it was tiered has empty batches at its epoch changes.
-        let is_empty = |at: &usize| (ends[*at].1 - start_of(*at)) as usize == BATCH_OVERHEAD_BYTES;
+        // As in the local log, consumers get no empty batch that they do not need.
+        let is_empty = |at: &usize| !self.batches.has_records_at(*at);
         let [first, below_end] =
             [wanted.from, end].map(|offset| ends.partition_point(|(last, _)| *last < offset));
         let first = first + (first..below_end.saturating_sub(1)).take_while(is_empty).count();
-        let (start, visible) = (start_of(first), &ends[first..below_end.max(first)]);
+        let (start, visible) = (self.batches.start_of(first), &ends[first..below_end.max(first)]);
         let count = visible.partition_point(|(_, end)| end - start <= wanted.max_bytes);
         let count = (first..first + count).take_while(|at| !is_empty(at)).count().max(1);
         let Some(&(last, stop)) = visible.get(count - 1) else { return (Served::Loading, false) };
@@ -449,7 +447,18 @@ async fn load(
         let last =
             batches.as_ref().and_then(|it| it.ends.last()).filter(|_| !current.cursor.is_done());
         next = last.map_or_else(|| current.cursor.end(), |(last, _)| Offset(last.0 + 1));
-        let Some(batches) = batches else { continue };
+        let Some(mut batches) = batches else { continue };
+        // Empty batches at the end of a window would make a response without records.
+        if next < wanted.end {
+            let Some(last) = (0..batches.ends.len()).rfind(|at| batches.has_records_at(*at)) else {
+                reader = Some(current);
+                continue;
+            };
+            if last + 1 < batches.ends.len() {
+                batches.ends.truncate(last + 1);
+                next = Offset(batches.ends[last].0.0 + 1);
+            }
+        }
         let is_known = current.aborted.as_ref().is_some_and(|aborted| aborted.until >= next);
         if wanted.read_committed && batches.is_transactional && !is_known {
             current.aborted = Some(aborted::find(handle, &current.cursor).await?);
