@@ -217,7 +217,9 @@ async fn offsets_of(
         _ => remote_offsets::high_watermark(core, topic, index).await,
     };
     let lag = match end {
-        Some(end) if done_count >= 0 => (end - start_offset - i64::from(done_count)).max(0),
+        Some(end) if done_count >= 0 => {
+            end.saturating_sub(start_offset).saturating_sub(done_count.into()).max(0)
+        }
         _ => -1,
     };
     o::PartitionOffsets { start_offset, leader_epoch, lag, ..unknown }

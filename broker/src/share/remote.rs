@@ -45,7 +45,9 @@ pub(super) async fn ask_anywhere(
         ShareRequest::Initialize { state_epoch, start_offset, .. } => {
             let state_epoch = match state_epoch {
                 Some(epoch) => epoch,
-                None => look(core, to, key).await?.map_or(0, |state| state.state_epoch + 1),
+                None => look(core, to, key)
+                    .await?
+                    .map_or(0, |state| state.state_epoch.saturating_add(1)),
             };
             initialize(core, to, key, state_epoch, start_offset).await
         }

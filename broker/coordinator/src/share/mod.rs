@@ -277,13 +277,13 @@ impl ShareShard {
         fx: &mut Fx,
     ) -> ShareResponse {
         let before = self.kept.get(key).map(|kept| &kept.state);
-        let next = before.map_or(0, |state| state.state_epoch + 1);
+        let next = before.map_or(0, |state| state.state_epoch.saturating_add(1));
         let state_epoch = state_epoch.unwrap_or(next);
         if before.is_some_and(|state| state_epoch < state.state_epoch) {
             return Err(ErrorCode::FencedStateEpoch);
         }
         let state = ShareState {
-            snapshot_epoch: before.map_or(0, |state| state.snapshot_epoch + 1),
+            snapshot_epoch: before.map_or(0, |state| state.snapshot_epoch.wrapping_add(1)),
             state_epoch,
             start_offset,
             done_count: if start_offset == -1 { -1 } else { 0 },
@@ -333,7 +333,7 @@ impl ShareShard {
         if kept.updates >= self.updates_max {
             let mut state = kept.state.clone();
             state.update(changes);
-            state.snapshot_epoch += 1;
+            state.snapshot_epoch = state.snapshot_epoch.wrapping_add(1);
             Self::snapshot(now, &key, state, fx);
         } else {
             let update = ShareState { snapshot_epoch: kept.state.snapshot_epoch, ..changes };
@@ -371,7 +371,7 @@ impl Shard for ShareShard {
             ShareRequest::Snapshot => {
                 fx.is_divisible = true;
                 for (key, kept) in &self.kept {
-                    let snapshot_epoch = kept.state.snapshot_epoch + 1;
+                    let snapshot_epoch = kept.state.snapshot_epoch.wrapping_add(1);
                     let state = ShareState { snapshot_epoch, ..kept.state.clone() };
                     Self::snapshot(now, key, state, fx);
                 }

@@ -1,12 +1,15 @@
 //! Every API in every advertised version, with zero, negative and the largest waits and sizes.
+#![allow(clippy::unwrap_used, reason = "the helpers of tests fail as the tests do")]
 
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use integration::harness::{Broker, Kind, eventually};
 use integration::wire::batch::Batch;
+use integration::wire::requests::text;
+use integration::wire::router::{Router, success};
 use integration::wire::{Client, create_topic, unique};
-use kafka_protocol::messages::ApiVersionsRequest;
+use kafka_protocol::messages::{ApiVersionsRequest, FindCoordinatorRequest};
 use protocol_compat::api_table;
 
 const SCHEMA: &str = include_str!("../../../../protocol-compat/schema/requests.tsv");
@@ -49,6 +52,8 @@ struct Builder<'a> {
     /// The value of each wait, of each size, and of the fetch offset.
     values: [i64; 3],
     has_extreme: bool,
+    /// Epochs and offsets get the values of the waits and sizes, and all requests have the same ids.
+    is_stateful: bool,
     out: Vec<u8>,
 }
 
@@ -86,12 +91,14 @@ impl Builder<'_> {
     }
 
     fn value(&mut self, path: &str, name: &str, kind: &str, is_nullable: bool) {
-        let extreme = if name.ends_with("Ms") {
+        let extreme = if self.is_stateful && name.contains("Offset") && kind == "int64" {
+            Some(self.values[1])
+        } else if name.ends_with("Ms") || self.is_stateful && name.ends_with("Epoch") {
             Some(self.values[0])
         } else {
             SIZES.iter().any(|it| name.contains(it)).then_some(self.values[1])
         };
-        let number = extreme.unwrap_or(match name {
+        let number = extreme.unwrap_or_else(|| match name {
             "FetchOffset" => self.values[2],
             // Like Kafka, Kelda closes the connection for the code 0 in an ACL.
             _ if ["29", "30", "31"].contains(&self.rows[0][0]) => 3,
@@ -120,6 +127,7 @@ impl Builder<'_> {
             }
             "string" if name == "Host" => ("127.0.0.1".into(), 2),
             "string" if name == "MemberId" && ["8", "11"].contains(&key) => (Vec::new(), 2),
+            "string" if name.ends_with("Id") && self.is_stateful => ("same".into(), 2),
             "string" if name.ends_with("Id") || key == "19" => (unique("x").into(), 2),
             "string" => (self.topic.0.into(), 2),
             "bytes" | "records" => (Batch::value("v").bytes(), 4),
@@ -139,7 +147,16 @@ fn cpu_ticks(broker: &Broker) -> u64 {
 }
 
 #[test]
-fn no_request_holds_a_core_or_fails_a_task() {
+fn no_wait_or_size_holds_a_core_or_fails_a_task() {
+    send_all(false);
+}
+
+#[test]
+fn no_stored_epoch_or_offset_fails_a_task() {
+    send_all(true);
+}
+
+fn send_all(is_stateful: bool) {
     let broker = Broker::start_kind(Kind::Kelda, &[]);
     let rows = SCHEMA
         .lines()
@@ -147,8 +164,15 @@ fn no_request_holds_a_core_or_fails_a_task() {
         .chain(HOT_SCHEMA.split(',').map(|it| it.split(' ')));
     let rows = Vec::from_iter(rows.map(Vec::from_iter));
     let port = broker.address().rsplit(':').next().unwrap().parse().unwrap();
-    let router = integration::wire::router::Router::new(vec![broker.address()]);
+    let router = Router::new(vec![broker.address()]);
     [0, 1].into_iter().for_each(|kind| drop(eventually(|| router.coordinator(kind, "x")).unwrap()));
+    eventually(|| {
+        let key = text("x:AAAAAAAAAAAAAAAAAAAAAQ:0");
+        let request =
+            FindCoordinatorRequest::default().with_key_type(2).with_coordinator_keys(vec![key]);
+        success("FindCoordinator", broker.connect().call(6, &request).coordinators[0].error_code)
+    })
+    .unwrap();
     let (mut bystander, mut waiting, mut sent) = (broker.connect(), Vec::new(), 0);
     for api in bystander.call(0, &ApiVersionsRequest::default()).api_keys {
         let (key, topic) = (api.api_key, create_topic(&mut bystander, "extremes", 1));
@@ -169,6 +193,7 @@ fn no_request_holds_a_core_or_fails_a_task() {
                     port,
                     values,
                     has_extreme: false,
+                    is_stateful,
                     out: Vec::new(),
                 };
                 request.fields("");
@@ -190,7 +215,8 @@ fn no_request_holds_a_core_or_fails_a_task() {
         }
     }
     println!("{sent} requests, of which {} still wait", waiting.len());
-    assert!(sent > 1_000 && waiting.len() > 10);
+    // A Fetch with an extreme epoch fails at once.
+    assert!(sent > 1_000 && (is_stateful || waiting.len() > 10));
     for line in ["panicked", "connection closed peer"] {
         assert!(
             !broker.has_logged(line),
