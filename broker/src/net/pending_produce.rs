@@ -179,7 +179,7 @@ impl PendingProduce {
         }
     }
 
-    /// Whether an unanswered partition has other replicas. The timeout limits no other wait.
+    /// Whether an unanswered partition needs a follower. The timeout limits no other wait.
     pub(crate) fn may_await_followers(&self, core: &Core) -> bool {
         let (response, image) = (self.response.borrow(), core.image());
 
@@ -189,9 +189,11 @@ impl PendingProduce {
                 .iter()
                 .filter(|it| it.error_code == ErrorCode::RequestTimedOut);
             waiting.any(|it| {
-                let partition =
-                    topic.as_ref().and_then(|topic| image.topics().partition(topic.id, it.index));
-                partition.is_none_or(|it| it.replicas[..] != [core.shared.node_id()])
+                let Some(topic) = &topic else { return true };
+                image.topics().partition(topic.id, it.index).is_none_or(|it| {
+                    it.isr[..] != [core.shared.node_id()]
+                        || topic.config().min_insync_replicas.min(it.replicas.len()) > 1
+                })
             })
         })
     }

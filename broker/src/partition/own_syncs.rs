@@ -11,14 +11,14 @@ const SILENCE_MAX: Duration = Duration::from_secs(5);
 
 impl Partition {
     /// As [`Self::high_watermark_known`], and then waits for the sync of the records so far if the
-    /// partition has one replica. Kafka commits such records before it acknowledges `acks=1`.
+    /// ISR is only the leader. Kafka commits such records before it acknowledges `acks=1`.
     pub(crate) async fn high_watermark_current(&self) -> Result<(), ErrorCode> {
         self.high_watermark_known().await?;
         let end = self.replica.borrow().log().staged();
         let is_pending = || {
             let replica = self.replica.borrow();
             let is_alone =
-                !replica.is_offline() && replica.isr().is_some_and(|isr| !isr.has_followers());
+                !replica.is_offline() && replica.isr().is_some_and(|isr| isr.members().len() == 1);
             let log = replica.log();
             is_alone && log.high_watermark().max(log.durable()) < end
         };

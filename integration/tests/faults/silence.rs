@@ -8,7 +8,7 @@ use integration::harness::{
     Broker, Cluster, Kind, build_kelda, eventually, http, retry_write, spawn_bound,
 };
 use integration::wire::batch::Batch;
-use integration::wire::requests::text;
+use integration::wire::requests::{produce_request, text};
 use integration::wire::router::Router;
 use integration::wire::transactions::{Generation, Transactional};
 use integration::wire::{Client, create_named};
@@ -91,4 +91,18 @@ fn no_topic_name_blocks_a_system_topic() {
     let mut producer = Transactional::new(&mut client, "id", Generation::First);
     producer.write(&mut client, "t", 0, "v");
     producer.end(&mut client, true);
+}
+
+#[test]
+fn a_leader_that_is_alone_in_its_isr_lists_what_it_has_acknowledged() {
+    let mut cluster = Cluster::start(&[]);
+    cluster.create("t", 1, &[("min.insync.replicas", "1")]);
+    cluster.reassign("t", &[1, 2]);
+    cluster.node(2).stop();
+    let mut client = cluster.node(1).connect();
+    let first = cluster.write("t", "first");
+    for end in first + 2..first + 100 {
+        client.call(9, &produce_request("t", 0, 1, Batch::value("v").bytes()));
+        assert_eq!(client.list_offset(7, "t", 0, -1).offset, end);
+    }
 }
