@@ -32,7 +32,7 @@ use crate::partition::{Place, Topic};
 use crate::replication::alter_partition;
 use crate::runtime::clock::monotonic;
 use crate::runtime::placement::CoreId;
-use crate::runtime::tasks::{self, Task};
+use crate::runtime::tasks;
 
 /// What the controller calls with each change: hands it to all cores.
 pub fn publisher(
@@ -162,7 +162,7 @@ async fn apply(core: &Rc<Core>, image: Arc<MetadataImage>, delta: &MetadataDelta
         }
     }
     crate::mirror::topics_changed(core, &mirrors);
-    while let Some(ended) = opening.join_next().await {
+    while let Some(ended) = tasks::idle(opening.join_next()).await {
         if let Err(error) = ended {
             tracing::error!(%error, "failed to open partition");
         }
@@ -182,7 +182,7 @@ fn follows(old: &PartitionImage, new: &PartitionImage) -> bool {
 async fn wait_for_deletions(core: &Core) {
     let own = *core.shared.deleted[core.id.index()].borrow();
     for other in &core.shared.deleted {
-        let _ = other.subscribe().wait_for(|offset| *offset >= own).await;
+        let _ = tasks::idle(other.subscribe().wait_for(|offset| *offset >= own)).await;
     }
 }
 
@@ -228,7 +228,7 @@ async fn delete_topics(core: &Rc<Core>, deleted: &BTreeMap<TopicId, Arc<TopicIma
                 continue;
             }
             let (core, topic) = (Rc::clone(core), Rc::clone(&topic));
-            tasks::spawn_in(&mut closing, Task::Step, async move {
+            tasks::spawn_part(&mut closing, async move {
                 let (directory, files) = release(&core, &topic, index, Place::Absent).await?;
                 Some(((directory, is_proven), files))
             });
@@ -236,7 +236,7 @@ async fn delete_topics(core: &Rc<Core>, deleted: &BTreeMap<TopicId, Arc<TopicIma
     }
     host::tell_removed(core, removed);
     let mut closed: BTreeMap<_, Vec<(TopicPartition, Option<Log>)>> = BTreeMap::new();
-    for (directory, partition) in closing.join_all().await.into_iter().flatten() {
+    for (directory, partition) in tasks::idle(closing.join_all()).await.into_iter().flatten() {
         closed.entry(directory).or_default().push(partition);
     }
     for ((directory, is_proven), partitions) in closed {

@@ -39,7 +39,7 @@ use crate::runtime::placement::{CoreId, Placement};
 use crate::runtime::pool::Pool;
 use crate::runtime::stats::queues::Queues;
 use crate::runtime::stats::registry::Metrics;
-use crate::runtime::tasks::Supervisor;
+use crate::runtime::tasks::{self, Supervisor};
 use crate::security::Security;
 use crate::telemetry::Telemetry;
 
@@ -333,7 +333,7 @@ impl Shared {
     pub(crate) async fn await_registration(&self) {
         let registered = self.registered.notified();
         if self.broker_epoch() < 0 {
-            registered.await;
+            tasks::idle(registered).await;
         }
     }
 

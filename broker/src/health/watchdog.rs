@@ -23,6 +23,8 @@ use crate::runtime::tasks;
 /// The file that the watchdog writes to test an idle disk. Nothing reads it.
 const PROBE_FILE: &str = ".kelda_probe";
 const PROBE_AFTER: Duration = Duration::from_secs(2);
+/// The tasks that a hung disk has blocked get this long to resume, before `/livez` judges them.
+const RESPONSIVE_AFTER: Duration = Duration::from_secs(10);
 /// A background job consists of many operations, and gets this multiple of the timeout.
 const JOB_TIMEOUTS: u32 = 5;
 
@@ -49,7 +51,7 @@ pub(crate) struct Progress {
     /// Another broker has been in contact during the stall. A hung disk also stops the metadata, in
     /// which that broker may still be fenced.
     has_live_peer: AtomicBool,
-    /// No probe of a disk is overdue. False if the watchdog is off.
+    /// No probe of a disk has been overdue recently. False if the watchdog is off.
     do_disks_respond: AtomicBool,
 }
 
@@ -203,7 +205,7 @@ pub(crate) async fn run(shared: &Shared) {
         return tasks::retire();
     }
     let (mut disks, mut cores, mut hold) = (Disk::all(shared), Vec::new(), Hold::default());
-    let mut lag = MetadataLag::default();
+    let (mut lag, mut responsive) = (MetadataLag::default(), Wait::default());
     let silence_max = shared.config.broker_heartbeat_interval + timeout;
     loop {
         tokio::time::sleep(STEP).await;
@@ -218,7 +220,9 @@ pub(crate) async fn run(shared: &Shared) {
                 stuck = Some(format!("log directory {}", disk.path.display()));
             }
         }
-        let do_disks_respond = !disks.iter().any(|disk| disk.is_probe_overdue);
+        let do_disks_respond = responsive
+            .sample(!disks.iter().any(|disk| disk.is_probe_overdue), 0)
+            >= RESPONSIVE_AFTER;
         shared.progress.do_disks_respond.store(do_disks_respond, Ordering::Relaxed);
         let stuck = stuck.map(|it| {
             super::readiness::cause(

@@ -24,7 +24,7 @@ use crate::runtime::budget::Kind;
 use crate::runtime::clock::monotonic;
 use crate::runtime::lock;
 use crate::runtime::placement::CoreId;
-use crate::runtime::tasks::{self, Task};
+use crate::runtime::tasks;
 
 /// Longest wait for the pace at a time: a stop or another rate is noticed then.
 const PACE_STEP: Duration = Duration::from_millis(100);
@@ -324,7 +324,7 @@ pub async fn run(core: Rc<Core>) {
                 schedule.replace(monotonic(), due);
             }
             Step::Clean(log) => {
-                tasks::spawn_in(&mut running, Task::Step, clean(Rc::clone(&core), log, config))
+                tasks::spawn_part(&mut running, clean(Rc::clone(&core), log, config))
             }
             Step::Wait(pause) => tokio::select! {
                 Some(ended) = running.join_next() => {
@@ -359,7 +359,7 @@ async fn clean(core: Rc<Core>, log: Due, config: Arc<CleanerConfig>) -> Option<D
         let outcome = clean_here(&core, log.topic, log.index, &config).await?;
         if matches!(outcome, CleaningOutcome::NoRoom(_)) {
             // The next log would be read in vain too, so the thread's place stays taken.
-            tokio::time::sleep(config.backoff.max(PACE_STEP)).await;
+            tasks::pause(config.backoff.max(PACE_STEP)).await;
         }
         log.checked(&core).filter(|_| matches!(outcome, CleaningOutcome::Done(_)))
     };
@@ -390,7 +390,7 @@ async fn clean_here(
         return None;
     }
     core.partitions.mark_dirty(core, &partition);
-    let outcome = partition.cleaned().await?;
+    let outcome = tasks::idle(partition.cleaned()).await?;
     let took = monotonic() - begin;
     let name = partition.name();
     match &outcome {

@@ -320,7 +320,7 @@ async fn switch(
     mut copy: LogCopy,
 ) -> Result<(), Ended> {
     // Its topic is not deleted, and no other gets its name, in the middle of it.
-    let _still = core.updates.hold().await;
+    let _still = tasks::idle(core.updates.hold()).await;
     let here = partition.upgrade().filter(|partition| {
         let place = partition.topic.place(partition.index);
         place.here().is_some_and(|here| Rc::ptr_eq(here, partition))

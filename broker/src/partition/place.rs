@@ -50,11 +50,7 @@ pub fn place(
     if !image.replicas.contains(&core.shared.node_id()) {
         if place.here().is_some() || matches!(place, Place::Offline) {
             let (core, topic) = (Rc::clone(core), Rc::clone(topic));
-            tasks::spawn_in(
-                opening,
-                Task::Step,
-                async move { give_up(&core, &topic, index).await },
-            );
+            tasks::spawn_part(opening, async move { give_up(&core, &topic, index).await });
         } else {
             topic.set_place(index, Place::NotLeader);
         }
@@ -83,9 +79,7 @@ pub fn place(
         Place::Absent | Place::NotLeader | Place::Remote(_) | Place::Offline => {
             topic.set_place(index, Place::Opening);
             let (core, topic, image) = (Rc::clone(core), Rc::clone(topic), Arc::clone(image));
-            tasks::spawn_in(opening, Task::Step, async move {
-                open(&core, &topic, index, &image).await
-            });
+            tasks::spawn_part(opening, async move { open(&core, &topic, index, &image).await });
         }
     }
 }

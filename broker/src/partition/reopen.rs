@@ -109,7 +109,7 @@ pub(super) async fn run(
         if !std::mem::take(&mut is_due) {
             tokio::time::sleep(BACKOFF).await;
         }
-        let still = core.updates.hold().await;
+        let still = tasks::idle(core.updates.hold()).await;
         let is_offline = matches!(topic.place(index), Place::Offline);
         if core.shared.is_stopping() || !is_offline || attempts.0.borrow().contains_key(&key) {
             return;
@@ -124,7 +124,7 @@ pub(super) async fn run(
         let still = Some(still).filter(|_| Protection::RepairBudget.is_disabled());
         let opened = open(&core, &topic, index, directory, &attempt, &mut history).await;
         drop(still);
-        let _still = core.updates.hold().await;
+        let _still = tasks::idle(core.updates.hold()).await;
         if attempt.is_cancelled() {
             return;
         }

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use crate::core::shared::Shared;
 use crate::security::{ADMIN, SCHEMA_REGISTRY, http_protocol};
 
-const SETTING: &str = "kelda.addresses.file";
+pub(super) const SETTING: &str = "kelda.addresses.file";
 
 /// The file appears whole, with one `NAME=VALUE` line for each address.
 pub(super) fn write(
@@ -34,7 +34,31 @@ pub(super) fn write(
     lines
         .extend(console.map(|it| format!("console={}\n", super::console::url(&shared.config, it))));
     lines.extend(registry.map(|it| format!("schema.registry={}\n", url(SCHEMA_REGISTRY, it))));
+    replace(path, &lines)
+        .map_err(|error| io::Error::new(error.kind(), format!("{SETTING}={path}: {error}")))
+}
+
+fn replace(path: &str, content: &str) -> io::Result<()> {
+    // The rename would replace a device or a link as well.
+    if std::fs::symlink_metadata(path).is_ok_and(|it| !it.is_file()) {
+        return Err(io::Error::other("not a regular file"));
+    }
     let partial = format!("{path}.tmp");
-    let written = std::fs::write(&partial, lines).and_then(|()| std::fs::rename(&partial, path));
-    written.map_err(|error| io::Error::new(error.kind(), format!("{SETTING}={path}: {error}")))
+    std::fs::write(&partial, content).and_then(|()| std::fs::rename(&partial, path))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_regular_file_is_replaced() {
+        let directory = tempfile::tempdir().unwrap();
+        let [file, link] =
+            ["file", "link"].map(|name| format!("{}/{name}", directory.path().display()));
+        std::os::unix::fs::symlink(&file, &link).unwrap();
+        ["old", "new"].into_iter().for_each(|content| replace(&file, content).unwrap());
+        assert!(replace(&link, "other").is_err());
+        assert_eq!(std::fs::read_to_string(link).unwrap(), "new");
+    }
 }

@@ -148,6 +148,12 @@ pub(crate) async fn run_until(
         return Ok(());
     };
     if !config.roles.broker {
+        if !config.settings.text(addresses_file::SETTING).is_empty() {
+            tracing::warn!(
+                "{} has no effect on a node that is only a controller",
+                addresses_file::SETTING
+            );
+        }
         return member::run(config, stop).await;
     }
     let Some(server) = Server::start(config, &mut stop).await? else { return Ok(()) };
@@ -313,7 +319,7 @@ impl Server {
         };
         let served = tokio::select! {
             served = server.serve(sockets, controller, descriptors) => Some(served),
-            () = server.shared.controller.own().stopped() => Some(Err(server.member.stop_reason())),
+            () = server.member.supervise() => Some(Err(server.member.stop_reason())),
             () = &mut stop => None,
         };
         match served {
@@ -454,7 +460,7 @@ fn open_doors(core: &Rc<Core>, sockets: Vec<(Arc<str>, BoundListener)>) {
     core.supervise(Task::Clocks, crate::cluster::clocks::run);
     core.supervise(Task::Cleaner, crate::maintenance::cleaner::run);
     core.supervise(Task::Scrubber, crate::partition::scrubber::run);
-    core.supervise(Task::History, crate::metrics::history::run);
+    crate::metrics::history::start(core);
     core.supervise(Task::RemoteCleanup, remote_log::clean_up_deleted_topics);
     remote_log::backup::start(core);
     let moving = Rc::clone(core);

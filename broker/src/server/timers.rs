@@ -23,12 +23,13 @@ const SEND_AWAY_AFTER: Duration = Duration::from_secs(1);
 
 /// Runs until the core ends.
 pub async fn run(core: Rc<Core>) {
-    tokio::join!(run_timeouts(&core), run_periodic(Rc::clone(&core)));
+    core.supervise(Task::Timeouts, |core| async move { run_timeouts(&core).await });
+    run_periodic(core).await;
 }
 
 async fn run_timeouts(core: &Rc<Core>) {
     loop {
-        core.alarms.ring().await;
+        tasks::idle(core.alarms.ring()).await;
         core.read_clocks();
         let now = core.now();
         if core.alarms.take_due(Alarm::Produce, now) {
@@ -138,6 +139,9 @@ fn expire_produces(core: &Rc<Core>) {
         for pending in connection.overdue_produces(now) {
             if pending.may_await_followers(core) {
                 pending.time_out(core);
+            } else {
+                // A follower may join the ISR.
+                core.alarms.set(Alarm::Produce, Some(now + STEP));
             }
         }
         core.alarms.set(Alarm::Produce, connection.next_produce_deadline(now));

@@ -1,4 +1,5 @@
 //! What Kafka serves although a client is sloppy, impatient or fragile.
+#![allow(clippy::unwrap_used, reason = "the helpers of tests fail as the tests do")]
 
 use anyhow::ensure;
 use integration::harness::{Broker, eventually};

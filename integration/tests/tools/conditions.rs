@@ -1,4 +1,5 @@
 //! Each condition of a node has one severity and one fix in the commands and the console.
+#![allow(clippy::unwrap_used, reason = "the helpers of tests fail as the tests do")]
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};

@@ -129,7 +129,8 @@ conditions! {
         "check the disks and the quorum; if they work, restart the node; see docs/tasks.md";
     BackgroundTaskStalled: "background_task_stalled", Brokers, Warning,
         "a background task makes no progress",
-        "docs/tasks.md says what the task waits for; if that works, restart the node";
+        "check what the task waits for, such as the object store, a mirror's source or the reader \
+         of the log (see docs/tasks.md); if nothing is wrong there, restart the node";
     TaskFailed: "task_failed", Brokers, Warning,
         "a task has failed",
         "report the bug with the ERROR lines of the node's log; the warning ends ten minutes \
@@ -214,5 +215,20 @@ impl Condition {
     pub(super) fn problem(self, text: String) -> Problem {
         let is_outage = self.severity() == Severity::Outage;
         Problem { area: self.area(), is_outage, text, fix: self.fix().to_owned() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_manual_lists_every_code_with_its_severity() {
+        let manual = std::fs::read_to_string("../../docs/monitoring.md").unwrap();
+        for condition in Condition::ALL {
+            let start = format!("| `{:?}` |", condition.severity()).to_lowercase();
+            let row = manual.lines().find(|line| line.starts_with(&start)).unwrap();
+            assert!(row.contains(&format!("`{}`", condition.code())), "{condition:?}");
+        }
     }
 }

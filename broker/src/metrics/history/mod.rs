@@ -35,7 +35,7 @@ use crate::net::nodes;
 use crate::runtime::clock::monotonic;
 use crate::runtime::stats::counters::Flow;
 use crate::runtime::stats::latency::LatencyView;
-use crate::runtime::tasks;
+use crate::runtime::tasks::Task;
 
 const FLOWS: [Flow; 3] = [Flow::MessagesIn, Flow::BytesIn, Flow::BytesOut];
 /// The time for one measurement of lag, which is shorter than an interval.
@@ -200,13 +200,18 @@ async fn next_interval(delay_ms: i64) -> i64 {
 }
 
 /// Takes frames and copies those of other brokers until the core ends, unless the node has no console.
-pub(crate) async fn run(core: Rc<Core>) {
+pub(crate) fn start(core: &Rc<Core>) {
     let config = core.config();
     if config.admin_listener.is_none() || config.settings.text("kelda.console.access") == "off" {
-        return tasks::retire();
+        return;
     }
     *core.shared.history.lock() = Some(Store::new(core.shared.node_id()));
-    tokio::join!(take_frames(&core), copy_frames(&core));
+    core.supervise(Task::History, |core| async move {
+        take_frames(&core).await;
+    });
+    core.supervise(Task::History, |core| async move {
+        copy_frames(&core).await;
+    });
 }
 
 async fn take_frames(core: &Rc<Core>) -> Option<()> {

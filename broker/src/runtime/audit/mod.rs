@@ -109,8 +109,10 @@ pub(crate) fn flush() {
         DROPPED.fetch_add(limit(kind).take_suppressed(), Ordering::Relaxed);
     }
     let (sender, done) = sync_channel(1);
-    if QUEUE.get().is_some_and(|queue| queue.try_send(Message::Flush(sender)).is_ok()) {
-        let _ = done.recv_timeout(FLUSH_TIMEOUT);
+    let Some(queue) = QUEUE.get() else { return };
+    if queue.try_send(Message::Flush(sender)).is_err() || done.recv_timeout(FLUSH_TIMEOUT).is_err()
+    {
+        tracing::error!("the audit log is blocked: its last events are lost");
     }
 }
 

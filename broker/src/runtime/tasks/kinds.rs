@@ -59,6 +59,7 @@ tasks! {
     Turns: "turns", Loop, Exit, Outage;
     Completions: "completions", Loop, Exit, Outage;
     Timers: "timers", Loop, Exit, Outage;
+    Timeouts: "timeouts", Loop, Exit, Outage;
     Watchdog: "watchdog", Loop, Exit, Outage;
     ClientListener: "client-listener", Loop, Restart, Outage;
     ControllerListener: "controller-listener", Loop, Restart, Outage;

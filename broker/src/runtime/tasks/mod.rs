@@ -14,6 +14,7 @@ mod waits;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
+use futures_util::FutureExt;
 use tokio::runtime::Handle;
 use tokio::task::{JoinHandle, JoinSet};
 
@@ -45,6 +46,15 @@ pub(crate) fn spawn_in<T: 'static>(
     work: impl Future<Output = T> + 'static,
 ) {
     set.spawn_local(Once::<Local<T>>(Attempt::new(task, Box::pin(work))));
+}
+
+/// Starts a part of the current task as a member of `set`. The part is tracked under the same kind,
+/// so its parent may wait for it with [`idle`].
+pub(crate) fn spawn_part<T: 'static>(
+    set: &mut JoinSet<T>,
+    work: impl Future<Output = T> + 'static,
+) {
+    spawn_in(set, current().unwrap_or(Task::Step), work.inspect(|_| retire()));
 }
 
 /// As [`spawn`], on a thread that may have no `LocalSet`.

@@ -42,12 +42,12 @@ enum Stage {
 fn stage(task: Task) -> Stage {
     use Task::*;
     match task {
-        Mailbox | Turns | Completions | Timers | Watchdog | ClientListener | ControllerListener
-        | Supervisor | Quorum | Metadata | IsrChanges | Heartbeats | Assignments
-        | ReplicaFetcher | NodeLink | FailureDetector | Balancer | Checkpoints | DurableOffsets
-        | DeletionRetries | SetAside | Cleaner | Scrubber | Clocks | ReplicaMove
-        | ReplicaReopen | CoordinatorLoad | CoordinatorJob | PoolJob | SlowJob | LogJob
-        | Compaction | Removal | Expiry | Scan | Request | Step => Stage::Plain,
+        Mailbox | Turns | Completions | Timers | Timeouts | Watchdog | ClientListener
+        | ControllerListener | Supervisor | Quorum | Metadata | IsrChanges | Heartbeats
+        | Assignments | ReplicaFetcher | NodeLink | FailureDetector | Balancer | Checkpoints
+        | DurableOffsets | DeletionRetries | SetAside | Cleaner | Scrubber | Clocks
+        | ReplicaMove | ReplicaReopen | CoordinatorLoad | CoordinatorJob | PoolJob | SlowJob
+        | LogJob | Compaction | Removal | Expiry | Scan | Request | Step => Stage::Plain,
         Upload | RemoteExpiry | RemoteCleanup | Transfer => Stage::Tiered,
         Backup | BackupLease | SchemaBackup | SchemaReader => Stage::Backup,
         MirrorDispatcher | MirrorFeed | MirrorNotes | MirrorRefresh | MirrorOffsets
@@ -234,13 +234,15 @@ fn no_shared_fault_fails_the_liveness_probe() {
             });
             node.apply_faults();
         }
-        for _ in 0..70 {
-            sleep(Duration::from_secs(1)).await;
+        for step in 0..750 {
+            sleep(Duration::from_millis(100)).await;
+            if step == 700 {
+                faults.clear();
+            }
             for shared in cluster.nodes.iter().map(|node| node.running().expect("a running node")) {
                 assert_eq!(health::report::fatal(&shared), None);
             }
         }
-        drop(faults);
         scenario::finish(&cluster, &workload).await
     };
     Runner::new(scenario).run_all(seeds(0..2));
