@@ -242,9 +242,19 @@ impl Core {
         task: Task,
         run: impl Fn(Rc<Self>) -> F + 'static,
     ) -> AbortHandle {
+        self.supervise_boxed(task, Box::new(move |core| Box::pin(run(core))))
+    }
+
+    /// This part is compiled once, and each task keeps its own name in backtraces.
+    #[inline(never)]
+    fn supervise_boxed(
+        self: &Rc<Self>,
+        task: Task,
+        run: Box<dyn Fn(Rc<Self>) -> tasks::Local<()>>,
+    ) -> AbortHandle {
         let core = Rc::clone(self);
         let start = move || {
-            let (work, shared) = (Box::pin(run(Rc::clone(&core))), Arc::clone(&core.shared));
+            let (work, shared) = (run(Rc::clone(&core)), Arc::clone(&core.shared));
             async move {
                 work.await;
                 if shared.is_stopping() {

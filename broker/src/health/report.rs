@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::sync::atomic::Ordering;
 
 use kelda_client::admin::{Condition, Finding};
 use kelda_client::clock::wall_clock;
@@ -74,7 +75,7 @@ fn warnings(shared: &Shared) -> Vec<Finding> {
     if is_retention_paused(&shared.config, shared.controller.image().configs()) {
         lines.push(Condition::RetentionPaused.into());
     }
-    if let count @ 1.. = shared.cleaner.view().uncleanable.values().map(|it| it.0).sum::<usize>() {
+    if let count @ 1.. = shared.progress.uncleanable.load(Ordering::Relaxed) {
         lines.push(
             Condition::Uncleanable.finding(format!("partitions cannot be compacted: {count}")),
         );

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -46,6 +46,8 @@ pub(crate) struct Progress {
     ticks: Vec<Activity>,
     /// The heartbeats that an active controller has accepted.
     pub(crate) heartbeats: Activity,
+    /// The partitions whose compaction has failed, at the cleaner's last survey.
+    pub(crate) uncleanable: AtomicUsize,
     disks: BTreeMap<DirectoryId, Vec<Arc<DiskActivity>>>,
     stall: Mutex<Option<Finding>>,
     /// Another broker has been in contact during the stall. A hung disk also stops the metadata, in
@@ -62,6 +64,7 @@ impl Progress {
             ticks: (0..cores).map(|_| Activity::default()).collect(),
             disks: directories.all().map(|directory| (directory.id(), of_cores())).collect(),
             heartbeats: Activity::default(),
+            uncleanable: AtomicUsize::new(0),
             stall: Mutex::default(),
             has_live_peer: AtomicBool::new(false),
             do_disks_respond: AtomicBool::new(false),

@@ -345,6 +345,8 @@ async fn look(core: &Rc<Core>) -> Vec<Due> {
             survey.add(part);
         }
     }
+    let uncleanable = survey.uncleanable.values().map(|(count, _)| count).sum();
+    core.shared.progress.uncleanable.store(uncleanable, Ordering::Relaxed);
     let mut view = lock(&core.shared.cleaner.view);
     (view.delay_ms, view.dirty_ratio) = (survey.delay_ms, survey.dirty_ratio);
     (view.uncleanable, view.looked) = (survey.uncleanable, Some(core.now()));

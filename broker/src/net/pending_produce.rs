@@ -179,25 +179,6 @@ impl PendingProduce {
         }
     }
 
-    /// Whether an unanswered partition needs a follower. The timeout limits no other wait.
-    pub(crate) fn may_await_followers(&self, core: &Core) -> bool {
-        let (response, image) = (self.response.borrow(), core.image());
-
-        response.topics.iter().any(|span| {
-            let topic = core.partitions.topic(&span.topic);
-            let mut waiting = response.partitions[span.partitions.clone()]
-                .iter()
-                .filter(|it| it.error_code == ErrorCode::RequestTimedOut);
-            waiting.any(|it| {
-                let Some(topic) = &topic else { return true };
-                image.topics().partition(topic.id, it.index).is_none_or(|it| {
-                    it.isr[..] != [core.shared.node_id()]
-                        || topic.config().min_insync_replicas.min(it.replicas.len()) > 1
-                })
-            })
-        })
-    }
-
     /// Answers with what is known; the rest keeps REQUEST_TIMED_OUT, with which it began.
     pub fn time_out(self: &Rc<Self>, core: &Rc<Core>) {
         if !self.is_answered.get() {

@@ -19,7 +19,7 @@ pub mod moves;
 pub(crate) mod offline;
 pub(crate) mod origin;
 pub(crate) mod outcome;
-mod own_syncs;
+pub(crate) mod own_syncs;
 pub mod place;
 pub(crate) mod prefetch;
 pub(crate) mod read_error;

@@ -1,10 +1,12 @@
-//! Keeps the leader's own syncs from showing as stale offsets.
+//! Keeps the leader's own syncs from showing as stale offsets or timeouts.
 
 use std::time::Duration;
 
 use protocol_compat::ErrorCode;
 
 use super::Partition;
+use crate::core::Core;
+use crate::net::pending_produce::PendingProduce;
 
 /// A disk that completes nothing for this long is left to the watchdog.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
@@ -28,4 +30,23 @@ impl Partition {
         // Leadership may have ended meanwhile.
         self.high_watermark_known().await
     }
+}
+
+/// Whether an unanswered partition needs a follower. The timeout limits no other wait.
+pub(crate) fn may_await_followers(core: &Core, request: &PendingProduce) -> bool {
+    let (response, image) = (request.response.borrow(), core.image());
+
+    response.topics.iter().any(|span| {
+        let topic = core.partitions.topic(&span.topic);
+        let mut waiting = response.partitions[span.partitions.clone()]
+            .iter()
+            .filter(|it| it.error_code == ErrorCode::RequestTimedOut);
+        waiting.any(|it| {
+            let Some(topic) = &topic else { return true };
+            image.topics().partition(topic.id, it.index).is_none_or(|it| {
+                it.isr[..] != [core.shared.node_id()]
+                    || topic.config().min_insync_replicas.min(it.replicas.len()) > 1
+            })
+        })
+    })
 }

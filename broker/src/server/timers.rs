@@ -7,6 +7,7 @@ use crate::coordination::host;
 use crate::core::Core;
 use crate::core::alarms::Alarm;
 use crate::net::CloseReason;
+use crate::partition::own_syncs::may_await_followers;
 use crate::partition::steps::start_in_steps;
 use crate::remote_log;
 use crate::runtime::clock::monotonic;
@@ -137,7 +138,7 @@ fn expire_produces(core: &Rc<Core>) {
     let connections: Vec<_> = core.connections.borrow().values().map(Rc::clone).collect();
     for connection in connections {
         for pending in connection.overdue_produces(now) {
-            if pending.may_await_followers(core) {
+            if may_await_followers(core, &pending) {
                 pending.time_out(core);
             } else {
                 // A follower may join the ISR.

@@ -15,7 +15,7 @@ use integration::wire::{Client, create_named};
 use kafka_protocol::messages::{GroupId, OffsetFetchRequest};
 
 #[test]
-fn a_blocked_standard_output_stalls_nothing_and_its_losses_are_counted() {
+fn a_blocked_standard_output_stalls_nothing() {
     let directory = tempfile::tempdir().unwrap();
     let mut command = Command::new(build_kelda());
     command.arg("serve").current_dir(&directory).env("KELDA_LOG", "info,broker::api=trace");

@@ -28,7 +28,7 @@ use super::backoff::Backoff;
 use super::host::{self, Spawner};
 
 // With boxed futures, tokio's task code is compiled once for each type of result.
-type Local<T> = Pin<Box<dyn Future<Output = T>>>;
+pub(crate) type Local<T> = Pin<Box<dyn Future<Output = T>>>;
 type Sendable = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// Starts a task on this thread.

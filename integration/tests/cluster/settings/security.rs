@@ -143,7 +143,10 @@ const TESTS: [(&str, &[&str]); 27] = [
             "denials_and_changes_are_logged_without_secrets: kelda.audit.log.file",
         ],
     ),
-    ("integration/tests/faults/silence.rs", &["a_blocked_standard_output_stalls_nothing_and_its_losses_are_counted: kelda.addresses.file"]),
+    (
+        "integration/tests/faults/silence.rs",
+        &["a_blocked_standard_output_stalls_nothing: kelda.addresses.file"],
+    ),
 (
         "integration/tests/security/providers/kerberos.rs",
         &[
