@@ -18,8 +18,10 @@ use crate::security::Security;
 const EXPIRY_WARNING_SECONDS: i64 = 14 * 24 * 3600;
 
 pub(crate) fn of(shared: &Shared) -> Readiness {
+    let cause = fatal(shared).or_else(|| shared.progress.stall());
+    // The watchdog may be off, or may not have started yet.
     let cause =
-        fatal(shared).or_else(|| shared.progress.stall()).or_else(|| super::displaced(shared));
+        cause.or_else(|| super::tasks::outage(shared.tasks)).or_else(|| super::displaced(shared));
     let cause =
         cause.or_else(|| state_condition(shared.state.get(), shared.is_cut_off()).map(plain_cause));
     let image = cause.is_none().then(|| shared.controller.image());

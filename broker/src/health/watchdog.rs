@@ -208,7 +208,7 @@ pub(crate) async fn run(shared: &Shared) {
         return tasks::retire();
     }
     let (mut disks, mut cores, mut hold) = (Disk::all(shared), Vec::new(), Hold::default());
-    let (mut lag, mut responsive) = (MetadataLag::default(), Wait::default());
+    let (mut lag, mut responsive_for) = (MetadataLag::default(), RESPONSIVE_AFTER);
     let silence_max = shared.config.broker_heartbeat_interval + timeout;
     loop {
         tokio::time::sleep(STEP).await;
@@ -223,10 +223,12 @@ pub(crate) async fn run(shared: &Shared) {
                 stuck = Some(format!("log directory {}", disk.path.display()));
             }
         }
-        let do_disks_respond = responsive
-            .sample(!disks.iter().any(|disk| disk.is_probe_overdue), 0)
-            >= RESPONSIVE_AFTER;
-        shared.progress.do_disks_respond.store(do_disks_respond, Ordering::Relaxed);
+        let is_overdue = disks.iter().any(|disk| disk.is_probe_overdue);
+        responsive_for = if is_overdue { Duration::ZERO } else { responsive_for + STEP };
+        shared
+            .progress
+            .do_disks_respond
+            .store(responsive_for >= RESPONSIVE_AFTER, Ordering::Relaxed);
         let stuck = stuck.map(|it| {
             super::readiness::cause(
                 Condition::Stalled,

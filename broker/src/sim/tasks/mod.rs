@@ -285,3 +285,16 @@ fn the_manual_describes_every_task() {
         assert!(manual.contains(&format!("`{task}`")), "docs/tasks.md lacks {task}");
     }
 }
+
+#[test]
+fn a_stall_is_reported_without_the_watchdog() {
+    let scenario = || async {
+        let cluster = Cluster::start_configured(&["kelda.stall.timeout.ms=0"]);
+        await_health(&cluster).await;
+        let process = strike(Task::ClientListener, TaskFault::Park, &cluster, None).await;
+        sleep(MINUTE).await;
+        assert!(names(&process, Task::ClientListener));
+        0
+    };
+    Runner::new(scenario).run_all(seeds(0..1));
+}
