@@ -115,7 +115,7 @@ sim-mirror: ## Simulate two clusters with a mirror between them [SEEDS]
 	KELDA_SEEDS=$(SEEDS) $(SIM_TESTS) a_mirror_is_a_prefix --nocapture
 
 sim-tasks: ## Kill and park each kind of task [SEEDS]
-	KELDA_SEEDS=$(SEEDS) $(SIM_TESTS) every_task_resumes no_shared_fault --nocapture
+	KELDA_SEEDS=$(SEEDS) $(SIM_TESTS) every_task_resumes no_shared_fault a_stall_is_reported --nocapture
 
 sim-isolation: ## Simulate slow and stalled parties beside a bystander [SEEDS]
 	KELDA_SEEDS=$(SEEDS) $(SIM_TESTS) a_bystander_keeps --nocapture
