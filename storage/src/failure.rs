@@ -15,7 +15,28 @@ pub(crate) fn is_disk_full(error: &io::Error) -> bool {
 
 /// Whether a file cannot grow, because its disk is full or its size is at a limit.
 pub(crate) fn cannot_grow(error: &io::Error) -> bool {
-    is_disk_full(error) || error.kind() == io::ErrorKind::FileTooLarge
+    is_disk_full(error)
+        || error.kind() == io::ErrorKind::FileTooLarge
+        || error.get_ref().is_some_and(|inner| inner.is::<SyncWithoutSpace>())
+}
+
+/// A sync reported a full disk. The kernel may have dropped the unwritten pages, so that a retry
+/// would succeed without them.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+struct SyncWithoutSpace(io::Error);
+
+/// The error of a sync. It never counts as a full disk, which callers may wait out and retry.
+pub(crate) fn sync_error(error: impl Into<io::Error>) -> io::Error {
+    match error.into() {
+        error if is_disk_full(&error) => io::Error::other(SyncWithoutSpace(error)),
+        error => error,
+    }
+}
+
+/// Undoes [`sync_error`] for a file that is discarded, so that a retry writes all of it again.
+pub(crate) fn discarded_file_error(error: io::Error) -> io::Error {
+    error.downcast::<SyncWithoutSpace>().map_or_else(|error| error, |wrapped| wrapped.0)
 }
 
 /// The log directory that holds this log failed: it goes offline and nothing on it is retried.
@@ -104,7 +125,8 @@ impl DirectoryFailed {
         matches!(code, Some(rustix::io::Errno::MFILE | rustix::io::Errno::NFILE))
     }
 
-    /// Whether the disk or the user's quota had no space left.
+    /// Whether the disk or the user's quota had no space left, so that the work can be retried.
+    /// A failed sync never counts.
     #[must_use]
     pub fn is_disk_full(&self) -> bool {
         is_disk_full(&self.cause)

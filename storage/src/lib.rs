@@ -1,5 +1,6 @@
 //! Kafka's on-disk log. Knows partitions by directory, not topics by policy; serves no requests.
 
+pub mod ballast;
 pub mod checkpointer;
 pub mod copy;
 pub mod dirs;

@@ -93,6 +93,10 @@ pub enum Protection {
     OffsetsBehindRecords,
     /// A resync replaces records only after all groups have moved back before them.
     RewindFirst,
+    /// Offset commits stop before they use the space that metadata and deletions need.
+    CommitFloor,
+    /// A write that found the disk full is repeated, and does not count as written.
+    RewriteAfterFullDisk,
 }
 
 thread_local! {

@@ -7,7 +7,7 @@ use std::path::Path;
 use bytes::Bytes;
 
 use crate::disk::{File, FileRef, FileSystem, OpenMode};
-use crate::failure::{DirectoryFailed, failed};
+use crate::failure::{DirectoryFailed, discarded_file_error, failed, is_disk_full};
 use crate::format::names::TMP_SUFFIX;
 use crate::syncs::{self, Syncs};
 use crate::unreadable;
@@ -80,8 +80,15 @@ impl Syncs {
         let mut tmp = path.as_os_str().to_owned();
         tmp.push(TMP_SUFFIX);
         let tmp = Path::new(&tmp);
-        self.file(create(fs, tmp, bytes)?).await?;
-        fs.rename(tmp, path)
+        let put = async {
+            self.file(create(fs, tmp, bytes)?).await.map_err(discarded_file_error)?;
+            fs.rename(tmp, path)
+        };
+        put.await.inspect_err(|error| {
+            if is_disk_full(error) {
+                let _ = fs.remove_file(tmp);
+            }
+        })
     }
 }
 

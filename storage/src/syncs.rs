@@ -13,6 +13,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
 use crate::disk::{FileRef, FileSystem, Volume};
+use crate::failure::sync_error;
 
 pub(crate) type Job<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
 
@@ -105,7 +106,9 @@ impl Group {
             false => Poll::Pending,
         };
         std::future::poll_fn(wait).await;
-        self.failure.get().map_or(Ok(()), |errno| Err(io::Error::from_raw_os_error(*errno)))
+        self.failure
+            .get()
+            .map_or(Ok(()), |errno| Err(sync_error(io::Error::from_raw_os_error(*errno))))
     }
 }
 

@@ -16,11 +16,12 @@ const LOG_LAYERS: [&str; 7] = [
     "mod offline_types patch",
     // The methods of `Log`.
     "upload/reader upload lookup scrub beginnings epoch_holders read work writing deferred append \
-        clean/mod retention tiered",
+        full_disk clean/mod retention tiered",
     // `Log`, its jobs, and loading.
     "log graveyard io truncate recover load",
     // Its parts.
-    "side_files recovery_point start_offsets sync_state truncation_state remote_part hints sealed",
+    "side_files recovery_point start_offsets sync_state truncation_state remote_part hints sealed \
+        stalls",
     // Work on segments.
     "clean/ jobs reindex segment_reader read_ahead producers error cold",
     // One segment, and the manifest.

@@ -129,14 +129,41 @@ impl LogDir {
     /// Renames the directories of partitions whose logs are dropped so that they are deleted, now by [`LogDir::remove`] or at
     /// the next start. Gives the new paths of those that were there. Durable on return.
     ///
+    /// If the disk is too full for that, their segments are removed first.
+    ///
     /// # Errors
     /// A failing disk.
     pub fn mark_deleted(
         &self,
         partitions: &[TopicPartition],
-        unique: impl FnMut() -> Uuid,
+        mut unique: impl FnMut() -> Uuid,
     ) -> Result<Vec<PathBuf>, DirectoryFailed> {
-        self.rename_partitions(partitions, names::deleted_partition_dir, unique)
+        let mut renamed = Vec::with_capacity(partitions.len());
+        let mut rename = || {
+            self.rename_partitions(
+                partitions,
+                names::deleted_partition_dir,
+                &mut unique,
+                &mut renamed,
+            )
+        };
+        match rename() {
+            Err(error) if error.is_disk_full() => {
+                partitions.iter().try_for_each(|partition| self.remove_segments(partition))?;
+                rename()?;
+            }
+            result => result?,
+        }
+        Ok(renamed)
+    }
+
+    /// Leaves the files that name the topic, by which the next start knows what the directory is.
+    fn remove_segments(&self, partition: &TopicPartition) -> Result<(), DirectoryFailed> {
+        let dir = self.path_of(partition);
+        let entries = evidence::list(&*self.fs, &dir)?;
+        let mut files =
+            entries.iter().filter(|it| !it.is_dir && names::starts_with_offset(&it.name));
+        files.try_for_each(|file| small_files::remove(&*self.fs, &dir.join(&file.name)))
     }
 
     /// As [`LogDir::mark_deleted`], for partitions that the metadata does not place here: they are kept.
@@ -148,7 +175,9 @@ impl LogDir {
         partitions: &[TopicPartition],
         unique: impl FnMut() -> Uuid,
     ) -> Result<Vec<PathBuf>, DirectoryFailed> {
-        self.rename_partitions(partitions, names::stray_partition_dir, unique)
+        let mut renamed = Vec::with_capacity(partitions.len());
+        self.rename_partitions(partitions, names::stray_partition_dir, unique, &mut renamed)?;
+        Ok(renamed)
     }
 
     /// As [`LogDir::mark_stray`], and records the reason.
@@ -199,9 +228,10 @@ impl LogDir {
         partitions: &[TopicPartition],
         name: fn(&str, PartitionIndex, Uuid) -> String,
         mut unique: impl FnMut() -> Uuid,
-    ) -> Result<Vec<PathBuf>, DirectoryFailed> {
+        renamed: &mut Vec<PathBuf>,
+    ) -> Result<(), DirectoryFailed> {
         if partitions.is_empty() {
-            return Ok(Vec::new());
+            return Ok(());
         }
         for partition in partitions {
             self.detach(partition);
@@ -214,7 +244,6 @@ impl LogDir {
         }
         // On the disk too, and first: a new topic may get the name, and must not begin where the old one did.
         self.checkpoints.write()?;
-        let mut renamed = Vec::with_capacity(partitions.len());
         for partition in partitions {
             let from = self.partition_path(&partition.topic, partition.partition);
             let to = self.path.join(name(&partition.topic, partition.partition, unique()));
@@ -226,7 +255,7 @@ impl LogDir {
         }
         small_files::sync_dir(&*self.fs, &self.path)?;
         partitions.iter().for_each(|partition| self.needs_no_recovery(partition));
-        Ok(renamed)
+        Ok(())
     }
 
     /// Removes a directory that was marked deleted.

@@ -19,6 +19,7 @@ pub(crate) mod open_files;
 pub(crate) mod overlay;
 pub mod plain;
 pub mod probe;
+mod relief;
 pub mod sim;
 #[cfg(test)]
 mod suite;
@@ -42,6 +43,7 @@ pub use lent::FilePermits;
 pub use open_files::OpenFiles;
 pub use overlay::parts;
 pub use probe::{EngineReport, EngineSetting, open_engine};
+pub use relief::with_relief;
 pub(crate) use volume::{DIRTY_KIB_PER_JOB, Volume};
 
 /// An open file. Positioned reads and writes only; there is no cursor.

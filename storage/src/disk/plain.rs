@@ -22,6 +22,7 @@ use rustix::io::{Errno, ReadWriteFlags};
 use super::cachestat::{cached_pages, resident_pages};
 use super::volume::{PlainVolume, Volume, await_writeback};
 use super::{DirEntry, File, FileRef, FileSystem, OpenFiles, OpenMode, aligned};
+use crate::failure::sync_error;
 use crate::format::journal::{BLOCK, aligned_start};
 
 mod engine;
@@ -139,8 +140,7 @@ impl FileSystem for PlainFs {
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         let dir = fs::OpenOptions::new().read(true).custom_flags(libc::O_DIRECTORY).open(dir)?;
         // Not `File::sync_all`, which repeats the call when interrupted.
-        rustix::fs::fsync(&dir)?;
-        Ok(())
+        rustix::fs::fsync(&dir).map_err(sync_error)
     }
 
     fn write_back(&self, dir: &Path) {
@@ -365,11 +365,11 @@ impl File for PlainFile {
 
     fn sync_data(&self) -> io::Result<()> {
         // Not `File::sync_data`, which repeats the call when interrupted.
-        Ok(rustix::fs::fdatasync(&self.file)?)
+        rustix::fs::fdatasync(&self.file).map_err(sync_error)
     }
 
     fn check_writeback(&self) -> io::Result<()> {
-        await_writeback(self.file.as_fd()).unwrap_or_else(|| self.sync_data())
+        await_writeback(self.file.as_fd()).unwrap_or_else(|| self.sync_data()).map_err(sync_error)
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {

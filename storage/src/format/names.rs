@@ -41,6 +41,8 @@ pub(crate) const DAMAGE_MARKER: &str = ".kelda_damage.deleted";
 pub(crate) const SET_ASIDE_NOTE: &str = ".kelda_set_aside.deleted";
 /// Lists the journals of a log directory while it has any.
 pub(crate) const JOURNAL_LIST: &str = "kelda-journals";
+/// Begins the names of the files that only hold space: see [`crate::ballast`].
+pub(crate) const BALLAST_PREFIX: &str = ".kelda_ballast-";
 /// The checksummed offsets of all logs of a log directory.
 pub(crate) const OFFSETS_CHECKPOINT: &str = ".kelda_checkpoint";
 /// The offsets that changed since [`OFFSETS_CHECKPOINT`] was written.
@@ -155,7 +157,7 @@ pub fn is_allowed_in_empty_dir(name: &str) -> bool {
         "lost+found",
         "meta.properties.tmp",
     ];
-    if name.starts_with(super::journal::PREFIX) {
+    if name.starts_with(super::journal::PREFIX) || name.starts_with(BALLAST_PREFIX) {
         return true;
     }
     // A topic name may begin with a dot.

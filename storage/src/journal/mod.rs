@@ -89,8 +89,18 @@ struct Queued<O> {
 
 #[derive(Debug)]
 struct InFlight<O> {
-    is_written: bool,
+    /// The position and the bytes, until the frame is written.
+    write: Option<(u64, Bytes)>,
     owners: Vec<O>,
+}
+
+/// The writes that found the disk full.
+#[derive(Debug, Default)]
+struct Stall {
+    frames: Vec<u64>,
+    /// Whether they wait for the next tick.
+    is_paused: bool,
+    unreported: Option<DirectoryFailed>,
 }
 
 /// A journal. `O` identifies a log to the shell.
@@ -117,6 +127,8 @@ pub struct Journal<O> {
     frame_bytes_max: usize,
     frames_max: usize,
     has_failed: bool,
+    waits_for_space: bool,
+    stall: Option<Stall>,
     stats: JournalStats,
 }
 
@@ -143,6 +155,8 @@ impl<O> Journal<O> {
             frame_bytes_max: FRAME_BYTES_MAX,
             frames_max: FRAMES_MAX,
             has_failed: false,
+            waits_for_space: false,
+            stall: None,
             stats: JournalStats::default(),
         }
     }
@@ -154,6 +168,18 @@ impl<O> Journal<O> {
         self.frame_bytes_max =
             (bytes / 4).clamp(SMALL_FRAME_BYTES, FRAME_BYTES_MAX) / BLOCK * BLOCK;
         self.frames_max = (bytes / 2 / self.frame_bytes_max).clamp(2, FRAMES_MAX);
+    }
+
+    /// Makes a write that finds the disk full wait for the next [`Journal::tick`], instead of failing.
+    /// The logs sync their segments meanwhile. Only a copy-on-write file system needs space for it.
+    pub fn wait_for_space(&mut self) {
+        self.waits_for_space = true;
+    }
+
+    /// Returns the error of each such write once.
+    #[inline]
+    pub fn take_space_error(&mut self) -> Option<DirectoryFailed> {
+        self.stall.as_mut()?.unreported.take()
     }
 
     /// Takes what a log has staged and leaves the write to its segment for later, if that is
@@ -236,6 +262,9 @@ impl<O> Journal<O> {
 
     /// Ensures that the last queued frame can take an entry, which must follow at once.
     fn make_room(&mut self, bytes: u32) -> Option<()> {
+        if self.stall.is_some() {
+            return None;
+        }
         if !self.queued.back().is_some_and(|frame| frame.builder.has_room(bytes)) {
             let size = FRAME_HEADER_BYTES + ENTRY_HEADER_BYTES + bytes as usize;
             if self.in_flight.len() + self.queued.len() >= self.frames_max
@@ -272,7 +301,8 @@ impl<O> Journal<O> {
             0 => Activity::BetweenFrames,
             _ => Activity::Writing,
         };
-        self.next_frame()
+        self.next_retry()
+            .or_else(|| self.next_frame())
             .map(|(id, write)| JournalIo::Write(id, write))
             .or_else(|| self.next_mark())
             .or_else(|| self.regions.next_job(zeroes).map(JournalIo::Grow))
@@ -289,8 +319,22 @@ impl<O> Journal<O> {
         FrameHeader { sequence, durable: self.durable, needed }
     }
 
+    fn in_flight_mut(&mut self, id: u64) -> Option<&mut InFlight<O>> {
+        self.in_flight.get_mut(usize::try_from(id.checked_sub(self.durable)?).ok()?)
+    }
+
+    fn next_retry(&mut self) -> Option<(u64, Op)> {
+        let Some(id) = self.stall.as_mut().filter(|stall| !stall.is_paused)?.frames.pop() else {
+            self.stall = None;
+            return None;
+        };
+        let (pos, bytes) = self.in_flight_mut(id)?.write.clone()?;
+        Some((id, Op::Write { file: self.regions.file()?, pos, chunks: vec![bytes] }))
+    }
+
     fn next_frame(&mut self) -> Option<(u64, Op)> {
-        let size = self.queued.front().filter(|_| !self.has_failed)?.builder.padded_len();
+        let may_write = !self.has_failed && self.stall.is_none();
+        let size = self.queued.front().filter(|_| may_write)?.builder.padded_len();
         let is_complete = self.queued.len() > 1 || size >= CONCURRENT_FRAME_BYTES_MIN;
         if self.in_flight.len() >= if is_complete { FRAMES_IN_FLIGHT_MAX } else { 1 } {
             return None;
@@ -298,7 +342,7 @@ impl<O> Journal<O> {
         let (header, file) = (self.header(), self.regions.file()?);
         let Queued { position, builder, owners } = self.queued.pop_front()?;
         let bytes = self.spare.finish_frame(builder, self.regions.salt(), header);
-        self.in_flight.push_back(InFlight { is_written: false, owners });
+        self.in_flight.push_back(InFlight { write: Some((position, bytes.clone())), owners });
         self.mean_frame_bytes = (self.mean_frame_bytes * 7 + size) / 8;
         self.stats.frames += 1;
         self.stats.written_bytes += size as u64;
@@ -311,7 +355,10 @@ impl<O> Journal<O> {
     fn next_mark(&mut self) -> Option<JournalIo<O>> {
         let header = self.header();
         let is_empty = self.is_idle && header.needed == self.durable && self.marked < self.durable;
-        if self.marking.is_some() || !(is_empty || self.regions.can_free(header.needed)) {
+        if self.marking.is_some()
+            || self.stall.is_some()
+            || !(is_empty || self.regions.can_free(header.needed))
+        {
             return None;
         }
         let (file, pos) = (self.regions.file()?, (self.marks_written % MARKS * BLOCK) as u64);
@@ -329,8 +376,9 @@ impl<O> Journal<O> {
         id: u64,
         result: io::Result<()>,
     ) -> Result<Vec<O>, DirectoryFailed> {
-        self.has_failed |= result.is_err();
-        result.map_err(|cause| failed("write to", self.regions.path(), cause))?;
+        if let Err(cause) = result {
+            return self.write_failed(id, failed("write to", self.regions.path(), cause));
+        }
         if self.has_failed {
             return Ok(Vec::new());
         }
@@ -338,17 +386,31 @@ impl<O> Journal<O> {
             (self.marked, self.marks_written) = (needed, self.marks_written + 1);
             self.regions.free_before(needed);
         }
-        let index = id.checked_sub(self.durable).and_then(|index| usize::try_from(index).ok());
-        if let Some(frame) = index.and_then(|at| self.in_flight.get_mut(at)) {
-            frame.is_written = true;
+        if let Some(frame) = self.in_flight_mut(id) {
+            frame.write = None;
         }
         let mut owners = Vec::new();
-        while let Some(mut frame) = self.in_flight.pop_front_if(|frame| frame.is_written) {
+        while let Some(mut frame) = self.in_flight.pop_front_if(|frame| frame.write.is_none()) {
             self.durable += 1;
             self.backlog.note_durable_frame();
             if owners.is_empty() { owners = frame.owners } else { owners.append(&mut frame.owners) }
         }
         Ok(owners)
+    }
+
+    fn write_failed(&mut self, id: u64, error: DirectoryFailed) -> Result<Vec<O>, DirectoryFailed> {
+        if !(self.waits_for_space && error.is_disk_full()) {
+            self.has_failed = true;
+            return Err(error);
+        }
+        let stall = self.stall.get_or_insert_default();
+        (stall.is_paused, stall.unreported) = (true, Some(error));
+        match id {
+            MARK => self.marking = None,
+            frame => stall.frames.push(frame),
+        }
+        self.backlog.force(true);
+        Ok(Vec::new())
     }
 
     /// Advances [`Log::durable`] over the log's entries in durable frames.
@@ -376,6 +438,7 @@ impl<O> Journal<O> {
     pub fn tick(&mut self) -> JournalStats {
         self.is_idle = self.stats.frames == 0;
         self.is_busy = self.stats.written_bytes > self.busy_bytes;
+        self.stall.iter_mut().for_each(|stall| stall.is_paused = false);
         self.backlog.tick();
         self.regions.tick();
         std::mem::take(&mut self.stats)

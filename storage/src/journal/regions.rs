@@ -14,7 +14,7 @@ use crate::disk::{FileRef, FileSystem};
 use crate::failure::{cannot_grow, failed};
 use crate::format::journal::{BLOCK, Layout, REGION_BYTES_MAX, aligned_start};
 use crate::log::DirectoryFailed;
-use crate::small_files;
+use crate::{ballast, small_files};
 
 const REGIONS_MIN: u64 = 4;
 /// Free regions that a busy journal keeps ready.
@@ -158,6 +158,7 @@ impl Regions {
         Some(GrowJob {
             fs,
             checkpoints: Arc::clone(&self.checkpoints),
+            ballast: ballast::journal_path(path.parent().unwrap_or(&path), self.layout.salt),
             path,
             file,
             start,
@@ -185,8 +186,8 @@ impl Regions {
                 tracing::warn!(%directory, needed_bytes, "too little free disk space for a journal: appends stay durable, but are slower");
             }
             Ok(None) => {}
-            Err(error) if error.is_shortage() => {}
-            // The blocks of a failed write cannot be trusted again.
+            Err(error) if error.is_shortage() || error.is_disk_full() => {}
+            // The blocks of a failed sync cannot be trusted again.
             Err(error) if cannot_grow(&error.cause) => {
                 tracing::warn!(%error, "the journal keeps its size until the broker restarts");
                 self.count_max = self.count();
@@ -209,6 +210,8 @@ pub struct GrowJob {
     checkpoints: Arc<Checkpoints>,
     fs: Arc<dyn FileSystem>,
     path: PathBuf,
+    /// Holds as much space as the journal, which a replay may need for the segments.
+    ballast: PathBuf,
     file: Option<FileRef>,
     start: u64,
     end: u64,
@@ -220,6 +223,18 @@ pub struct GrowJob {
 pub struct Grown(io::Result<Option<FileRef>>);
 
 impl GrowJob {
+    /// The disk space that the job takes.
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        2 * (self.end - self.start)
+    }
+
+    /// The result for a shell that has no space for the job.
+    #[must_use]
+    pub fn refuse(self) -> Grown {
+        Grown(Ok(None))
+    }
+
     /// Blocks.
     #[must_use]
     pub fn run(self) -> Grown {
@@ -227,10 +242,11 @@ impl GrowJob {
     }
 
     fn grow(self) -> io::Result<Option<FileRef>> {
-        let Self { fs, checkpoints, path, file, start, end, zeroes } = self;
+        let Self { fs, checkpoints, path, ballast, file, start, end, zeroes } = self;
         if fs.free_bytes(path.parent().unwrap_or(&path))? < free_bytes_needed(end) {
             return Ok(None);
         }
+        ballast::hold(&*fs, &ballast, end)?;
         let file = file.map_or_else(|| fs.open_synchronous(&path), Ok)?;
         let is_reserved = file.reserve(start, end - start).is_ok();
         file.set_len(end)?;

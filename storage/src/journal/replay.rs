@@ -10,6 +10,7 @@ use rustix::process::{Resource, getrlimit};
 use super::list;
 use super::restore::{self, Target, read};
 use super::waiting::Waiting;
+use crate::ballast;
 use crate::checkpointer::Checkpoints;
 use crate::disk::{FileRef, FileSystem};
 use crate::durable_offsets::Run;
@@ -36,6 +37,7 @@ pub(crate) fn find(fs: &dyn FileSystem, dir: &Path) -> Result<Vec<String>> {
 
 /// Durably removes the journals. Their entries must be in synced segments.
 pub(crate) fn remove(fs: &dyn FileSystem, dir: &Path) -> Result<()> {
+    ballast::release_journals(fs, dir);
     list::remove(fs, dir)?;
     find(fs, dir)?.into_iter().try_for_each(|name| {
         let path = dir.join(name);
@@ -53,6 +55,8 @@ pub(crate) fn run(
     others: &[&Path],
     checkpoints: &Checkpoints,
 ) -> Result<bool> {
+    // The segments may need this space for the entries that they lack.
+    ballast::release_journals(fs, dir);
     let mut restored_bytes = restore::resume(fs, dir, &[&[dir], others].concat())?;
     let mut replay = Replay { others, ..Replay::new(fs, dir, checkpoints, Target::apply) };
     let (journals, mut damaged, mut orphans) = (find(fs, dir)?, BTreeSet::new(), BTreeSet::new());

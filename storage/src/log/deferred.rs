@@ -53,7 +53,8 @@ impl Log {
         let (tracker, unwritten) =
             (self.tracker().cloned()?, self.writer.take_unwritten(self.writing.0));
         let (files, flushed) = (Arc::clone(&self.writing.1), self.written);
-        Some(move || {
+        let discarded = Arc::clone(&tracker);
+        let write = move || {
             if let Some(unwritten) = &unwritten {
                 match unwritten.write(&files) {
                     Err(error) if error.damage().is_some() => {
@@ -65,6 +66,11 @@ impl Log {
             files.sync().map_err(|cause| failed("sync of", &tracker.home.dir, cause))?;
             tracker.offsets.raise(Offsets { flushed, ..Offsets::default() });
             Ok(())
+        };
+        // Only the deletion of a discarded log may free the space that its last write lacks.
+        Some(move || match write() {
+            Err(error) if error.is_disk_full() && discarded.is_discarded() => Ok(()),
+            written => written,
         })
     }
 }

@@ -396,6 +396,11 @@ impl SegmentFiles {
         }
     }
 
+    /// Undoes [`Self::pin`]: the names stay this segment's.
+    pub(super) fn unpin(&self) {
+        self.open().pinned = false;
+    }
+
     /// Whether the names may be another segment's.
     pub(super) fn is_pinned(&self) -> bool {
         self.open().pinned

@@ -21,6 +21,8 @@ pub(super) struct Graveyard {
     renamed: Vec<(Timestamp, Offset)>,
     /// Whether the active segment was rolled so that it can be deleted.
     pub(super) rolling: bool,
+    /// The disk is short of space, so that files are removed without a delay.
+    pub(super) is_urgent: bool,
     pub(super) clock_doubt_ms: i64,
     delay_ms: i64,
     now: Timestamp,
@@ -30,6 +32,10 @@ impl Graveyard {
     /// Whether a job is out or could be asked for now, but for the removal of what is renamed: the next start does that too.
     pub(super) fn has_work(&self) -> bool {
         !self.fresh.is_empty() || !self.in_job.is_empty()
+    }
+
+    pub(super) fn has_renamed(&self) -> bool {
+        !self.renamed.is_empty()
     }
 
     /// A reloaded log has the segments again that were not renamed yet.
@@ -47,11 +53,13 @@ impl Graveyard {
 
     /// Files were renamed that may go at the time `due`.
     pub(super) fn renamed(&mut self, bases: &[Offset], due: Timestamp) {
+        let due = if self.is_urgent { self.now } else { due };
         self.renamed.extend(bases.iter().map(|base| (due, *base)));
     }
 
     /// Notes a retention pass, whose files are removed `delay_ms` after `now`.
     pub(super) fn start_pass(&mut self, now: Timestamp, delay_ms: i64) {
+        let delay_ms = if self.is_urgent { 0 } else { delay_ms };
         (self.now, self.delay_ms) = (now, delay_ms);
         // A wall clock that jumped back must not postpone removals.
         let latest = Timestamp(now.0.saturating_add(delay_ms));

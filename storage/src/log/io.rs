@@ -11,8 +11,11 @@ use super::DirectoryFailed;
 use super::clean::Cleaner;
 use super::jobs::SavedUpTo;
 use super::load::Loaded;
+use super::recovery_point::PendingSave;
+use super::side_files::Unsettled;
 use super::types::Starts;
 use super::write::Opened;
+use super::write::staging::Unit;
 use crate::disk::FileRef;
 use crate::syncs::{self, Job, Syncs};
 
@@ -82,6 +85,28 @@ pub(super) enum Outcome {
     Reloaded(Box<Loaded>),
     /// A step of a cleaning.
     Cleaner(Cleaner),
+    /// The disk was full, and the work can be repeated.
+    NoSpace(DirectoryFailed, Undo),
+}
+
+impl Outcome {
+    /// The outcome of repeatable work that failed with `error`.
+    pub(super) fn or_fail(error: DirectoryFailed, undo: Undo) -> Result<Self, DirectoryFailed> {
+        if error.is_disk_full() { Ok(Self::NoSpace(error, undo)) } else { Err(error) }
+    }
+}
+
+/// What a log takes back in order to repeat work that found the disk full.
+#[derive(Debug)]
+pub(super) enum Undo {
+    /// Work before an append, for which the log's state asks again by itself.
+    Nothing,
+    /// The staged batches of a write, if it had any beside the write buffer.
+    Write(Option<Unit>),
+    Settle(Unsettled),
+    /// The sync has not started, and is still requested.
+    Sync,
+    Save(Box<PendingSave>),
 }
 
 /// The name of the job that removes renamed segments.
@@ -138,19 +163,22 @@ impl LogJob {
         Self { is_slow: true, ..Self::new(name, slot, run) }
     }
 
-    /// A job whose first step must not fail for lack of a descriptor: see [`LogJobDone::take_retry`].
+    /// A job whose first step must not fail for lack of a descriptor, nor for lack of space if it
+    /// `waits_for_space`: see [`LogJobDone::take_retry`]. `rest` gets any other result of that step.
     pub(super) fn retrying(
         name: &'static str,
-        slot: Slot,
+        (slot, waits_for_space): (Slot, bool),
         first: impl Fn() -> Result<(), DirectoryFailed> + Send + 'static,
-        rest: impl FnOnce() -> Result<Outcome, DirectoryFailed> + Send + 'static,
+        rest: impl FnOnce(Result<(), DirectoryFailed>) -> Result<Outcome, DirectoryFailed>
+        + Send
+        + 'static,
     ) -> Self {
         let run = move || match first() {
-            Err(error) if error.is_shortage() => {
-                let retry = Some(Mutex::new(Self::retrying(name, slot, first, rest)));
-                LogJobDone { slot, result: Err(error), retry }
+            Err(error) if error.is_shortage() || (waits_for_space && error.is_disk_full()) => {
+                let retry = Self::retrying(name, (slot, waits_for_space), first, rest);
+                LogJobDone { slot, result: Err(error), retry: Some(Mutex::new(retry)) }
             }
-            result => LogJobDone { slot, result: result.and_then(|()| rest()), retry: None },
+            result => LogJobDone { slot, result: rest(result), retry: None },
         };
         Self { name, slot, is_slow: false, run: Run::Blocking(Box::new(run)) }
     }
@@ -247,7 +275,7 @@ pub struct LogJobDone {
 
 impl LogJobDone {
     /// The job to run after a backoff, in place of reporting this result. The job lacked a
-    /// descriptor to write records that only memory and the journal hold.
+    /// descriptor or the space to write records that only memory and the journal hold.
     pub fn take_retry(&mut self) -> Option<LogJob> {
         self.retry.take()?.into_inner().ok()
     }

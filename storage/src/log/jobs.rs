@@ -14,7 +14,7 @@ use super::segment::IndexBytes;
 use super::tracker::Tracker;
 use super::write::{Mark, Opened};
 use crate::disk::{File, FileRef, FileSystem, OpenMode};
-use crate::failure::failed;
+use crate::failure::{failed, is_disk_full};
 use crate::format::journal::BLOCK;
 use crate::format::manifest::{HeaderRules, SegmentEntry};
 use crate::format::names::{
@@ -27,7 +27,7 @@ use crate::small_files::{self, if_present};
 use crate::syncs::{self, Syncs};
 
 /// What a save reached.
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 pub(super) struct SavedUpTo {
     /// Base of the segment whose indexes were saved.
     pub(super) segment: Offset,
@@ -227,17 +227,19 @@ pub(super) struct Save {
 }
 
 impl Save {
-    pub(super) async fn run(self, syncs: &Syncs) -> Result<SavedUpTo, DirectoryFailed> {
-        let Self { files, index, mut producers, old_snapshots, release, upto } = self;
+    /// Leaves the producers in place, so that a failed save can be queued again.
+    pub(super) async fn run(&mut self, syncs: &Syncs) -> Result<SavedUpTo, DirectoryFailed> {
+        let (index, upto) = (std::mem::take(&mut self.index), self.upto);
+        let Self { files, producers, old_snapshots, release, .. } = self;
         let SavedUpTo { size, max_timestamp, snapshot, .. } = upto;
-        let indexes = files.tracker.as_ref().map(|_| index.checksums(&files)).transpose();
+        let indexes = files.tracker.as_ref().map(|_| index.checksums(files)).transpose();
         let indexes = indexes.map_err(|cause| failed("reading of", &files.dir, cause))?;
         let is_written = snapshot.is_some() || !index.is_empty();
-        save_index(syncs, &files, index).await?;
+        save_index(syncs, files, index).await?;
         let fs = &*files.fs;
         if let Some(offset) = snapshot {
             producers.sort_unstable_by_key(|producer| producer.producer_id);
-            let bytes = producer_snapshot::encode(&producers);
+            let bytes = producer_snapshot::encode(producers);
             let path = files.dir.join(names::file_name(offset, SNAPSHOT_SUFFIX));
             syncs
                 .put(fs, &path, bytes)
@@ -256,11 +258,11 @@ impl Save {
                 .await
                 .map_err(|cause| failed("sync of", &files.dir, cause))?;
         }
-        for offset in old_snapshots {
+        for &offset in &*old_snapshots {
             small_files::remove(fs, &files.dir.join(names::file_name(offset, SNAPSHOT_SUFFIX)))?;
         }
-        if let Some(size) = release {
-            cut_with(syncs, &files, size).await?;
+        if let Some(size) = *release {
+            cut_with(syncs, files, size).await?;
         }
         Ok(upto)
     }
@@ -325,7 +327,8 @@ pub(super) fn mark_files_deleted(
     Ok(())
 }
 
-/// Renames `BASE.SUFFIX` with `from` behind it to the same with `to`; absent is fine.
+/// Renames `BASE.SUFFIX` with `from` behind it to the same with `to`; absent is fine. A file that is
+/// to be deleted is removed at once if its new name does not fit on the disk.
 pub(super) fn rename(
     fs: &dyn FileSystem,
     dir: &Path,
@@ -335,7 +338,10 @@ pub(super) fn rename(
 ) -> Result<(), DirectoryFailed> {
     let name = names::file_name(base, suffix);
     let old = dir.join(format!("{name}{from}"));
-    let renamed = fs.rename(&old, &dir.join(format!("{name}{to}")));
+    let renamed = match fs.rename(&old, &dir.join(format!("{name}{to}"))) {
+        Err(error) if to == DELETED_SUFFIX && is_disk_full(&error) => fs.remove_file(&old),
+        renamed => renamed,
+    };
     if_present(renamed).map(drop).map_err(|cause| failed("renaming of", &old, cause))
 }
 

@@ -24,6 +24,7 @@ use super::recovery_point::RecoveryPoint;
 use super::sealed::Sealed;
 use super::segment::{self, Segment};
 use super::side_files::SideFiles;
+use super::stalls::Stalls;
 use super::start_offsets::StartOffsets;
 use super::sync_state::SyncState;
 use super::tracker::Tracker;
@@ -84,6 +85,7 @@ pub struct Log {
     pub(super) graveyard: Graveyard,
     pub(super) compaction: Compaction,
     pub(super) truncation: TruncationState,
+    pub(super) stalls: Stalls,
     pub(super) dead: Option<DirectoryFailed>,
 
     /// Where batches above the high watermark begin.
@@ -170,6 +172,7 @@ impl Log {
             background_busy: false,
             graveyard: Graveyard::default(),
             truncation: TruncationState::default(),
+            stalls: Stalls::default(),
             dead: None,
             boundaries: VecDeque::new(),
             hints: Hints::default(),
@@ -197,6 +200,7 @@ impl Log {
             graveyard,
             compaction,
             truncation,
+            stalls,
             now,
             // Taken from the files.
             segments: _,
@@ -229,6 +233,7 @@ impl Log {
         new.graveyard = std::mem::take(graveyard).reloaded();
         new.compaction = std::mem::take(compaction).cut(new.written);
         new.truncation = truncation.completed();
+        new.stalls = stalls.restarted();
         *self = new;
     }
 
@@ -464,6 +469,7 @@ impl Log {
         // A wall clock that was set back must not postpone an expiry.
         self.expired_at = self.expired_at.min(now);
         self.starts.retry();
+        self.stalls.tick();
         self.writer.tick(self.writing.0);
         self.read_ahead.iter_mut().for_each(|it| it.tick());
         if self.sync.tick(now, self.config.flush_ms) {
@@ -496,7 +502,8 @@ impl Log {
         let has_failed = self.flushed < self.written && self.writing.1.has_failed();
         let has_memory =
             self.writer.needs_tick() || self.read_ahead.as_ref().is_some_and(|it| !it.is_empty());
-        let has_retry = self.sync.is_wanted() || self.starts.is_deferred();
+        let has_retry =
+            self.sync.is_wanted() || self.starts.is_deferred() || self.stalls.error().is_some();
         self.dead.is_none() && (has_memory || has_retry || awaits_flush || has_failed)
     }
 
@@ -587,7 +594,7 @@ impl Log {
 
     /// The refusal that appends get now, if any.
     pub(super) fn refusal(&self) -> Option<AppendError> {
-        if let Some(error) = &self.dead {
+        if let Some(error) = self.dead.as_ref().or_else(|| self.stalls.append_error()) {
             return Some(AppendError::Directory(error.clone()));
         }
         self.is_cutting().then_some(AppendError::Busy)

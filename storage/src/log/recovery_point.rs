@@ -14,6 +14,12 @@ type Snapshot = Vec<ProducerEntry>;
 #[derive(Debug)]
 pub(super) struct PendingSave(SavedUpTo, Snapshot);
 
+impl From<Save> for PendingSave {
+    fn from(save: Save) -> Self {
+        Self(save.upto, save.producers)
+    }
+}
+
 /// The recovery point moves only to an offset whose indexes and producer snapshot were saved.
 #[derive(Debug)]
 pub(super) struct RecoveryPoint {
@@ -87,6 +93,11 @@ impl RecoveryPoint {
         PendingSave(at, producers)
     }
 
+    /// Makes a save that failed the next one.
+    pub(super) fn put_back(&mut self, save: PendingSave) {
+        self.saves.push_front(save);
+    }
+
     pub(super) fn has_saves(&self) -> bool {
         !self.saves.is_empty()
     }
@@ -146,5 +157,6 @@ impl RecoveryPoint {
     /// A segment has left the log, and the snapshot at its base with it.
     pub(super) fn forget_segment(&mut self, base: Offset) {
         self.snapshots.remove(&base);
+        self.saves.retain(|PendingSave(at, _)| at.segment != base);
     }
 }

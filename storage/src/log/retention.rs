@@ -11,6 +11,7 @@ use super::jobs;
 use super::log::Log;
 use super::sealed::Sealed;
 use super::segment::{Index, Segment};
+use super::stalls::Work;
 use super::start_offsets::LocalRetention;
 use crate::mutation::Protection;
 
@@ -36,6 +37,11 @@ impl Log {
 
     /// As [`Log::start_retention`]. The active segment stays unless `may_roll` finds space for a roll.
     pub fn start_retention_with(&mut self, now: Timestamp, may_roll: impl FnOnce() -> bool) {
+        self.graveyard.is_urgent = false;
+        self.run_retention(now, may_roll);
+    }
+
+    pub(super) fn run_retention(&mut self, now: Timestamp, may_roll: impl FnOnce() -> bool) {
         self.now = now;
         self.graveyard.start_pass(now, self.config.file_delete_delay_ms);
         if self.is_cutting() || self.dead.is_some() {
@@ -56,14 +62,31 @@ impl Log {
         if self.is_tiered() && !Protection::UploadBeforeDeletion.is_disabled() {
             let is_uploaded = |segment: &Segment| segment.end <= self.remote_end();
             self.drop_first(self.segments[..sealed].partition_point(is_uploaded));
-        } else if !rolls {
+        } else if !rolls || self.graveyard.is_urgent {
             self.drop_first(sealed);
         }
     }
 
+    /// Deletes the oldest local segments that remote storage has, until they make up `bytes`, and
+    /// returns their size. The log start stays. Call after [`Log::start_urgent_retention`].
+    pub fn evict_uploaded(&mut self, bytes: u64) -> u64 {
+        if !self.is_tiered() || self.is_cutting() || self.is_cleaning() || self.dead.is_some() {
+            return 0;
+        }
+        let (end, mut evicted) = (self.remote_end().min(self.high_watermark), 0);
+        let sealed = self.segments[..self.sealed.len()].iter();
+        let chosen = sealed.take_while(|segment| {
+            let is_chosen = evicted < bytes && segment.end <= end;
+            evicted += if is_chosen { u64::from(segment.written) } else { 0 };
+            is_chosen
+        });
+        self.drop_first(chosen.count());
+        evicted
+    }
+
     /// Continues a pass that has waited for a roll or a cleaning.
     pub(super) fn resume_retention(&mut self) {
-        self.start_retention_with(self.now, || false);
+        self.run_retention(self.now, || false);
     }
 
     /// Goes on once the segment that a pass needed to roll is sealed.
@@ -83,7 +106,9 @@ impl Log {
         let last = self.segments.len() - 1;
         let mut count = 0;
         for (at, segment) in self.segments.iter().enumerate() {
-            let below_start = at < last && segment.end <= self.local_log_start_offset();
+            // The metadata log has no tracker, and rolls only by its own rules.
+            let below_start = (at < last || self.tracker().is_some())
+                && segment.end <= self.local_log_start_offset();
             // Compaction may have left nothing of a segment, not even an age.
             let is_empty = segment.size == 0 && at < last;
             let expired = deletes && (is_empty || self.is_expired(segment, now));
@@ -103,12 +128,34 @@ impl Log {
         count
     }
 
-    /// A segment goes only once it is sealed; the active one is sealed on the way.
+    /// Whether retention would delete all written records if the log dropped its staged batches,
+    /// which wait for space. The segment cannot roll before them.
+    #[must_use]
+    pub fn is_retention_blocked(&self, now: Timestamp) -> bool {
+        let first = &self.segments[0];
+        let is_blocked = self.stalls.is_stalled(Work::Append)
+            && !self.is_cutting()
+            && self.staged > self.written
+            && self.high_watermark == self.written
+            && first.base == self.writing.0
+            && first.written > 0;
+        let expires = self.config.cleanup_policy.delete
+            && !self.is_tiered()
+            && (self.is_expired(first, now) || self.retention().bytes == Some(0));
+        is_blocked && (self.local_log_start_offset() == self.written || expires)
+    }
+
+    /// A segment goes only once it is sealed; the active one is sealed on the way. If the seal
+    /// lacks space, a synced segment goes without it, unless a tiered log needs its snapshot.
     fn recovery_bound(&self, at: usize) -> Offset {
         match self.segments[at].index {
             Index::Files { .. } => Offset(i64::MAX),
             Index::Memory(_) if at + 1 == self.segments.len() => Offset(i64::MAX),
-            Index::Memory(_) => Offset(-1),
+            Index::Memory(_) => {
+                let cannot_seal = self.stalls.is_stalled(Work::Save) && !self.background_busy;
+                let may_skip = cannot_seal && self.segments[at + 1].created && !self.is_tiered();
+                if may_skip { self.flushed } else { Offset(-1) }
+            }
         }
     }
 

@@ -168,7 +168,7 @@ impl MemoryIndex {
 }
 
 /// Index entries on their way to the files.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct IndexBytes {
     /// Entries that stand before these.
     pub(super) from: SavedEntries,

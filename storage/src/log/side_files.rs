@@ -30,6 +30,13 @@ pub(super) enum UnsavedEpochs {
     Changed,
 }
 
+/// What [`SideFiles::settle`] hands to a job, in case that job has to be repeated.
+#[derive(Debug)]
+pub(super) struct Unsettled {
+    unsaved: Unsaved,
+    identity: Option<Vec<u8>>,
+}
+
 /// Every change marks its file as unsaved, until [`SideFiles::settle`] hands it to a job.
 #[derive(Debug)]
 pub(super) struct SideFiles {
@@ -154,6 +161,20 @@ impl SideFiles {
     #[inline]
     pub(super) fn is_settled_but_for_epochs(&self) -> bool {
         !self.unsaved.manifest && self.unsaved.names == Unsynced::Nothing && self.identity.is_none()
+    }
+
+    /// Call before [`Self::settle`].
+    pub(super) fn unsettled(&self) -> Unsettled {
+        Unsettled { unsaved: self.unsaved, identity: self.identity.clone() }
+    }
+
+    /// Marks everything as unsaved that a failed job was to save.
+    pub(super) fn put_back(&mut self, Unsettled { unsaved, identity }: Unsettled) {
+        self.unsaved.names = self.unsaved.names.max(unsaved.names);
+        self.unsaved.manifest |= unsaved.manifest;
+        // The manifest may be unwritten even if only the epochs had changed.
+        self.unsaved.epochs = UnsavedEpochs::Changed;
+        self.identity = self.identity.take().or(identity);
     }
 
     /// The work that saves everything. See [`Settle`] for `limits` and `unsynced`.

@@ -100,6 +100,7 @@ pub(crate) struct Tracker {
     rebuilt_transaction_indexes: AtomicU64,
     /// See [`Tracker::sync_epochs`].
     has_unsynced_epochs: AtomicBool,
+    is_discarded: AtomicBool,
 }
 
 /// Exclusive access to the manifest and to the files that it describes.
@@ -126,8 +127,15 @@ impl Tracker {
         let is_dirty = evidence.manifest.as_ref() != Some(&manifest);
         let rules = Arc::new(manifest.rules.clone());
         let state = Mutex::new(State { manifest, rules, file: None, is_dirty, is_detached: false });
-        let (rebuilt_transaction_indexes, has_unsynced_epochs) = Default::default();
-        Arc::new(Self { home, offsets, state, rebuilt_transaction_indexes, has_unsynced_epochs })
+        let (rebuilt_transaction_indexes, has_unsynced_epochs, is_discarded) = Default::default();
+        Arc::new(Self {
+            home,
+            offsets,
+            state,
+            rebuilt_transaction_indexes,
+            has_unsynced_epochs,
+            is_discarded,
+        })
     }
 
     /// Makes the log directory record this log's offsets.
@@ -139,6 +147,15 @@ impl Tracker {
     /// Waits for a running update and refuses later ones. Reads and scrubs can outlive their log.
     pub(crate) fn detach(&self) {
         lock(&self.state).is_detached = true;
+    }
+
+    /// Notes that the log's files will be deleted. Never blocks.
+    pub(super) fn discard(&self) {
+        self.is_discarded.store(true, Ordering::SeqCst);
+    }
+
+    pub(super) fn is_discarded(&self) -> bool {
+        self.is_discarded.load(Ordering::SeqCst)
     }
 
     pub(crate) fn lock(&self) -> Result<Locked<'_>, DirectoryFailed> {
@@ -303,6 +320,11 @@ impl Locked<'_> {
     /// Makes the next update write the file. Returns whether the file was believed to be current.
     pub(super) fn invalidate(&mut self) -> bool {
         !std::mem::replace(&mut self.state.is_dirty, true)
+    }
+
+    /// Takes back the entries that a failed update was to remove.
+    pub(super) fn restore_segments(&mut self, entries: Vec<(Offset, SegmentEntry)>) {
+        self.state.manifest.segments.extend(entries);
     }
 
     /// Edits the manifest and writes it if it differs from the file. Returns whether it was

@@ -6,16 +6,17 @@ use std::sync::Arc;
 use protocol_compat::ids::Offset;
 
 use super::files::SegmentFiles;
-use super::io::{Outcome, Slot};
+use super::io::{Outcome, Slot, Undo};
 use super::jobs::{self, SavedUpTo, Settle};
 use super::log::Log;
 use super::segment::Index;
+use super::stalls::Work;
 use super::truncate::Truncation;
 use super::truncation_state::Cut;
 use super::write::Front;
 use super::write::journaled::Pin;
 use super::{DirectoryFailed, LogIo, LogJob, LogJobDone, OpenArgs};
-use crate::failure::failed;
+use crate::failure::{failed, is_disk_full, sync_error};
 use crate::format::names::LOG_SUFFIX;
 use crate::syncs;
 
@@ -69,7 +70,9 @@ impl Log {
     }
 
     fn next_sync(&mut self) -> Option<LogIo> {
-        let can_start = self.sync.is_wanted() && self.writer.unwritten().is_none();
+        let can_start = self.sync.is_wanted()
+            && self.writer.unwritten().is_none()
+            && !self.stalls.is_paused(Work::Sync);
         if !can_start || !self.sync.take_turn(self.flushed, self.written) {
             return None;
         }
@@ -116,10 +119,15 @@ impl Log {
         if self.background_busy {
             return None;
         }
-        let job = match self.recovery.pop_due(self.flushed, self.writer.reservation.is_busy) {
-            Some(save) => self.recovery.prepare(save, &self.segments).map(|save| {
+        let due = (!self.stalls.is_paused(Work::Save))
+            .then(|| self.recovery.pop_due(self.flushed, self.writer.reservation.is_busy));
+        let job = match due.flatten() {
+            Some(save) => self.recovery.prepare(save, &self.segments).map(|mut save| {
                 let name = if save.upto.sealed { "seal" } else { "checkpoint" };
-                let run = async |syncs: &_| save.run(syncs).await.map(Outcome::Saved);
+                let run = async move |syncs: &_| match save.run(syncs).await {
+                    Ok(saved) => Ok(Outcome::Saved(saved)),
+                    Err(error) => Outcome::or_fail(error, Undo::Save(Box::new(save.into()))),
+                };
                 LogJob::new(name, Slot::Back, || syncs::alone(run))
             }),
             None => self
@@ -136,6 +144,10 @@ impl Log {
             || self.background_busy
             || self.writer.reservation.is_busy;
         if self.writer.front != Front::Idle || busy || !self.drop_cleaning() {
+            return None;
+        }
+        let has_front_work = self.writer.is_direct() || self.writer.has_buffer();
+        if has_front_work && self.stalls.is_paused(Work::Append) {
             return None;
         }
         if self.writer.is_direct() {
@@ -194,7 +206,7 @@ impl Log {
             return Ok(());
         };
         if let Err(cause) = result {
-            let error = failed("sync of data in", &self.dir, cause);
+            let error = failed("sync of data in", &self.dir, sync_error(cause));
             if !error.is_shortage() {
                 return Err(self.die(error));
             }
@@ -205,6 +217,7 @@ impl Log {
             // The kernel has told the failure to another call: that this one went well says nothing.
             return Ok(());
         }
+        self.stalls.succeeded(Work::Sync);
         self.mark_synced(target);
         self.advance_flushed(target);
         Ok(())
@@ -233,6 +246,14 @@ impl Log {
             Outcome::Reserved(taken) => self.writer.reservation.is_refused |= !taken,
             Outcome::Direct(opened) => self.direct_opened(opened),
             Outcome::Extended(size) => self.writer.extended(size),
+            // Only the leader epochs, which precede the sync, can report a full disk.
+            Outcome::Synced(Err(cause)) if is_disk_full(&cause) => {
+                if let Some(target) = self.sync.finish() {
+                    self.want_sync(target);
+                }
+                self.stall_on(failed("sync of data in", &self.dir, cause), Undo::Sync)?;
+            }
+            Outcome::NoSpace(error, undo) => self.stall_on(error, undo)?,
             Outcome::Synced(result) => self.sync_done(result)?,
             Outcome::Rolled(reserved) => {
                 let first = self.segments.partition_point(|segment| segment.created);
@@ -247,7 +268,7 @@ impl Log {
             Outcome::LogStart { saved, is_deferred } => self.starts.saved(saved, is_deferred),
             Outcome::Deleted => self.graveyard.job_done(),
             Outcome::Settled => {}
-            Outcome::BufferWritten => self.writer.buffer_written(self.writing.0),
+            Outcome::BufferWritten => self.buffer_written(self.writing.0),
             Outcome::NoDescriptor => self.sync.defer_open(),
             Outcome::Cleaner(cleaner) => self.cleaning_done(cleaner),
             Outcome::Reloaded(loaded) => self.reload(*loaded),
@@ -256,6 +277,7 @@ impl Log {
     }
 
     fn saved(&mut self, saved: SavedUpTo) {
+        self.stalls.succeeded(Work::Save);
         self.recovery.saved(&saved, &self.segments);
         if let Some(segment) = self.segment_mut(saved.segment) {
             if saved.sealed {
@@ -349,7 +371,7 @@ impl Log {
             active.add_last_time();
             let save = self.recovery.capture(active, self.producers.snapshot(), true);
             match self.recovery.prepare(save, &self.segments) {
-                Some(save) => save.run(syncs).await.map(Outcome::Saved),
+                Some(mut save) => save.run(syncs).await.map(Outcome::Saved),
                 None => Ok(Outcome::Settled),
             }
         })

@@ -7,16 +7,17 @@ use std::sync::Arc;
 use bytes::Bytes;
 use protocol_compat::ids::Offset;
 
-use super::io::{Outcome, Slot};
+use super::io::{Outcome, Slot, Undo};
 use super::jobs;
 use super::pieces::IoBudget;
 use super::segment::Segment;
+use super::stalls::Work;
 use super::verify::Extent;
 use super::write::journaled::Pin;
 use super::write::{Front, LogState, Mark, Opened, Strategy, reservation};
 use super::{DirectoryFailed, Durability, Log, LogIo, LogJob};
 use crate::disk::Op;
-use crate::failure::failed;
+use crate::failure::{failed, is_disk_full};
 use crate::format::journal::Entry;
 use crate::format::names::LOG_SUFFIX;
 use crate::mutation::Protection;
@@ -48,18 +49,20 @@ impl Log {
             && self.writer.staging.next_segment() != Some(self.writing.0)
     }
 
+    /// A job that appends wait for. The log asks for it again if it finds the disk full.
     fn front_job(
         &mut self,
         name: &'static str,
         run: impl FnOnce() -> Result<Outcome, DirectoryFailed> + Send + 'static,
     ) -> LogIo {
         self.writer.front = Front::Job;
+        let run = || run().or_else(|error| Outcome::or_fail(error, Undo::Nothing));
         LogIo::Job(LogJob::new(name, Slot::Front, run))
     }
 
     /// The next write to the page cache, or the job that must precede the next write.
     pub(super) fn next_front(&mut self) -> Option<LogIo> {
-        if self.writer.front != Front::Idle {
+        if self.writer.front != Front::Idle || self.stalls.is_paused(Work::Append) {
             return None;
         }
         let (can_write, how) = (self.can_write_staged(), self.strategy(0));
@@ -76,13 +79,16 @@ impl Log {
             // A direct write counts as flushed, which an unsynced epoch forbids.
             let is_epoch_only =
                 self.side_files.is_settled_but_for_epochs() && !self.writer.is_direct();
-            let settle = self.settle();
+            let (undo, settle) = (Undo::Settle(self.side_files.unsettled()), self.settle());
+            let outcome = |result| match result {
+                Ok(()) => Ok(Outcome::Settled),
+                Err(error) => Outcome::or_fail(error, undo),
+            };
             if is_epoch_only {
-                let run = move || settle.start_epoch().map(|()| Outcome::Settled);
-                return Some(self.front_job("settle", run));
+                return Some(self.front_job("settle", move || outcome(settle.start_epoch())));
             }
             self.writer.front = Front::Job;
-            let run = async move |syncs: &_| settle.run(syncs).await.map(|()| Outcome::Settled);
+            let run = async move |syncs: &_| outcome(settle.run(syncs).await);
             return Some(LogIo::Job(LogJob::sharing("settle", Arc::clone(&self.dir), run)));
         }
         match (self.writer.is_direct(), can_write) {
@@ -131,6 +137,8 @@ impl Log {
         // What filled a segment will fill the next.
         let last = self.segment_index(self.writing.0).map_or(0, |at| self.segments[at].reserved);
         let reserve = last.min(reservation::STEP_MAX).min(u64::from(self.config.segment_bytes));
+        let reserve =
+            if reserve > 0 && self.stalls.take_spare_space(reserve) { reserve } else { 0 };
         Some(self.front_job("roll", move || {
             jobs::sync_segments(&unsynced)?;
             jobs::roll(&files, reserve).map(Outcome::Rolled)
@@ -140,20 +148,33 @@ impl Log {
     /// The write ended. `written` moves to its end.
     ///
     /// # Errors
-    /// The write failed: the directory goes offline, this log takes no more work.
+    /// The write failed: the directory goes offline, this log takes no more work. For a full disk,
+    /// see [`Log::wait_for_space`].
     pub fn write_done(&mut self, result: io::Result<()>) -> Result<(), DirectoryFailed> {
         let Front::Write { end, segment, bytes } = std::mem::take(&mut self.writer.front) else {
             debug_assert!(false, "no write was out");
             return Ok(());
         };
-        result.map_err(|cause| self.write_failed(cause))?;
-        self.writer.buffer_written(segment);
+        if let Err(cause) = result
+            && !(is_disk_full(&cause) && Protection::RewriteAfterFullDisk.is_disabled())
+        {
+            let position = self.segment_mut(segment).map_or(0, |it| it.written);
+            let unit = self.writer.take_failed_write((segment, position), end);
+            return self.stall_on(self.write_error(cause), Undo::Write(unit));
+        }
+        self.writer.write_succeeded();
+        self.buffer_written(segment);
         self.advance_written((end, bytes));
         Ok(())
     }
 
-    fn write_failed(&mut self, cause: io::Error) -> DirectoryFailed {
-        self.die(failed("write to", &self.writing.1.path(LOG_SUFFIX), cause))
+    pub(super) fn buffer_written(&mut self, segment: Offset) {
+        self.stalls.succeeded(Work::Append);
+        self.writer.buffer_written(segment);
+    }
+
+    fn write_error(&self, cause: io::Error) -> DirectoryFailed {
+        failed("write to", &self.writing.1.path(LOG_SUFFIX), cause)
     }
 
     pub(super) fn advance_written(&mut self, (end, bytes): (Offset, u32)) {
@@ -233,14 +254,20 @@ impl Log {
             (self.writer.copy_unwritten(self.writing.0)?, Arc::clone(&self.writing.1));
         let write = move || unwritten.write(&files);
         self.writer.front = Front::Job;
-        let job = LogJob::retrying("write", Slot::Front, write, || Ok(Outcome::BufferWritten));
-        Some(LogIo::Job(job))
+        let outcome = |result| match result {
+            Ok(()) => Ok(Outcome::BufferWritten),
+            Err(error) => Outcome::or_fail(error, Undo::Nothing),
+        };
+        Some(LogIo::Job(LogJob::retrying("write", (Slot::Front, false), write, outcome)))
     }
 
     /// Reserves space when the active segment comes near the end of what it has.
     pub(super) fn next_reservation(&mut self) -> Option<LogIo> {
         if self.writer.reservation.is_busy {
             return None;
+        }
+        if self.writer.reservation.is_unwanted {
+            return self.release_reservation();
         }
         let limit = self.config.segment_bytes;
         let job = if let Some(file) = self.writer.direct_file() {
@@ -259,6 +286,9 @@ impl Log {
             let (written, reserved) = (segment.written.into(), segment.reserved);
             let range = self.writer.reservation.next_range(written, reserved, limit.into())?;
             let file = segment.files.log()?;
+            if !self.stalls.take_spare_space(range.end - range.start) {
+                return None;
+            }
             (segment.reserved, segment.overallocated) = (range.end, true);
             LogJob::new("reserve", Slot::Ahead, move || {
                 let reserved = file.reserve(range.start, range.end - range.start);
@@ -272,6 +302,22 @@ impl Log {
         };
         self.writer.reservation.is_busy = true;
         Some(LogIo::Job(job))
+    }
+
+    /// The job that frees the space after the end of the file. No write runs meanwhile.
+    fn release_reservation(&mut self) -> Option<LogIo> {
+        if self.writer.front != Front::Idle {
+            return None;
+        }
+        self.writer.reservation.is_unwanted = false;
+        self.segment_mut(self.writing.0)?.reserved = 0;
+        let files = Some(Arc::clone(&self.writing.1)).filter(|_| !self.writer.is_direct())?;
+        Some(self.front_job("release", move || {
+            if let Err(error) = files.open_log().and_then(|file| file.set_len(file.size()?)) {
+                tracing::debug!(%error, "failed to release preallocated segment space");
+            }
+            Ok(Outcome::Settled)
+        }))
     }
 }
 
@@ -333,10 +379,12 @@ impl Log {
         let (size, path) = (u64::from(end.position), self.writing.1.path(LOG_SUFFIX));
         self.set_overallocated(false);
         self.writing.1.edit_unverified(|ranges| ranges.remove(&(size..u64::MAX)));
-        Some(self.front_job("trim", move || {
+        // The log has forgotten the file by now, so the job cannot be repeated.
+        self.writer.front = Front::Job;
+        Some(LogIo::Job(LogJob::new("trim", Slot::Front, move || {
             let trimmed = file.handle().set_len(size).and_then(|()| file.handle().sync_data());
             trimmed.map(|()| Outcome::Settled).map_err(|it| failed("truncation of", &path, it))
-        }))
+        })))
     }
 
     /// Whether the next direct write could start, but is so small that it gains from waiting for
@@ -352,7 +400,7 @@ impl Log {
     /// With `piece_bytes`, a large append reaches the disk in pieces of that size, one at a time,
     /// so that the writes of other logs wait for at most one of them.
     pub fn next_direct_piece(&mut self, piece_bytes: Option<usize>) -> Option<(u8, Op)> {
-        if !self.writer.is_direct() || self.dead.is_some() {
+        if !self.writer.is_direct() || self.dead.is_some() || self.stalls.is_paused(Work::Append) {
             return None;
         }
         while self.writer.front == Front::Idle
@@ -380,7 +428,9 @@ impl Log {
         result: io::Result<()>,
     ) -> Result<(), DirectoryFailed> {
         let durable = self.writer.direct_write_done(self.writing.0, id, result.is_ok());
-        result.map_err(|cause| self.write_failed(cause))?;
+        if let Err(cause) = result {
+            return self.stall_on(self.write_error(cause), Undo::Nothing);
+        }
         if let Some(durable) = durable.filter(|_| self.dead.is_none()) {
             self.advance_flushed(durable);
         }
@@ -436,9 +486,9 @@ impl Log {
         let is_needed = self.writer.journaled.is_pinned() || self.writer.unwritten().is_some();
         let write = is_needed.then(|| self.last_write())??;
         let pins = self.writer.journaled.take_pins();
-        Some(LogJob::retrying("last sync", Slot::Back, write, move || {
-            pins.for_each(Pin::release);
-            Ok(Outcome::Settled)
+        let waits_for_space = self.stalls.is_enabled();
+        Some(LogJob::retrying("last sync", (Slot::Back, waits_for_space), write, move |written| {
+            written.map(|()| pins.for_each(Pin::release)).map(|()| Outcome::Settled)
         }))
     }
 

@@ -54,6 +54,7 @@ use self::names::{Ino, Tree};
 use self::rng::Rng;
 use super::volume::Volume;
 use super::{DirEntry, File, FileRef, FileSystem, OpenFiles, OpenMode};
+use crate::failure::sync_error;
 use crate::format::journal::{BLOCK, aligned_start};
 
 /// Largest file: keeps a wild position from taking all memory.
@@ -154,6 +155,7 @@ impl SimDisk {
                 rng,
                 locked: BTreeSet::new(),
                 capacity,
+                full_errno: libc::ENOSPC,
                 boot,
                 faults: Vec::new(),
                 latency: Latency::default(),
@@ -180,6 +182,12 @@ impl SimDisk {
     /// Bounds the bytes of all files; writes past it fail with `ENOSPC` after what fits.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.lock().capacity = bytes;
+    }
+
+    /// Makes writes past the capacity fail with `EDQUOT`, and hides the capacity from
+    /// [`FileSystem::free_bytes`], as a user's quota does.
+    pub fn set_quota(&self, is_quota: bool) {
+        self.lock().full_errno = if is_quota { libc::EDQUOT } else { libc::ENOSPC };
     }
 
     /// The bytes that count against the capacity.
@@ -282,7 +290,7 @@ impl SimDisk {
         let State { tree, rng, .. } = &mut *state;
         let tree = tree.survivor(style, rng);
         let seed = rng.next();
-        Self::with(tree, Rng::new(seed), state.capacity, state.boot + 1)
+        Self::with(tree, Rng::new(seed), state.capacity, state.boot + 1).failing_as(&state)
     }
 
     /// Kills the process but not the machine: all that was written stays (unsynced data stays unsynced), handles,
@@ -293,6 +301,12 @@ impl SimDisk {
         state.off = true;
         let seed = state.rng.next();
         Self::with(state.tree.killed(), Rng::new(seed), state.capacity, state.boot)
+            .failing_as(&state)
+    }
+
+    fn failing_as(self, earlier: &State) -> Self {
+        self.lock().full_errno = earlier.full_errno;
+        self
     }
 
     fn begin_sync(&self, file: &SimFile) -> io::Result<SyncPoint> {
@@ -445,7 +459,7 @@ impl FileSystem for SimDisk {
         let state = SimDisk::lock(self);
         state.live()?;
         state.tree.find(path)?;
-        Ok(state.free().unwrap_or(u64::MAX))
+        Ok(state.free().filter(|_| state.full_errno == libc::ENOSPC).unwrap_or(u64::MAX))
     }
 
     fn modified(&self, path: &Path) -> io::Result<Timestamp> {
@@ -461,6 +475,8 @@ struct State {
     rng: Rng,
     locked: BTreeSet<Ino>,
     capacity: Option<u64>,
+    /// The error of a write past the capacity.
+    full_errno: i32,
     /// Power losses before.
     boot: u64,
     faults: Vec<Fault>,
@@ -516,7 +532,8 @@ impl State {
             if fault.times != u32::MAX {
                 fault.times -= 1;
             }
-            return Err(io::Error::from_raw_os_error(fault.errno));
+            let error = io::Error::from_raw_os_error(fault.errno);
+            return Err(if call == Call::Sync { sync_error(error) } else { error });
         }
         Ok(())
     }
@@ -686,7 +703,7 @@ impl File for SimFile {
             state.gate(Call::Sync, &self.path)?.end()?;
             state.tree.file(self.ino)?.sync_range(pos..pos + data.len());
         }
-        if full { Err(io::Error::from_raw_os_error(libc::ENOSPC)) } else { Ok(()) }
+        if full { Err(io::Error::from_raw_os_error(state.full_errno)) } else { Ok(()) }
     }
 
     fn is_synchronous(&self) -> bool {
@@ -729,11 +746,11 @@ impl File for SimFile {
         self.check_writable()?;
         let mut state = self.disk.lock();
         let gate = state.gate(Call::SetLen, &self.path)?;
-        let free = state.free();
+        let (free, full_errno) = (state.free(), state.full_errno);
         let file = state.tree.file(self.ino)?;
         let end = pos.saturating_add(len);
         if free.is_some_and(|free| end.saturating_sub(file.space()) > free) {
-            return Err(io::Error::from_raw_os_error(libc::ENOSPC));
+            return Err(io::Error::from_raw_os_error(full_errno));
         }
         file.reserved = file.reserved.max(end);
         gate.end()

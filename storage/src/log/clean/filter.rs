@@ -58,6 +58,9 @@ pub(in crate::log) struct Filter {
     pub(super) from: Offset,
     /// The part before `from` has a tombstone that no cleaning has met.
     pub(super) is_prefix_dirty: bool,
+    /// Why a segment stayed as it was. It still has records that later tombstones and markers
+    /// delete, so none of those may expire or start to.
+    pub(super) skipped: Option<String>,
     /// The first offset that cannot be cleaned.
     pub(super) upto: Offset,
     /// The start offsets of all leader epochs but the first, in order.
@@ -153,8 +156,10 @@ impl Filter {
             let is_unmapped =
                 has_tombstones && horizon.is_none() && header.last_offset() < self.from;
             self.is_prefix_dirty |= is_unmapped;
-            let sets_horizon =
-                horizon.is_none() && !is_unmapped && (has_tombstones || ends_nothing);
+            let sets_horizon = horizon.is_none()
+                && !is_unmapped
+                && self.skipped.is_none()
+                && (has_tombstones || ends_nothing);
             if kept.len() == total && !sets_horizon {
                 return Ok(Verdict::Same);
             }
@@ -170,7 +175,8 @@ impl Filter {
     }
 
     fn has_expired(&self, horizon: Option<Timestamp>) -> bool {
-        horizon.zip(self.expiry_time).is_some_and(|(horizon, time)| horizon <= time)
+        let time = self.expiry_time.filter(|_| self.skipped.is_none());
+        horizon.zip(time).is_some_and(|(horizon, time)| horizon <= time)
     }
 
     /// Lists the records with their hashes; how many there are.

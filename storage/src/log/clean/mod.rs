@@ -20,6 +20,7 @@ mod transactions;
 mod work;
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -35,6 +36,7 @@ use super::io::{Outcome, Slot};
 use super::log::Log;
 use super::sealed::Sealed;
 use super::segment::{self, Index, Segment};
+use super::tracker::Locked;
 use super::{DirectoryFailed, LogIo, LogJob};
 use crate::format::manifest::SegmentEntry;
 
@@ -255,16 +257,25 @@ impl Log {
             }
             let mut locked = tracker.as_ref().map(|tracker| tracker.lock()).transpose()?;
             if let Some(locked) = &mut locked {
-                // After a crash during the swap, recovery scans whichever segments it finds.
-                locked.update(|manifest| {
-                    manifest.segments.retain(|other, _| !(base..end).contains(other));
-                    manifest.rules.contiguous_from = manifest.rules.contiguous_from.max(end);
-                })?;
+                match withdraw(locked, base..end) {
+                    Err(error) if error.is_disk_full() => {
+                        old.iter().for_each(|source| source.files.unpin());
+                        let removed = old.first().map_or(Ok(()), |it| output::remove(&it.files));
+                        return outcome(removed.and(Err(Halt::NoSpace(error.to_string()))));
+                    }
+                    withdrawn => withdrawn?,
+                }
             }
             swap::replace(&*fs, &dir, &bases)?;
             if let Some(locked) = &mut locked {
                 let entry = SegmentEntry { end, size, max_timestamp, indexes };
-                crate::syncs::alone(async |syncs| locked.add_segment(syncs, base, entry).await)?;
+                match crate::syncs::alone(async |syncs| {
+                    locked.add_segment(syncs, base, entry).await
+                }) {
+                    Err(error) if !error.is_disk_full() => return Err(error),
+                    // On a full disk, the manifest's next update writes the entry.
+                    _ => {}
+                }
             }
             Ok(Outcome::Cleaner(Cleaner::Replaced))
         }))
@@ -281,7 +292,8 @@ impl Log {
                 // The swap pins two files of each segment of a group.
                 let cache = self.writing.1.cache();
                 let max = cache.map_or(usize::MAX, |cache| (cache.capacity() / 8).max(2));
-                let groups = plan::group(&facts, &self.config).into_iter();
+                let groups =
+                    plan::group(&facts, &self.config, running.order.pace.room()).into_iter();
                 running.groups = groups
                     .flat_map(|group| facts[group].chunks(max))
                     .map(|group| group.iter().map(|segment| segment.base).collect())
@@ -308,8 +320,14 @@ impl Log {
         running.groups.pop_front();
         match rest {
             Rest::More(filter) => running.phase = Phase::Clean(filter),
-            Rest::Done { mut report, is_prefix_dirty } => {
+            Rest::Done { skipped: Some(why), .. } if running.freed_bytes == 0 => {
+                self.cleaning_ended(CleaningOutcome::NoRoom(why));
+            }
+            Rest::Done { mut report, is_prefix_dirty, skipped } => {
                 (report.from, report.freed_bytes) = (running.from, running.freed_bytes);
+                if skipped.is_some() {
+                    report.upto = report.from;
+                }
                 self.compaction.first_dirty =
                     Some(if is_prefix_dirty { self.local_log_start_offset() } else { report.upto });
                 self.publish_offsets();
@@ -363,12 +381,25 @@ impl Log {
     }
 }
 
+/// Removes the segments in `range` from the manifest: after a crash during their swap, recovery scans
+/// whichever segments it finds. If that fails, the manifest in memory keeps them.
+fn withdraw(locked: &mut Locked<'_>, range: Range<Offset>) -> Result<(), DirectoryFailed> {
+    let mut entries = Vec::new();
+    let withdrawn = locked.update(|manifest| {
+        entries.extend(manifest.segments.extract_if(range.clone(), |_, _| true));
+        manifest.rules.contiguous_from = manifest.rules.contiguous_from.max(range.end);
+    });
+    withdrawn.map(drop).inspect_err(|_| locked.restore_segments(entries))
+}
+
 /// What a job gives the log: only a failing disk is an error of the log.
 fn outcome(result: Result<Cleaner, Halt>) -> Result<Outcome, DirectoryFailed> {
     let cleaner = match result {
         Ok(cleaner) => cleaner,
         Err(Halt::Stopped) => Cleaner::Ended(CleaningOutcome::Stopped),
-        Err(Halt::Later(what)) => Cleaner::Ended(CleaningOutcome::NoRoom(what)),
+        Err(Halt::Later(what) | Halt::NoSpace(what)) => {
+            Cleaner::Ended(CleaningOutcome::NoRoom(what))
+        }
         Err(Halt::Uncleanable(what)) => Cleaner::Ended(CleaningOutcome::Uncleanable(what)),
         Err(Halt::Disk(error)) => return Err(error),
     };

@@ -3,7 +3,7 @@
 //! As long as the new segment equals the only one that it is made of, nothing is written: old segments in which no key has
 //! changed cost reading alone.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -32,8 +32,6 @@ pub(super) struct Output {
     written: u64,
     buffer: Vec<u8>,
     buffer_bytes: usize,
-    /// Most bytes that it can get.
-    limit: u64,
 }
 
 /// A complete segment in files with the suffix `.cleaned`, durable.
@@ -65,7 +63,6 @@ impl Output {
     pub(super) fn new(
         first: &SegmentFiles,
         only: Option<FileRef>,
-        limit: u64,
         index_interval_bytes: u32,
         buffer_bytes: usize,
     ) -> Self {
@@ -78,7 +75,6 @@ impl Output {
             written: 0,
             buffer: Vec::new(),
             buffer_bytes,
-            limit,
         }
     }
 
@@ -90,12 +86,6 @@ impl Output {
     fn begin(&mut self, meter: &mut Meter) -> Result<FileRef, Halt> {
         if let Some(file) = &self.file {
             return Ok(file.clone());
-        }
-        let dir: &Path = &self.segment.files.dir;
-        let free = self.fs().free_bytes(dir).map_err(|cause| Halt::of("statvfs of", dir, cause))?;
-        if free < self.limit {
-            let why = format!("{free} bytes are free, and up to {} may be needed", self.limit);
-            return Err(Halt::Later(why));
         }
         let path = path(&self.segment.files, LOG_SUFFIX);
         let file = self
@@ -203,6 +193,7 @@ impl Output {
         let bytes = index.bytes(SavedEntries::default(), entries);
         let checksums = [&bytes.points, &bytes.times, &bytes.aborted].map(|it| Checksum::of(it));
         let files = Arc::clone(&self.segment.files);
+        meter.reserve((bytes.points.len() + bytes.times.len() + bytes.aborted.len()) as u64)?;
         log.sync_data().map_err(|cause| Halt::of("sync of", &path(&files, LOG_SUFFIX), cause))?;
         for (suffix, bytes, is_there) in [
             (INDEX_SUFFIX, bytes.points, true),

@@ -115,8 +115,8 @@ pub(super) fn dirty(
 }
 
 /// Which segments become one: as many neighbours as together have the size of one, so that segments do not get ever smaller.
-/// The offsets of a group stay within what indexes can say (KAFKA-6264: 2^31 - 1 from the base).
-pub(super) fn group(segments: &[Facts], config: &LogConfig) -> Vec<Range<usize>> {
+/// The offsets of a group stay within what indexes can say (KAFKA-6264: 2^31 - 1 from the base), and its size within `room`.
+pub(super) fn group(segments: &[Facts], config: &LogConfig, room: u64) -> Vec<Range<usize>> {
     let mut groups = Vec::new();
     let mut start = 0;
     while let Some(first) = segments.get(start) {
@@ -128,7 +128,7 @@ pub(super) fn group(segments: &[Facts], config: &LogConfig) -> Vec<Range<usize>>
                 u64::from(segment.times) * time_index::ENTRY_BYTES as u64,
             ]
         };
-        let limits = [u64::from(config.segment_bytes), index_bytes, index_bytes];
+        let limits = [room.min(config.segment_bytes.into()), index_bytes, index_bytes];
         let mut total = sizes(first);
         let mut end = start + 1;
         while let Some(next) = segments.get(end) {
@@ -227,7 +227,7 @@ mod tests {
 
     #[test]
     fn neighbours_are_joined_up_to_the_size_of_a_segment() {
-        let joined = |segments: &[Facts], config: &LogConfig| group(segments, config);
+        let joined = |segments: &[Facts], config: &LogConfig| group(segments, config, u64::MAX);
         assert_eq!(joined(&segments(5), &config()), [0..2, 2..4, 4..5]);
         let small_index = LogConfig { segment_index_bytes: 36, ..config() };
         assert_eq!(joined(&segments(2), &small_index), [0..1, 1..2]);
@@ -244,11 +244,11 @@ mod tests {
         (sparse[0].end, sparse[1].base, sparse[1].end) = (Offset(20), Offset(20), Offset(far + 1));
         (sparse[2].base, sparse[2].end) = (Offset(far + 1), Offset(far + 2));
         let wide = LogConfig { segment_bytes: 1000, ..config() };
-        assert_eq!(group(&sparse, &wide), [0..2, 2..3]);
+        assert_eq!(group(&sparse, &wide, u64::MAX), [0..2, 2..3]);
         // An empty one has no offsets to reach.
         sparse[2].size = 0;
-        assert_eq!(group(&sparse, &wide).len(), 1);
+        assert_eq!(group(&sparse, &wide, u64::MAX).len(), 1);
         (sparse[1].end, sparse[2].base) = (Offset(far + 2), Offset(far + 2));
-        assert_eq!(group(&sparse, &wide), [0..1, 1..3]);
+        assert_eq!(group(&sparse, &wide, u64::MAX), [0..1, 1..3]);
     }
 }

@@ -30,9 +30,17 @@ pub trait Pace: std::fmt::Debug + Send + Sync {
     /// So many bytes were read or written. May wait, but not on once `stop` is set.
     fn took(&self, bytes: u64, stop: &AtomicBool);
 
-    /// Reserves disk space for a write. Without it, the cleaning ends and is retried later.
+    /// Reserves disk space for a write. Without it, the segment stays as it is for now.
     fn reserve(&self, _bytes: u64) -> bool {
         true
+    }
+
+    /// Returns reserved space whose file was removed.
+    fn release(&self, _bytes: u64) {}
+
+    /// The most that [`Pace::reserve`] would grant now. No larger group of segments becomes one.
+    fn room(&self) -> u64 {
+        u64::MAX
     }
 }
 
@@ -58,8 +66,10 @@ pub struct CleaningOrder {
 pub(in crate::log) enum Halt {
     /// It was told to.
     Stopped,
-    /// There is no room now, or no descriptor.
+    /// There is no descriptor now.
     Later(String),
+    /// The output does not fit on the disk.
+    NoSpace(String),
     /// The log holds what cannot be cleaned.
     Uncleanable(String),
     /// The disk failed.
@@ -80,8 +90,9 @@ impl Halt {
         let is_bad_data = cause.kind() == io::ErrorKind::InvalidData;
         let is_full = cannot_grow(&cause);
         let error = failed(what, path, cause);
-        if is_full || error.is_shortage() {
-            // A cleaning makes room in the end: to lose the directory over it would be the wrong way round.
+        if is_full {
+            Self::NoSpace(error.to_string())
+        } else if error.is_shortage() {
             Self::Later(error.to_string())
         } else if is_bad_data {
             Self::Uncleanable(error.to_string())
@@ -108,7 +119,7 @@ pub(in crate::log) enum Cleaner {
 #[derive(Debug)]
 pub(in crate::log) enum Rest {
     More(Box<Filter>),
-    Done { report: Box<CleaningReport>, is_prefix_dirty: bool },
+    Done { report: Box<CleaningReport>, is_prefix_dirty: bool, skipped: Option<String> },
 }
 
 /// Counts bytes, keeps the pace, and notices when to stop.
@@ -121,13 +132,14 @@ pub(super) struct Meter {
     untold: u64,
     read_bytes: u64,
     written_bytes: u64,
+    reserved_bytes: u64,
 }
 
 impl Meter {
     fn new(order: &CleaningOrder, stop: Arc<AtomicBool>) -> Self {
         let step = order.buffer_bytes as u64;
         let pace = Arc::clone(&order.pace);
-        Self { pace, stop, step, untold: 0, read_bytes: 0, written_bytes: 0 }
+        Self { pace, stop, step, untold: 0, read_bytes: 0, written_bytes: 0, reserved_bytes: 0 }
     }
 
     fn read(&mut self, bytes: u64) -> Result<(), Halt> {
@@ -135,11 +147,12 @@ impl Meter {
         self.count(bytes)
     }
 
-    pub(super) fn reserve(&self, bytes: u64) -> Result<(), Halt> {
+    pub(super) fn reserve(&mut self, bytes: u64) -> Result<(), Halt> {
         if self.pace.reserve(bytes) {
+            self.reserved_bytes += bytes;
             return Ok(());
         }
-        Err(Halt::Later("the output would use the space that other partitions need".to_owned()))
+        Err(Halt::NoSpace("the output would use the space that other partitions need".to_owned()))
     }
 
     pub(super) fn wrote(&mut self, bytes: u64) -> Result<(), Halt> {
@@ -309,6 +322,7 @@ impl Mapping {
             mapped_to,
             from: *from,
             is_prefix_dirty: false,
+            skipped: None,
             upto: *upto,
             epoch_changes: self.epoch_changes.clone(),
             transactions: Transactions::new(aborted),
@@ -359,9 +373,8 @@ impl Cleaning {
     pub(super) fn run(self, mut filter: Box<Filter>) -> Result<Cleaner, Halt> {
         let mut meter = Meter::new(&self.order, Arc::clone(&self.stop));
         let result = self.write(&mut filter, &mut meter);
-        if let (Err(_), Some(first)) = (&result, self.sources.first()) {
-            // Before anything else is put in place: a start takes what is left over for undecided.
-            output::remove(&first.files)?;
+        if result.is_err() {
+            self.remove_output(&mut meter)?;
         }
         let removed_deletes_end = filter.removed_deletes_end.take();
         let cleaned = result?.map(|cleaned| Cleaned { removed_deletes_end, ..cleaned });
@@ -369,38 +382,60 @@ impl Cleaning {
         filter.report.written_bytes += meter.written_bytes;
         // Here, and not on a core: the memory of the map takes a while to be given back.
         let rest = if self.is_last {
-            Rest::Done { report: Box::new(filter.report), is_prefix_dirty: filter.is_prefix_dirty }
+            let Filter { report, is_prefix_dirty, skipped, .. } = *filter;
+            Rest::Done { report: Box::new(report), is_prefix_dirty, skipped }
         } else {
             Rest::More(filter)
         };
         Ok(Cleaner::Group(cleaned.map(Box::new), rest))
     }
 
+    /// Call before anything else is put in place: a start takes what is left over for undecided.
+    fn remove_output(&self, meter: &mut Meter) -> Result<(), Halt> {
+        self.sources.first().map_or(Ok(()), |first| output::remove(&first.files))?;
+        meter.pace.release(std::mem::take(&mut meter.reserved_bytes));
+        Ok(())
+    }
+
+    /// Returns `None` if the group stays as it is. If its output does not fit, the filter still sees
+    /// all of its batches, so that the later groups can be cleaned.
     fn write(&self, filter: &mut Filter, meter: &mut Meter) -> Result<Option<Cleaned>, Halt> {
         let [first, others @ ..] = &self.sources[..] else { return Ok(None) };
         let only = if others.is_empty() { Some(first.log()?) } else { None };
-        let limit = self.sources.iter().map(|source| u64::from(source.size)).sum();
         let buffer_bytes = self.order.buffer_bytes;
         let mut output =
-            Output::new(&first.files, only, limit, self.index_interval_bytes, buffer_bytes);
+            Ok(Output::new(&first.files, only, self.index_interval_bytes, buffer_bytes));
+        let mut dropped = Vec::new();
         for source in &self.sources {
             source.each_batch(0, buffer_bytes, meter, |header, batch, meter| {
-                let start = output.buffer().len();
-                let verdict = filter
-                    .judge(header, batch, &self.producers, output.buffer())
-                    .map_err(|error| {
+                dropped.clear();
+                let buffer = output.as_mut().map_or(&mut dropped, Output::buffer);
+                let start = buffer.len();
+                let verdict =
+                    filter.judge(header, batch, &self.producers, buffer).map_err(|error| {
                         let path = source.files.path(LOG_SUFFIX);
                         let at = header.base_offset;
                         Halt::Uncleanable(format!("{}: offset {at}: {error}", path.display()))
                     })?;
-                match verdict {
-                    Verdict::Same => output.same(header, batch, meter)?,
-                    Verdict::New => output.new_batch(start, meter)?,
-                    Verdict::Gone => output.gone(meter)?,
+                let added = output.as_mut().map_or(Ok(()), |output| match verdict {
+                    Verdict::Same => output.same(header, batch, meter),
+                    Verdict::New => output.new_batch(start, meter),
+                    Verdict::Gone => output.gone(meter),
+                });
+                if let Err(Halt::NoSpace(why)) = added {
+                    output = Err(why);
+                    return self.remove_output(meter).map(|()| true);
                 }
-                Ok(true)
+                added.map(|()| true)
             })?;
         }
-        output.finish(std::mem::take(&mut filter.scratch.aborted), meter)
+        let aborted = std::mem::take(&mut filter.scratch.aborted);
+        match output.map_err(Halt::NoSpace).and_then(|output| output.finish(aborted, meter)) {
+            Err(Halt::NoSpace(why)) => {
+                filter.skipped = Some(why);
+                self.remove_output(meter).map(|()| None)
+            }
+            finished => finished,
+        }
     }
 }

@@ -602,6 +602,10 @@ fn a_full_disk_puts_a_cleaning_off() {
     t.roll();
     disk.set_capacity(Some(1));
     let outcome = t.try_clean(MAP_BYTES);
+    // The segments of which nothing stays need no space.
+    let Some(CleaningOutcome::Done(report)) = outcome else { panic!("{outcome:?}") };
+    assert!(report.freed_bytes > 0 && report.upto == report.from, "{report:?}");
+    let outcome = t.try_clean(MAP_BYTES);
     assert!(matches!(outcome, Some(CleaningOutcome::NoRoom(_))), "{outcome:?}");
     disk.set_capacity(None);
     t.clean();

@@ -30,7 +30,6 @@ enum State {
     Waiting,
     InFlight,
     Done,
-    Failed,
 }
 
 #[derive(Debug)]
@@ -169,10 +168,11 @@ impl Direct {
         Some((write.id, Op::Write { file, pos: write.position, chunks }))
     }
 
-    /// Takes the result of a write. Returns the offset before which all records are durable.
+    /// Takes the result of a write, which waits again if it has failed. Returns the offset before
+    /// which all records are durable.
     pub(super) fn write_done(&mut self, id: u8, has_succeeded: bool) -> Offset {
         if let Some(write) = self.writes.iter_mut().find(|write| write.id == id) {
-            write.state = if has_succeeded { State::Done } else { State::Failed };
+            write.state = if has_succeeded { State::Done } else { State::Waiting };
         }
         while let Some(write) = self.writes.pop_front_if(|write| write.state == State::Done) {
             self.durable = write.completes.unwrap_or(self.durable);

@@ -72,17 +72,22 @@ impl Journaled {
         !self.pins.is_empty()
     }
 
-    /// Nothing that is not durable yet becomes durable through the journal.
-    pub(in crate::log) fn cancel(&mut self) {
+    /// The last write has failed.
+    pub(super) fn forget_write(&mut self) {
         self.write = None;
         self.batches.clear();
+    }
+
+    /// Nothing that is not durable yet becomes durable through the journal.
+    pub(in crate::log) fn cancel(&mut self) {
+        self.forget_write();
         self.pending.clear();
     }
 
     /// After a disk error, a successful sync proves nothing: the frames must stay until a restart.
     pub(in crate::log) fn fail(&mut self, error: &DirectoryFailed) {
         self.cancel();
-        if !error.is_shortage() && error.damage().is_none() {
+        if !error.is_shortage() && !error.is_disk_full() && error.damage().is_none() {
             self.pins.clear();
         }
     }

@@ -67,6 +67,8 @@ pub(super) struct Writer {
     pub(super) staging: Staging,
     pub(super) journaled: Journaled,
     pub(super) front: Front,
+    /// The staged batches of the write in flight, in case that it has to be repeated.
+    in_write: Vec<Bytes>,
     pub(super) reservation: Reservation,
     /// The shell's budget, and the mean size from which writes are direct.
     direct_io: Option<(Arc<dyn IoBudget>, usize)>,
@@ -225,10 +227,34 @@ impl Writer {
             self.journaled.keep(start, &unit, how);
         }
         self.front = Front::Write { end: unit.end, segment: unit.segment, bytes: unit.size() };
+        self.in_write.clone_from(&unit.chunks);
         Some(match self.unwritten_chunks(unit.segment) {
             Some((position, buffered)) => (position, [buffered, unit.chunks].concat()),
             None => (unit.position.into(), unit.chunks),
         })
+    }
+
+    pub(super) fn write_succeeded(&mut self) {
+        self.in_write.clear();
+    }
+
+    /// The staged batches of a write that has failed, which start at `position` and end at `end`.
+    pub(super) fn take_failed_write(
+        &mut self,
+        (segment, position): (Offset, u32),
+        end: Offset,
+    ) -> Option<Unit> {
+        let chunks = Some(std::mem::take(&mut self.in_write)).filter(|it| !it.is_empty())?;
+        self.journaled.forget_write();
+        let bytes = chunks.iter().map(Bytes::len).sum();
+        Some(Unit { segment, position, chunks, bytes, end })
+    }
+
+    /// Makes those batches the next write. A direct write must not start on what the failed one
+    /// has left in the file.
+    pub(super) fn put_back(&mut self, unit: Unit) {
+        self.staging.push_front(unit);
+        self.pause_direct_writes();
     }
 
     /// The last write and its batches, once the log is `written` past its start and until the

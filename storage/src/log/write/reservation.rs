@@ -23,6 +23,8 @@ pub(in crate::log) struct Reservation {
     pub(in crate::log) is_busy: bool,
     /// The file system cannot, or has no room: not asked again while the log is open.
     pub(in crate::log) is_refused: bool,
+    /// The disk is short of space, so that the segment should give back what it has not used.
+    pub(in crate::log) is_unwanted: bool,
 }
 
 impl Reservation {

@@ -130,6 +130,12 @@ impl Staging {
         Some(unit)
     }
 
+    /// Undoes [`Self::pop`].
+    pub(super) fn push_front(&mut self, unit: Unit) {
+        self.bytes += unit.bytes;
+        self.units.push_front(unit);
+    }
+
     /// Drops all that waits.
     pub(in crate::log) fn clear(&mut self) {
         *self = Self::default();
