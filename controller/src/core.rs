@@ -504,6 +504,7 @@ impl Core {
             new_id: &mut new_id,
             quota: None,
             just_back: self.sessions.just_back(self.clock.now_ms()),
+            full_disks: self.sessions.full_disks.clone(),
         };
         f(&mut context, &mut self.sessions, self.clock.now_ms())
     }
@@ -548,18 +549,16 @@ impl Core {
             brokers::heartbeat(context, sessions, now, request)
         };
         let response = self.decide(beat)?;
+        let id = BrokerId(request.broker_id.0);
         let elected = self.with_context(|context, sessions, now| {
-            crate::decide::recovery::elect(
-                context,
-                &sessions.reports,
-                BrokerId(request.broker_id.0),
-                now,
-            )
+            crate::decide::recovery::elect(context, &sessions.reports, id, now)
         });
         self.append(&elected)?;
+        let moved = self.with_context(|context, _, _| elections::leave_full_disks(context, id));
+        self.append(&moved)?;
         // A slow disk holds the answer back, and the broker sends no more until it has it.
         if self.decided > self.node.high_watermark() {
-            self.sessions.hold(BrokerId(request.broker_id.0), self.decided);
+            self.sessions.hold(id, self.decided);
         }
         Ok(response)
     }

@@ -80,6 +80,7 @@ impl Decider {
             new_id: &mut new_id,
             quota: None,
             just_back: self.sessions.just_back(self.now_ms),
+            full_disks: self.sessions.full_disks.clone(),
         };
         let decision = decide(&mut context, &mut self.sessions, self.now_ms);
         self.commit(&decision.records);

@@ -12,8 +12,8 @@ use super::partitions::may_lead;
 use super::recovery::{self, Reports};
 use super::{Context, Decision, UNCLEAN_ELECTION, text};
 use crate::error::RequestError;
-use crate::image::TopicImage;
 use crate::image::topics::LeaderRecoveryState;
+use crate::image::{PartitionImage, TopicImage};
 use crate::records::MetadataRecord;
 
 const PREFERRED: i8 = 0;
@@ -87,6 +87,27 @@ pub(crate) fn balance(context: &Context<'_>) -> Vec<MetadataRecord> {
         change_of(context, topic, index, Election::Preferred, avoided)
     });
     elected.take(BALANCED_MAX).collect()
+}
+
+/// Moves the leadership of a broker's partitions on full disks to replicas that have space.
+pub(crate) fn leave_full_disks(context: &Context<'_>, broker: BrokerId) -> Vec<MetadataRecord> {
+    if !context.full_disks.has_any(broker) {
+        return Vec::new();
+    }
+    let avoided = &maintenance::brokers(context.image);
+    let is_full =
+        |partition: &PartitionImage, id| context.full_disks.holds(id, partition.directory(id));
+    let has_successor = |partition: &PartitionImage| {
+        partition.leader == Some(broker)
+            && is_full(partition, broker)
+            && preferred_leader(context, partition, avoided)
+                .is_some_and(|id| !is_full(partition, id) && !avoided.contains(&id))
+    };
+    let moved = context.image.topics().iter().flat_map(|topic| {
+        let led = topic.partitions().filter(|(_, partition)| has_successor(partition));
+        led.filter_map(|(index, _)| change_of(context, topic, index, Election::Preferred, avoided))
+    });
+    moved.take(BALANCED_MAX).collect()
 }
 
 /// Whether partitions may be led now by replicas that lack records.

@@ -25,18 +25,21 @@ pub(super) fn brokers(image: &MetadataImage) -> Vec<BrokerId> {
 }
 
 /// The goal of a preferred election: the first replica, unless that replica or the leader is in
-/// `avoided` and another replica can lead.
+/// `avoided` or has a full disk, and another replica can lead.
 pub(super) fn preferred_leader(
     context: &Context<'_>,
     partition: &PartitionImage,
     avoided: &[BrokerId],
 ) -> Option<BrokerId> {
     let first = partition.replicas.first().copied();
-    if !first.iter().chain(&partition.leader).any(|id| avoided.contains(id)) {
+    let is_avoided = |id: &BrokerId| {
+        avoided.contains(id) || context.full_disks.holds(*id, partition.directory(*id))
+    };
+    if !first.iter().chain(&partition.leader).any(is_avoided) {
         return first;
     }
     let can_lead = |id: &BrokerId| {
-        !avoided.contains(id) && partition.isr.contains(id) && may_lead(context, partition, *id)
+        !is_avoided(id) && partition.isr.contains(id) && may_lead(context, partition, *id)
     };
     first
         .into_iter()

@@ -12,6 +12,7 @@ pub(crate) mod elections;
 mod eligibility;
 pub(crate) mod epochs;
 pub(crate) mod features;
+mod full_disks;
 pub(crate) mod isr;
 pub mod maintenance;
 mod mirrors;
@@ -107,6 +108,7 @@ pub(crate) struct Context<'a> {
     pub(crate) quota: PartitionQuota,
     /// Brokers that have come back a moment ago: see [`sessions::Sessions::just_back`].
     pub(crate) just_back: Vec<BrokerId>,
+    pub(crate) full_disks: full_disks::FullDisks,
 }
 
 impl Context<'_> {

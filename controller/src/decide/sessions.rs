@@ -11,6 +11,7 @@ use protocol_compat::ids::{BrokerId, Offset};
 
 use super::Context;
 use super::activation::SUPPORTED;
+use super::full_disks::FullDisks;
 use super::recovery::Reports;
 use crate::image::{BrokerRegistration, MetadataImage};
 use crate::log_report::sends_reports;
@@ -103,6 +104,7 @@ pub(crate) struct Sessions {
     deferred_ms: u64,
     /// The log positions that came with the heartbeats.
     pub(crate) reports: Reports,
+    pub(crate) full_disks: FullDisks,
 }
 
 impl Sessions {

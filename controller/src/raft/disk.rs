@@ -220,25 +220,19 @@ impl Disk {
         self.submitted_version
     }
 
-    /// Collects finished jobs and starts the next ones. With `retries_full_disk`, ENOSPC is retried
-    /// like a lack of descriptors.
-    pub(super) fn poll(
-        &mut self,
-        now: u64,
-        retries_full_disk: bool,
-    ) -> Result<(), ControllerError> {
-        self.collect(now, retries_full_disk)?;
+    /// Collects finished jobs and starts the next ones. A lack of space or descriptors is retried.
+    pub(super) fn poll(&mut self, now: u64) -> Result<(), ControllerError> {
+        self.collect(now)?;
         self.state.start(now);
-        self.collect(now, retries_full_disk)?;
+        self.collect(now)?;
         self.log.start(now);
-        self.collect(now, retries_full_disk)
+        self.collect(now)
     }
 
-    fn collect(&mut self, now: u64, retries_full_disk: bool) -> Result<(), ControllerError> {
+    fn collect(&mut self, now: u64) -> Result<(), ControllerError> {
         let is_open = !self.is_closing;
-        let is_retried = |error: &ControllerError| {
-            is_open && (error.is_shortage() || (retries_full_disk && error.is_disk_full()))
-        };
+        let is_retried =
+            |error: &ControllerError| is_open && (error.is_shortage() || error.is_disk_full());
         self.state.collect(now, is_retried)?;
         self.log.collect(now, is_retried)?;
         if let Some(writer) = &self.state.worker {

@@ -230,8 +230,7 @@ impl Node {
     fn poll_disk(&mut self, now: u64) -> Result<Vec<Action>, ControllerError> {
         let has_peers = !self.is_leader() || self.voter_count() > 1;
         let trimmed = self.disk.trimmed;
-        // A sole voter with a full disk can commit nothing, so it stops.
-        self.disk.poll(now, has_peers)?;
+        self.disk.poll(now)?;
         if self.disk.trimmed != trimmed {
             self.evict();
         }
@@ -630,7 +629,7 @@ impl Node {
 
     /// Drives the clean stop and returns whether it has finished.
     pub(crate) fn is_closed(&mut self, now: u64) -> Result<bool, ControllerError> {
-        self.disk.poll(now, false)?;
+        self.disk.poll(now)?;
         Ok(self.disk.is_idle())
     }
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use protocol_compat::batch::{BatchIter, TimestampType, produce::CheckedBatch};
 use protocol_compat::ids::{Offset, Timestamp};
-use storage::disk::FileSystem;
+use storage::disk::{File, FileSystem};
 use storage::log::{
     CleanupPolicy, DirectoryFailed, Durability, Log, LogConfig, LogError, LogIo, OpenArgs,
     ReadError,
@@ -29,6 +29,10 @@ const READ_BYTES: u32 = 4 << 20;
 const SEGMENT_BYTES_MAX: u64 = 0x7fff_ffff;
 /// Least size of a segment: the largest batch must fit into one.
 const SEGMENT_BYTES_MIN: u64 = 8 << 20;
+/// A segment preallocates this much, so that appends go on when another program fills the disk,
+const AHEAD_BYTES: u64 = 1 << 20;
+/// but at most this fraction of the free space.
+const AHEAD_DIVISOR: u64 = 64;
 
 /// Opens the metadata log in a directory.
 pub(crate) fn open(
@@ -53,7 +57,7 @@ pub(crate) fn open(
         ..LogConfig::default()
     };
     let durable = DurableEnd::open(&*fs, &dir)?;
-    Ok(Box::new(StorageLog { fs, dir, config: log_config, log: None, durable }))
+    Ok(Box::new(StorageLog { fs, dir, config: log_config, log: None, durable, reserved: 0..0 }))
 }
 
 #[derive(Debug)]
@@ -64,6 +68,8 @@ struct StorageLog {
     /// A log takes no work after an error, so it is dropped, and the retry opens it again.
     log: Option<Log>,
     durable: DurableEnd,
+    /// The positions in the active segment at which a write needs no new preallocation.
+    reserved: Range<u64>,
 }
 
 fn storage_error(attempt: &str, error: impl std::fmt::Display) -> ControllerError {
@@ -102,12 +108,24 @@ impl StorageLog {
         Ok(self.log.insert(log))
     }
 
+    /// The size of the file stays, so that Kafka's tools can read it. A failure changes nothing.
+    fn preallocate(&mut self, file: &dyn File, position: u64) {
+        if !self.reserved.contains(&position) {
+            let ahead = AHEAD_BYTES.min(self.fs.free_bytes(&self.dir).unwrap_or(0) / AHEAD_DIVISOR);
+            let is_reserved = ahead > 0 && file.reserve(position, ahead).is_ok();
+            self.reserved.end = position + if is_reserved { ahead / 2 } else { 0 };
+        }
+        // A lower position is in a new or a truncated segment.
+        self.reserved.start = position;
+    }
+
     /// Does all work that the log asks for.
     fn drive(&mut self) -> Result<(), ControllerError> {
         let mut log = self.take_log()?;
         while let Some(io) = log.next_io() {
             match io {
                 LogIo::Write { file, pos, chunks } => {
+                    self.preallocate(&*file, pos);
                     log.write_done(file.write_all_at(&chunks, pos))
                 }
                 LogIo::Sync { file } => {
