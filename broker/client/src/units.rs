@@ -143,6 +143,12 @@ pub fn readable(name: &str, value: &str) -> Option<String> {
     })
 }
 
+/// A size in its largest unit, such as `1.5 GiB`.
+#[must_use]
+pub fn readable_bytes(bytes: u64) -> String {
+    if bytes == 0 { "0 B".to_owned() } else { scaled(bytes, &BYTE_UNITS) }
+}
+
 /// A positive number in the largest unit that it fills.
 fn scaled(number: u64, units: &[(&str, u64)]) -> String {
     let (name, size) = units.iter().find(|(_, size)| number >= *size).unwrap_or(&("", 1));

@@ -23,6 +23,8 @@ use crate::runtime::clock::monotonic;
 
 /// Between two looks at the followers.
 const PAUSE: Duration = Duration::from_millis(2);
+/// How long a full disk may take to make room for the new log start offset.
+const SPACE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The offset that stands for the high watermark.
 const HIGH_WATERMARK: i64 = -1;
 
@@ -108,6 +110,7 @@ fn replicated(
     (start, deadline): (Offset, Instant),
 ) -> LogStart {
     Box::pin(async move {
+        let space_deadline = deadline.min(monotonic() + SPACE_TIMEOUT);
         loop {
             let (own, is_replicated) = {
                 let replica = partition.replica.borrow();
@@ -124,7 +127,10 @@ fn replicated(
                     return Err(ErrorCode::NotLeaderOrFollower);
                 }
                 let own = replica.log().durable_log_start();
-                if own < start && replica.log().is_log_start_deferred() {
+                if own < start
+                    && replica.log().is_log_start_deferred()
+                    && monotonic() >= space_deadline
+                {
                     return Err(ErrorCode::KafkaStorageError);
                 }
                 (own, is_replicated)

@@ -16,7 +16,7 @@ use protocol_compat::{ErrorCode, codec};
 use crate::core::Core;
 use crate::partition::{Partition, Place};
 use crate::runtime::disks::DiskSpace;
-use crate::runtime::host::disk_space;
+use crate::runtime::host::measure;
 
 #[derive(Debug)]
 struct Size {
@@ -71,7 +71,8 @@ pub async fn handle(
         );
         let topics: Vec<_> = topics.collect();
         let path_of = directory.path().to_owned();
-        let space = core.shared.pool.call(move || disk_space(&path_of)).await.ok().flatten();
+        let space =
+            core.shared.pool.call(move || Some(measure(&path_of)?.bytes)).await.ok().flatten();
         let bytes = |of: fn(DiskSpace) -> u64| {
             space.map_or(-1, |space| i64::try_from(of(space)).unwrap_or(i64::MAX))
         };

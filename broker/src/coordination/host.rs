@@ -21,7 +21,7 @@ use kelda_coordinator::marker::{Marker, Transactional};
 use kelda_coordinator::shard::{Job, Shard};
 use kelda_coordinator::share::{ShareKey, ShareRequest, ShareResponse};
 use kelda_coordinator::topics::{OFFSETS_TOPIC, SHARE_STATE_TOPIC, TRANSACTION_TOPIC};
-use kelda_coordinator::txn::{Markers, TxnView};
+use kelda_coordinator::txn::{Markers, TxnRequest, TxnView};
 use kelda_coordinator::view::GroupView;
 use kelda_coordinator::{
     Action, Event, GroupShard, Loading, Now, Runtime, RuntimeConfig, ShareShard, Token, TxnShard,
@@ -64,6 +64,11 @@ pub trait Kind:
     /// Whose transaction the records of a request belong to, and how the partition gets into it.
     fn transaction(_request: &Self::Request) -> Option<(Transactional, Entry)> {
         None
+    }
+
+    /// Whether a request stops with offset commits when the disk fills. The others stop last.
+    fn is_commit(_request: &Self::Request) -> bool {
+        false
     }
 
     /// Does a job of the shard of `partition`; `None` where it was not done because the core stops.
@@ -119,6 +124,10 @@ impl Kind for GroupShard {
         }
     }
 
+    fn is_commit(request: &GroupRequest) -> bool {
+        matches!(request.body, GroupRequestBody::OffsetCommit(_))
+    }
+
     fn transaction(request: &GroupRequest) -> Option<(Transactional, Entry)> {
         let GroupRequestBody::OffsetCommit(commit) = &request.body else { return None };
         // From this version of TxnOffsetCommit on clients leave it to the broker to add the partition (KIP-890).
@@ -134,6 +143,10 @@ impl Kind for ShareShard {
         &core.share_coordinators
     }
 
+    fn is_commit(request: &ShareRequest) -> bool {
+        matches!(request, ShareRequest::Write { .. })
+    }
+
     async fn work(_: &Rc<Core>, _: PartitionIndex, (): ()) -> Option<()> {
         Some(())
     }
@@ -144,6 +157,10 @@ impl Kind for TxnShard {
 
     fn of(core: &Core) -> &Coordinators<Self> {
         &core.txn_coordinators
+    }
+
+    fn is_commit(request: &TxnRequest) -> bool {
+        matches!(request, TxnRequest::Add { .. })
     }
 
     async fn work(core: &Rc<Core>, shard: PartitionIndex, job: Markers) -> Option<Markers> {
@@ -587,7 +604,9 @@ async fn load<S: Kind>(
             // committed, so the shard needs them.
             Ok((Some(slice), _)) if slice.len == 0 => {
                 core.partitions.mark_dirty(core, partition);
-                tokio::time::sleep(Duration::from_millis(1)).await;
+                let is_stalled = partition.replica.borrow().log().append_stall().is_some();
+                let pause = if is_stalled { LOAD_RETRY } else { Duration::from_millis(1) };
+                tokio::time::sleep(pause).await;
             }
             Ok((Some(slice), _)) => {
                 let replay = move || {

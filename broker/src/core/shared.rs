@@ -21,7 +21,9 @@ use crate::health::watchdog::Progress;
 use crate::kraft::ActiveController;
 use crate::kraft::assignments::Assignments;
 use crate::log_dirs::Directories;
+use crate::log_dirs::space::Urgency;
 use crate::maintenance::cleaner::Cleaner;
+use crate::maintenance::reclaim::Usage;
 use crate::metrics::history::History;
 use crate::mirror::Sources;
 use crate::net::OpenSockets;
@@ -144,6 +146,7 @@ pub struct Shared {
     pub config: Arc<BrokerConfig>,
     /// Id of the cluster.
     pub cluster_id: Arc<str>,
+    pub(crate) disk_usage: Usage,
     /// Who owns what.
     pub placement: Placement,
     /// The cores' mailboxes.
@@ -244,9 +247,10 @@ impl Shared {
         let Parts { config, mailboxes, .. } = parts;
         let cores = u16::try_from(mailboxes.len()).unwrap_or(u16::MAX);
         let metadata_dir = config.metadata_log_dir.iter().chain(&config.log_dirs).next();
+        let metadata_dir = metadata_dir.map_or_else(|| Path::new(""), PathBuf::as_path);
         let unsynced_topics = UnsyncedTopics::open(
-            Arc::clone(&parts.fs),
-            metadata_dir.map_or_else(|| Path::new(""), PathBuf::as_path),
+            parts.directories.volumes.for_metadata(&parts.fs, metadata_dir),
+            metadata_dir,
             parts.directories.previous_broker_epoch().is_some(),
         );
         let memory = parts.controller.memory().unwrap_or_else(|| Budget::of(&config));
@@ -261,6 +265,7 @@ impl Shared {
             schemas: None,
             sources: Sources::default(),
             unsynced_topics,
+            disk_usage: Usage::default(),
             cluster_id: parts.cluster_id,
             placement: Placement::new(cores),
             owners: Owners::new(Placement::new(cores)),
@@ -396,8 +401,23 @@ impl Shared {
 
     /// Takes a log directory offline on all cores; the first call for a directory logs it.
     ///
-    /// A lack of descriptors is no fault of the disk: what needed one fails alone, and is tried again.
+    /// A lack of descriptors or of space is no fault of the disk: what needed them fails alone, and is tried again.
     pub fn directory_failed(&self, directory: DirectoryId, error: &DirectoryFailed) {
+        self.work_failed(directory, error, Urgency::Background);
+    }
+
+    /// As [`Self::directory_failed`]. On a full disk, work of this urgency may get ballast.
+    pub(crate) fn work_failed(
+        &self,
+        directory: DirectoryId,
+        error: &DirectoryFailed,
+        urgency: Urgency,
+    ) {
+        if error.is_disk_full() {
+            // The ledger logs the state once, and not for each attempt.
+            tracing::debug!(%directory, %error, "no disk space: retrying");
+            return self.directories.note_full(directory, error, urgency);
+        }
         if error.is_shortage() {
             tracing::error!(%directory, %error, "too many open files: raise the limit on open files (ulimit -n)");
             return;
@@ -407,16 +427,6 @@ impl Shared {
             return;
         }
         self.take_directory_offline(directory, error);
-    }
-
-    /// As [`Self::directory_failed`], for a checkpoint write that the caller retries. A full
-    /// directory stays online, because only then can retention free it.
-    pub(crate) fn checkpoint_failed(&self, directory: DirectoryId, error: &DirectoryFailed) {
-        if error.is_disk_full() {
-            tracing::warn!(%directory, %error, "no disk space for a checkpoint: retrying");
-        } else {
-            self.directory_failed(directory, error);
-        }
     }
 
     pub(crate) fn take_directory_offline(&self, directory: DirectoryId, error: &DirectoryFailed) {

@@ -1,6 +1,7 @@
 //! Whether this broker does its work: the state of its replicas, and the progress of its cores
 //! and disks. Heartbeats, `/readyz`, `/healthz` and `/metrics` read it without asking a core.
 
+mod disks;
 pub(crate) mod peers;
 pub(crate) mod readiness;
 pub(crate) mod replicas;

@@ -30,9 +30,11 @@ pub(crate) fn plain_cause(condition: Condition) -> Finding {
 }
 
 impl Readiness {
-    /// The problems of a node that is ready nevertheless.
+    /// The problems of a node that is ready nevertheless. A full disk fails no health check,
+    /// because the node still serves the reads and deletions that end it.
     fn degradations(&self) -> impl Iterator<Item = &Finding> {
-        self.others.iter().filter(|it| self.cause.is_none() && !it.is_warning())
+        let counts = |it: &Finding| !it.is_warning() && it.condition() != Some(Condition::DiskFull);
+        self.others.iter().filter(move |it| self.cause.is_none() && counts(it))
     }
 
     pub(crate) fn is_degraded(&self) -> bool {

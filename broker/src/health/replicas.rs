@@ -16,6 +16,8 @@ const REPAIRS_MAX: usize = 2;
 pub(crate) enum Cause {
     /// The process had no file descriptor. The log is intact.
     Shortage,
+    /// The disk has no space for a new log, or for work that cannot wait. The log is intact.
+    NoSpace,
     /// A job of the log panicked. The log is recovered when it is opened again.
     Panic,
     /// Durable data is damaged or missing. The offset is the end that the log should have.

@@ -30,6 +30,7 @@ pub(crate) fn of(shared: &Shared) -> Readiness {
     // A starting broker has not yet asked for the leadership of its partitions.
     let mut others =
         if shared.state.has_recovered() { super::problems(shared) } else { Vec::new() };
+    others.extend(super::disks::findings(shared));
     others.extend(super::tasks::findings(shared.tasks).chain(warnings(shared)));
     Readiness { node: Some(shared.node_id().0), cause, peers, others }
 }

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::Directory;
+use super::space::Urgency;
 use crate::core::Core;
 use crate::runtime::background::Background;
 use crate::runtime::log_limiter::Quiet;
@@ -57,6 +58,9 @@ async fn retry_deletions(core: Rc<Core>) {
             let sweep = move || directories.list[at].sweep();
             if let Ok(Err(error)) = core.shared.pool.call_in(Background::Removal, sweep).await {
                 directory.delete_later(&[]);
+                if error.is_disk_full() {
+                    directory.space().note_full(Urgency::Freeing);
+                }
                 if lines.line(core.now()).is_some() {
                     tracing::warn!(%error, "failed to remove a deleted partition: retrying");
                 }

@@ -5,6 +5,7 @@
 pub(crate) mod confirm;
 mod cordon;
 pub(crate) mod descriptors;
+mod full;
 pub(crate) mod maintenance;
 pub(crate) mod replicas;
 pub(crate) mod set_aside;
@@ -29,10 +30,11 @@ use storage::set_aside::Reason;
 use tokio::sync::Notify;
 use uuid::Uuid;
 
-use self::space::Space;
+use self::space::volume::{Volume, Volumes};
+use self::space::{Cost, Space, Urgency};
 use crate::core::Core;
 use crate::runtime::background::Background;
-use crate::runtime::host::{disk_space, sync_group_min};
+use crate::runtime::host::sync_group_min;
 
 #[doc(hidden)]
 pub use crate::runtime::disks::engine;
@@ -44,6 +46,7 @@ const METADATA_TOPIC: &str = "__cluster_metadata";
 #[derive(Debug)]
 pub struct Directories {
     list: Vec<Directory>,
+    pub(crate) volumes: Volumes,
     /// Those that could not be read when the broker started: offline until it is restarted.
     unreadable: Vec<PathBuf>,
     /// Partitions that were there at the start, once [`Directories::set_strays_aside`] has been asked those that the metadata knows.
@@ -63,7 +66,7 @@ pub struct Directories {
 #[derive(Debug)]
 pub struct Directory {
     pub(crate) log_dir: LogDir,
-    space: Arc<Space>,
+    pub(crate) volume: Arc<Volume>,
     /// Partitions opened here, for placing new ones.
     partitions: AtomicUsize,
     /// Deleted partitions whose directories are not renamed yet.
@@ -144,7 +147,7 @@ impl Directory {
     /// What is left in it.
     #[must_use]
     pub fn space(&self) -> &Arc<Space> {
-        &self.space
+        &self.volume.space
     }
 
     /// Whether its disk failed.
@@ -154,8 +157,8 @@ impl Directory {
     }
 
     fn fail_at_startup(&self, error: &DirectoryFailed) {
-        // A lack of descriptors ends the start instead: see `Directories::shortage`.
-        if !error.is_shortage() {
+        // The start fails or waits instead: see `Directories::shortage`.
+        if !error.is_shortage() && !error.is_disk_full() {
             tracing::error!(%error, "a log directory failed and is offline until the broker is restarted");
         }
         self.log_dir.fail(error);
@@ -166,21 +169,32 @@ impl Directories {
     /// Takes the directories of this node into use, as far as they can be read.
     ///
     /// # Errors
-    /// One is in use by another process, or none can be read.
+    /// One is in use by another process, or none can be read. Or a disk is so full that its ballast
+    /// does not suffice, and the call can be repeated.
     pub fn open(fs: &Arc<dyn FileSystem>, identity: &NodeIdentity) -> Result<Self, DirError> {
         let mut list = Vec::with_capacity(identity.directories.len());
         let mut found = Vec::new();
         let mut unreadable = identity.unreadable.clone();
+        let paths = || identity.directories.iter().map(|(path, _)| path.as_path());
+        let volumes = Volumes::new(fs, std::iter::once(&*identity.metadata.0).chain(paths()));
         for (path, id) in &identity.directories {
-            let others = identity.directories.iter().map(|(other, _)| other.as_path());
-            let others: Vec<_> = others.filter(|other| other != path).collect();
-            let opened = LogDir::open_beside(Arc::clone(fs), path.clone(), *id, &others)
-                .and_then(|log_dir| Ok((log_dir.partitions()?, log_dir)));
+            let others: Vec<_> = paths().filter(|other| other != path).collect();
+            let volume = Arc::clone(volumes.of(path).expect("each directory has a volume"));
+            let open = || LogDir::open_beside(Arc::clone(fs), path.clone(), *id, &others);
+            let mut opened = open();
+            while matches!(&opened, Err(DirError::Disk(it)) if it.is_disk_full())
+                && volume.release(Urgency::Freeing)
+            {
+                opened = open();
+            }
+            let opened = opened.and_then(|log_dir| Ok((log_dir.partitions()?, log_dir)));
             let (partitions, log_dir) = match opened {
                 Ok(opened) => opened,
                 // Without the cluster's metadata there is nothing to serve.
                 Err(DirError::Disk(failure))
-                    if *path != identity.metadata.0 && !failure.is_shortage() =>
+                    if *path != identity.metadata.0
+                        && !failure.is_shortage()
+                        && !failure.is_disk_full() =>
                 {
                     unreadable.push((path.clone(), failure.to_string()));
                     continue;
@@ -197,7 +211,7 @@ impl Directories {
             }
             list.push(Directory {
                 log_dir,
-                space: Arc::default(),
+                volume,
                 partitions: AtomicUsize::new(0),
                 undeleted: Mutex::default(),
                 abandoned: Mutex::default(),
@@ -219,6 +233,7 @@ impl Directories {
         Ok(Self {
             set_aside: Mutex::new(usage),
             list,
+            volumes,
             unreadable,
             found,
             found_by_name: OnceLock::new(),
@@ -242,28 +257,13 @@ impl Directories {
 
     /// Looks how much space there is. Blocks for a moment.
     pub fn refresh_space(&self, mark: Option<u64>) {
-        for directory in self.list.iter().filter(|directory| !directory.is_offline()) {
-            let Some(space) = disk_space(directory.path()) else { continue };
-            let path = directory.path().display();
-            match directory.space.refresh(space, mark) {
-                Some(true) => tracing::error!(
-                    %path, usable_bytes = space.usable,
-                    "low disk space: too little space is free (kelda.low.space.bytes); \
-                     rejecting Produce requests and \
-                     pausing replication"
-                ),
-                Some(false) => tracing::info!(
-                    %path, usable_bytes = space.usable, "disk space recovered: accepting Produce requests"
-                ),
-                None => {}
-            }
-        }
+        self.volumes.refresh(mark);
     }
 
     /// What is left in a directory.
     #[must_use]
     pub fn space(&self, id: DirectoryId) -> Arc<Space> {
-        self.get(id).map(|directory| Arc::clone(&directory.space)).unwrap_or_default()
+        self.get(id).map(|directory| Arc::clone(directory.space())).unwrap_or_default()
     }
 
     pub(crate) fn get(&self, id: DirectoryId) -> Option<&Directory> {
@@ -336,7 +336,8 @@ impl Directories {
             TopicPartition { topic: Arc::clone(&request.topic), partition: request.index };
         let (id, config) = (directory.id(), request.config.clone());
         let open = if is_tiered { LogDir::open_tiered_log } else { LogDir::open_log };
-        let opened = directory.finish_deletions().map_err(Into::into).and_then(|()| {
+        let prepared = directory.prepare_open(&partition, request.topic_id);
+        let opened = prepared.map_err(Into::into).and_then(|()| {
             open(
                 &directory.log_dir,
                 &partition,
@@ -350,6 +351,9 @@ impl Directories {
             self.closed(id);
             OpenError::Log { directory: id, error }
         })?;
+        if report.created {
+            directory.space().charge(Cost::NEW_LOG);
+        }
         if report.scanned && (report.cut_bytes > 0 || report.scanned_bytes > 0) {
             tracing::info!(
                 %partition, scanned_bytes = report.scanned_bytes, cut_bytes = report.cut_bytes,
@@ -392,7 +396,8 @@ impl Directories {
         loop {
             let online = self.list.iter().filter(|it| !it.is_offline());
             let counts = online.map(|it| (it, it.partitions.load(Ordering::Relaxed)));
-            let (directory, count) = counts.min_by_key(|(it, count)| (it.is_cordoned(), *count))?;
+            let (directory, count) =
+                counts.min_by_key(|(it, count)| (it.is_cordoned(), it.space().is_low(), *count))?;
             let add = |current| (current == count).then_some(count + 1);
             if directory.partitions.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
             {
@@ -704,7 +709,7 @@ pub async fn discard(
             });
         }
         // Where they still stand under their names, no new topic may open them.
-        Ok(Err(failure)) => core.shared.checkpoint_failed(directory, &failure),
+        Ok(Err(failure)) => core.shared.work_failed(directory, &failure, Urgency::Freeing),
         Err(stopped) => {
             tracing::debug!(%directory, %stopped, "deferred partition deletion to the next startup");
         }

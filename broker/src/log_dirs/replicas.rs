@@ -112,11 +112,11 @@ impl Directories {
         });
     }
 
-    /// The lack of descriptors that kept [`Self::reconcile`] from finishing. The disk itself works,
+    /// The lack of descriptors or of space that kept [`Self::reconcile`] from finishing. The disk itself works,
     /// so the broker must not run without that directory.
     pub(crate) fn shortage(&self) -> Option<DirectoryFailed> {
         let mut failures = self.all().filter_map(|directory| directory.log_dir.failure());
-        failures.find(|failure| failure.is_shortage()).cloned()
+        failures.find(|failure| failure.is_shortage() || failure.is_disk_full()).cloned()
     }
 
     /// A broker removes the clean shutdown file before it registers, so a file that precedes the

@@ -1,42 +1,99 @@
-//! The space that is left in a log directory. Below a mark (`kelda.low.space.bytes`) producers are refused with an error after
-//! which they try again, while everything else goes on: a disk that is really full would take its directory offline.
+//! The ledger of a file system: how many bytes and inodes are left, and who may take them.
+//!
+//! Each kind of work ([`Need`]) must leave its own floor free, so that a filling disk stops producers
+//! first, then offset commits, and markers and group membership last. The ledger is an estimate.
+//! A write that finds the disk full anyway waits, and reports that with [`Space::note_full`].
+
+mod books;
+mod forecast;
+pub(crate) mod volume;
 
 #[doc(hidden)]
 pub use crate::runtime::disks::{DiskSpace, disk_space};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 
-use kelda_client::admin::low_space_mark;
+use storage::ballast::PIECES;
+use tokio::sync::Notify;
+
+use self::books::{Books, LAST_PIECES};
+pub(crate) use self::books::{Need, Shortage};
+use crate::runtime::disks::Reading;
+use crate::runtime::lock;
 
 /// With less free space, logs do not buffer their writes.
 const BUFFERING_MIN: u64 = 256 << 20;
 /// One preallocation takes at most this fraction of the spare space.
 const PREALLOCATION_DIVISOR: u64 = 16;
-/// A log's first record brings six small files, each of which takes a block.
-const NEW_FILES_BYTES: u16 = 6 * 4096;
-/// The files of a roll or of a log's checkpoint, with a margin for long indexes and large blocks.
-const SMALL_FILES_BYTES: u64 = 96 << 10;
+const BLOCK_BYTES: u64 = 4096;
 
-/// What is left in one log directory, as far as appends are concerned. Looked at by all cores, without a lock.
+/// What a piece of work takes of a file system.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Cost {
+    bytes: u64,
+    files: u64,
+}
+
+impl Cost {
+    /// A partition directory and the empty files of its first segment.
+    pub(crate) const NEW_LOG: Self = Self { bytes: BLOCK_BYTES, files: 4 };
+    /// The small files that come with a log's first record.
+    const FIRST_APPEND: Self = Self { bytes: 6 * BLOCK_BYTES, files: 4 };
+    /// The empty files of a new segment.
+    pub(crate) const ROLL: Self = Self { bytes: 0, files: 3 };
+    /// The last blocks of a segment's indexes, its producer snapshot and its manifest entry.
+    pub(crate) const SAVE: Self = Self { bytes: 4 * BLOCK_BYTES, files: 1 };
+    /// A roll and its save.
+    const SEAL: Self = Self { bytes: Self::SAVE.bytes, files: Self::ROLL.files + Self::SAVE.files };
+}
+
+/// How much of the ballast the work that lacks space may release.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Urgency {
+    /// The work is periodic, and loses nothing by waiting.
+    Background = 1,
+    /// Records that were accepted wait, or markers, or compaction.
+    Append,
+    /// The work changes metadata or deletes data.
+    Freeing,
+}
+
+impl Urgency {
+    /// The pieces of the ballast that must stay.
+    fn kept_pieces(self) -> usize {
+        match self {
+            Self::Background => PIECES,
+            Self::Append => LAST_PIECES,
+            Self::Freeing => 0,
+        }
+    }
+}
+
+/// What is left in one file system. All cores share it, and an append takes no lock.
 #[derive(Debug)]
 pub struct Space {
-    /// Bytes that may be appended before the mark is reached, by the last look at the disk and what was taken since.
-    left: AtomicI64,
-    mark: AtomicI64,
+    /// The free bytes at the last reading, less those that were taken since.
+    free: AtomicI64,
+    /// What each [`Need`] must leave of them, as the books have it.
+    floors: [AtomicI64; Need::ALL.len()],
+    usable: AtomicU64,
+    is_low: AtomicBool,
+    /// The largest append that was refused since the last reading; smaller ones may still fit.
+    refused: AtomicI64,
     /// Bytes that repaired replicas are still going to fetch.
     promised: AtomicU64,
     /// The number of [`NewFiles`].
     new_logs: AtomicU64,
-    /// Recent rolls by retention, whose files `usable` may not count yet.
-    rolls: AtomicU64,
-    usable: AtomicU64,
-    /// The largest append that was refused since the last look; smaller ones may still fit.
-    refused: AtomicI64,
-    is_low: AtomicBool,
+    books: Mutex<Books>,
+    /// The highest [`Urgency`] of the work that has lacked space since the monitor last looked.
+    wanted: AtomicU8,
+    /// The number of writes that have found the disk full.
+    failures: AtomicU64,
+    changed: Notify,
     pub(crate) writes: DirectoryWrites,
 }
 
-/// The writes of one log directory, by which its logs pace their large ones.
+/// The writes of one file system, by which its logs pace their large ones.
 #[derive(Debug, Default)]
 #[repr(align(64))]
 pub(crate) struct DirectoryWrites {
@@ -72,35 +129,87 @@ impl Default for Space {
     /// As much as one likes, until the first look.
     fn default() -> Self {
         Self {
-            left: AtomicI64::new(i64::MAX),
-            mark: AtomicI64::new(0),
+            free: AtomicI64::new(i64::MAX),
+            floors: Need::ALL.map(|_| AtomicI64::new(i64::MIN)),
+            usable: AtomicU64::new(u64::MAX),
+            is_low: AtomicBool::new(false),
+            refused: AtomicI64::new(0),
             promised: AtomicU64::new(0),
             new_logs: AtomicU64::new(0),
-            rolls: AtomicU64::new(0),
-            usable: AtomicU64::new(u64::MAX),
-            refused: AtomicI64::new(0),
-            is_low: AtomicBool::new(false),
+            books: Mutex::default(),
+            wanted: AtomicU8::new(0),
+            failures: AtomicU64::new(0),
+            changed: Notify::new(),
             writes: DirectoryWrites::default(),
         }
     }
 }
 
+fn signed(bytes: u64) -> i64 {
+    i64::try_from(bytes).unwrap_or(i64::MAX)
+}
+
+/// Taking space.
 impl Space {
-    /// Takes room for an append; false when the mark would be passed.
+    /// Takes room for a producer's append; false when the mark would be passed.
     #[must_use]
     pub fn take(&self, bytes: usize) -> bool {
-        let bytes = i64::try_from(bytes).unwrap_or(i64::MAX);
-        if self.left.load(Ordering::Relaxed) < bytes {
-            self.refused.fetch_max(bytes, Ordering::Relaxed);
-            return false;
-        }
-        self.left.fetch_sub(bytes, Ordering::Relaxed);
-        true
+        self.take_for(Need::Data, bytes as u64)
     }
 
-    /// As [`Self::take`], for the first append to a log.
-    pub(crate) fn take_with_files(self: &Arc<Self>, bytes: usize) -> Option<NewFiles> {
-        self.take(bytes.saturating_add(NEW_FILES_BYTES.into())).then(|| {
+    /// Takes bytes unless that passes the floor of `need`.
+    #[inline]
+    pub(crate) fn take_for(&self, need: Need, bytes: u64) -> bool {
+        let has_room = self.has_room(need, bytes);
+        if has_room {
+            self.free.fetch_sub(signed(bytes), Ordering::Relaxed);
+        } else {
+            self.note_refusal(need, bytes);
+        }
+        has_room
+    }
+
+    #[inline]
+    pub(crate) fn has_room(&self, need: Need, bytes: u64) -> bool {
+        self.left(need) >= signed(bytes)
+    }
+
+    /// The bytes that work of this kind may still take; negative if it has stopped.
+    #[inline]
+    fn left(&self, need: Need) -> i64 {
+        let floor = self.floors[need as usize].load(Ordering::Relaxed);
+        if floor == i64::MAX { -1 } else { self.free.load(Ordering::Relaxed).saturating_sub(floor) }
+    }
+
+    /// The most that [`Self::take_for`] would grant now.
+    pub(crate) fn room(&self, need: Need) -> u64 {
+        u64::try_from(self.left(need)).unwrap_or(0)
+    }
+
+    #[cold]
+    fn note_refusal(&self, need: Need, bytes: u64) {
+        match need {
+            Need::Data => _ = self.refused.fetch_max(signed(bytes), Ordering::Relaxed),
+            Need::Compaction | Need::Essential => self.want(Urgency::Append),
+            Need::Spare | Need::Replication | Need::Commit | Need::Recovery => {}
+        }
+    }
+
+    /// As [`Self::has_room`], for work that creates files.
+    pub(crate) fn can_afford(&self, need: Need, cost: Cost) -> bool {
+        self.has_room(need, cost.bytes) && lock(&self.books).files_left(need) >= Some(cost.files)
+    }
+
+    /// Records work that runs whatever is left.
+    pub(crate) fn charge(&self, cost: Cost) {
+        self.free.fetch_sub(signed(cost.bytes), Ordering::Relaxed);
+        self.edit(|books| books.taken_files += cost.files);
+    }
+
+    /// As [`Self::take_for`], for the first append to a log.
+    pub(crate) fn take_with_files(self: &Arc<Self>, need: Need, bytes: u64) -> Option<NewFiles> {
+        self.take_for(need, bytes.saturating_add(Cost::FIRST_APPEND.bytes)).then(|| {
+            self.charge(Cost { bytes: 0, ..Cost::FIRST_APPEND });
             self.new_logs.fetch_add(1, Ordering::Relaxed);
             NewFiles(Arc::clone(self))
         })
@@ -108,24 +217,17 @@ impl Space {
 
     /// Whether background work can add these bytes and still leave producers as much as the mark.
     pub(crate) fn has_spare(&self, bytes: u64) -> bool {
-        let bytes = bytes.saturating_add(self.promised.load(Ordering::Relaxed));
-        self.leaves(bytes, self.mark.load(Ordering::Relaxed))
+        self.has_room(Need::Spare, bytes.saturating_add(self.promised.load(Ordering::Relaxed)))
     }
 
     /// Reserves space for background work that adds data, if [`Self::has_spare`].
     pub(crate) fn take_spare(&self, bytes: u64) -> bool {
-        self.has_spare(bytes) && self.take_leaving(bytes, 0)
+        self.has_spare(bytes) && self.take_for(Need::Spare, bytes)
     }
 
     /// As [`Self::take_spare`], for space that appends will use. Producers keep most of what is left.
     pub(crate) fn preallocate(&self, bytes: u64) -> bool {
-        self.has_spare(bytes.saturating_mul(PREALLOCATION_DIVISOR)) && self.take_leaving(bytes, 0)
-    }
-
-    /// Returns what appends took although they went into preallocated space.
-    pub(crate) fn refund(&self, bytes: u64) {
-        let add = |left: i64| Some(left.saturating_add_unsigned(bytes));
-        let _ = self.left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
+        self.has_spare(bytes.saturating_mul(PREALLOCATION_DIVISOR)) && self.take_spare(bytes)
     }
 
     /// As [`Self::take_spare`], for bytes that are written much later.
@@ -134,39 +236,82 @@ impl Space {
         Some(Promise { space: Arc::clone(self), bytes }).filter(|_| self.has_spare(0))
     }
 
-    /// Reserves space for work that frees space or restores a replica. It may use half of the
-    /// space below the mark; the rest is for metadata, coordinators and markers.
-    pub(crate) fn take_reserve(&self, bytes: u64) -> bool {
-        self.take_leaving(bytes, -self.mark.load(Ordering::Relaxed) / 2)
+    /// Returns bytes that were taken, but are free.
+    pub(crate) fn refund(&self, bytes: u64) {
+        let add = |free: i64| Some(free.saturating_add_unsigned(bytes));
+        let _ = self.free.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
     }
 
-    fn leaves(&self, bytes: u64, least: i64) -> bool {
-        let left = self.left.load(Ordering::Relaxed).saturating_sub_unsigned(bytes);
-        left >= least && bytes <= self.usable_bytes()
-    }
-
-    fn take_leaving(&self, bytes: u64, least: i64) -> bool {
-        let has_room = self.leaves(bytes, least);
-        if has_room {
-            self.left.fetch_sub(i64::try_from(bytes).unwrap_or(i64::MAX), Ordering::Relaxed);
+    /// Whether retention can roll a segment in order to delete it. That may use all that is left.
+    pub(crate) fn may_roll_to_delete(&self) -> bool {
+        let books = lock(&self.books);
+        let files = books.reading.and_then(|it| it.files).map_or(u64::MAX, |it| it.usable);
+        // The segment is deleted without its seal if that lacks space.
+        let has_files = files.saturating_sub(books.taken_files) >= Cost::ROLL.files;
+        drop(books);
+        if !has_files {
+            self.want(Urgency::Freeing);
         }
-        has_room
+        has_files
     }
 
+    /// Whether an active segment of this size should roll early, so that compaction can take it.
+    pub(crate) fn is_worth_compacting(&self, segment_bytes: u64) -> bool {
+        let bytes_min = (lock(&self.books).reserve_bytes() / 64).max(4 * Cost::SEAL.bytes);
+        segment_bytes >= bytes_min && self.can_afford(Need::Compaction, Cost::SEAL)
+    }
+}
+
+/// The state of the file system.
+impl Space {
     /// Takes a look's result; `Some` when the directory is low from now on (true), or no longer (false).
     pub fn refresh(&self, space: DiskSpace, mark: Option<u64>) -> Option<bool> {
-        let mark = mark.unwrap_or_else(|| low_space_mark(space.total));
-        let unwritten = self.new_logs.load(Ordering::Relaxed) * u64::from(NEW_FILES_BYTES);
-        let left = i128::from(space.usable) - i128::from(mark) - i128::from(unwritten);
-        let left = i64::try_from(left).unwrap_or(i64::MAX);
-        // Without a mark, the disk itself decides.
-        self.left.store(if mark == 0 { i64::MAX } else { left }, Ordering::Relaxed);
-        self.mark.store(i64::try_from(mark).unwrap_or(i64::MAX), Ordering::Relaxed);
-        self.usable.store(space.usable, Ordering::Relaxed);
-        let _ = self.rolls.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |it| Some(it / 2));
+        let was_low = self.is_low();
+        self.update(Reading { bytes: space, files: None }, mark, 0);
+        Some(self.is_low()).filter(|is_low| *is_low != was_low)
+    }
+
+    /// Takes a reading that may lack `unwritten_bytes` of what was taken.
+    fn update(&self, reading: Reading, mark: Option<u64>, unwritten_bytes: u64) {
+        let new_logs = self.new_logs.load(Ordering::Relaxed);
+        let unwritten_bytes = unwritten_bytes + new_logs * Cost::FIRST_APPEND.bytes;
+        self.edit(|books| {
+            (books.reading, books.mark) = (Some(reading), mark);
+            books.taken_files = new_logs * Cost::FIRST_APPEND.files;
+            let free = signed(reading.bytes.usable).saturating_sub_unsigned(unwritten_bytes);
+            self.free.store(free, Ordering::Relaxed);
+        });
+        self.usable.store(reading.bytes.usable, Ordering::Relaxed);
         let refused = self.refused.swap(0, Ordering::Relaxed);
-        let is_low = mark > 0 && left < refused.max(1);
-        (self.is_low.swap(is_low, Ordering::Relaxed) != is_low).then_some(is_low)
+        self.is_low.store(self.left(Need::Data) < refused.max(1), Ordering::Relaxed);
+    }
+
+    fn edit(&self, edit: impl FnOnce(&mut Books)) {
+        let mut books = lock(&self.books);
+        edit(&mut books);
+        for (floor, need) in self.floors.iter().zip(Need::ALL) {
+            floor.store(books.floor(need), Ordering::Relaxed);
+        }
+    }
+
+    /// Notes that a write has failed for lack of space. Producers and commits stop at once.
+    pub(crate) fn note_full(&self, urgency: Urgency) {
+        self.failures.fetch_add(1, Ordering::Relaxed);
+        self.edit(|books| books.is_exhausted = true);
+        self.is_low.store(true, Ordering::Relaxed);
+        self.want(urgency);
+    }
+
+    fn want(&self, urgency: Urgency) {
+        if self.wanted.fetch_max(urgency as u8, Ordering::Relaxed) < urgency as u8 {
+            self.changed.notify_one();
+        }
+    }
+
+    fn take_wanted(&self) -> Option<Urgency> {
+        let wanted = self.wanted.swap(0, Ordering::Relaxed);
+        let all = [Urgency::Background, Urgency::Append, Urgency::Freeing];
+        all.into_iter().find(|urgency| *urgency as u8 == wanted)
     }
 
     /// Bytes that the file system had free at the last look.
@@ -175,27 +320,54 @@ impl Space {
         self.usable.load(Ordering::Relaxed)
     }
 
-    /// Buffered records have no disk space yet, and replay would need it after a crash.
+    /// The inodes that the file system had free at the last reading, if it has a limit.
+    pub(crate) fn usable_files(&self) -> Option<u64> {
+        Some(lock(&self.books).reading?.files?.usable)
+    }
+
+    /// The number of writes that have found the disk full.
+    pub(crate) fn failures(&self) -> u64 {
+        self.failures.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn ballast_bytes(&self) -> u64 {
+        let books = lock(&self.books);
+        books.piece_bytes * (PIECES - books.missing_pieces) as u64
+    }
+
+    /// Buffered records have no disk space yet, and a log that cannot write them stops.
     pub(crate) fn has_room_for_write_buffers(&self) -> bool {
         self.usable_bytes() >= BUFFERING_MIN && !self.is_low()
-    }
-
-    /// A log's checkpoint writes small files, and fails the log directory if they do not fit.
-    pub(crate) fn has_room_for_small_files(&self) -> bool {
-        self.usable_bytes() >= SMALL_FILES_BYTES
-    }
-
-    /// Reserves space for a roll by retention, which may use all that is left because it frees more.
-    pub(crate) fn take_roll(&self) -> bool {
-        let limit = self.usable_bytes() / SMALL_FILES_BYTES;
-        let add = |rolls: u64| (rolls < limit).then(|| rolls + 1);
-        self.rolls.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
     }
 
     /// Whether producers are refused.
     #[must_use]
     pub fn is_low(&self) -> bool {
         self.is_low.load(Ordering::Relaxed)
+    }
+
+    /// Whether producers are refused, or soon will be. Space is then freed without delay.
+    pub(crate) fn is_tight(&self) -> bool {
+        self.is_low() || self.left(Need::Spare) < 0
+    }
+
+    /// The bytes to free so that the file system is not tight again at once.
+    pub(crate) fn shortfall_bytes(&self) -> u64 {
+        let books = lock(&self.books);
+        let goal = books.mark_bytes().saturating_mul(3).max(2 * PIECES as u64 * books.piece_bytes);
+        // The free bytes say nothing about a lack of inodes or a quota.
+        let free = if books.shortage() == Shortage::Bytes { self.usable_bytes() } else { 0 };
+        goal.saturating_sub(free)
+    }
+
+    /// Whether only metadata and deletions may take what is left.
+    pub(crate) fn is_at_last_reserve(&self) -> bool {
+        self.is_low() && lock(&self.books).missing_pieces > PIECES - LAST_PIECES
+    }
+
+    /// What has run out, while producers are refused.
+    pub(crate) fn shortage(&self) -> Option<Shortage> {
+        self.is_low().then(|| lock(&self.books).shortage())
     }
 }
 
@@ -234,19 +406,23 @@ mod tests {
         space.refresh(disk(GIB, 3_000), Some(1_000));
         assert!(!space.take_spare(1_001) && space.take_spare(1_000) && !space.has_spare(1));
         assert!(space.take(1_000) && !space.take(1));
-        assert!(space.take_reserve(500) && !space.take_reserve(1));
+        assert!(space.take_for(Need::Commit, 250) && !space.take_for(Need::Commit, 1));
+        assert!(space.take_for(Need::Recovery, 250) && !space.take_for(Need::Recovery, 1));
+        assert!(space.take_for(Need::Essential, 500) && !space.take_for(Need::Essential, 1));
         space.refresh(disk(GIB, 3_000), Some(0));
         assert!(!space.take_spare(3_001) && space.take_spare(3_000), "without a mark");
     }
 
     #[test]
-    fn the_rolls_of_a_retention_pass_share_the_free_space() {
+    fn a_failed_write_stops_producers_and_commits_whatever_the_disk_reports() {
         let space = Space::default();
-        let rolls = |usable| {
-            space.refresh(disk(GIB, usable), None);
-            (0..1000).filter(|_| space.take_roll()).count()
-        };
-        assert_eq!([0, 1 << 20, 1 << 20, GIB].map(rolls), [0, 10, 5, 1000]);
+        space.refresh(disk(GIB, GIB), Some(0));
+        space.note_full(Urgency::Append);
+        assert_eq!(space.refresh(disk(GIB, GIB), Some(0)), None);
+        assert!(!space.take(1) && !space.has_room(Need::Commit, 0));
+        assert!(space.take_for(Need::Essential, 1));
+        assert_eq!(space.shortage(), Some(Shortage::Quota));
+        assert_eq!((space.take_wanted(), space.take_wanted()), (Some(Urgency::Append), None));
     }
 
     #[test]
@@ -264,12 +440,12 @@ mod tests {
     fn the_files_of_a_new_log_count_until_they_are_written() {
         let (space, room) = (Arc::new(Space::default()), disk(GIB, 31_000));
         space.refresh(room, Some(1_000));
-        let files = space.take_with_files(100).expect("room for one log");
+        let files = space.take_with_files(Need::Data, 100).expect("room for one log");
         space.refresh(room, Some(1_000));
-        assert!(space.take_with_files(100).is_none() && space.take(100));
+        assert!(space.take_with_files(Need::Data, 100).is_none() && space.take(100));
         drop(files);
         space.refresh(room, Some(1_000));
-        assert!(space.take_with_files(100).is_some());
+        assert!(space.take_with_files(Need::Data, 100).is_some());
     }
 
     #[test]

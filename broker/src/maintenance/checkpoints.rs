@@ -28,8 +28,7 @@ pub async fn checkpoint_regularly(core: Rc<Core>) {
         if core.shared.is_stopping() {
             return;
         }
-        let (directories, mark) = (Arc::clone(&core.shared.directories), config.low_space_bytes);
-        let _ = core.shared.pool.call(move || directories.refresh_space(mark)).await;
+        core.shared.directories.count_logs();
         for (owner, load) in core.shared.placement.cores().zip(&mut loads) {
             let before = *load;
             let noted = core.on_core(owner, move |core| {
@@ -44,7 +43,7 @@ pub async fn checkpoint_regularly(core: Rc<Core>) {
             let directories = Arc::clone(&core.shared.directories);
             let written = core.shared.pool.call(move || directories.write_checkpoints()).await;
             for (directory, error) in written.unwrap_or_default() {
-                core.shared.checkpoint_failed(directory, &error);
+                core.shared.directory_failed(directory, &error);
             }
         }
     }
@@ -60,7 +59,7 @@ fn request_checkpoints(core: &Rc<Core>, call: u32, before: Load) -> Load {
     }
     let mut unscanned = core.partitions.unscanned();
     // The files of many checkpoints could take the last free blocks.
-    unscanned.retain(|it| !it.space.is_low() && it.space.has_room_for_small_files());
+    unscanned.retain(|it| !it.space.is_low());
     let bytes_of = |it: &Rc<Partition>| it.replica.borrow().log().checkpoint_bytes();
     let due = pace.select(call, load, unscanned.iter().map(|it| (bytes_of(it), Rc::downgrade(it))));
     start_in_steps(core, due, Log::request_checkpoint);

@@ -14,12 +14,13 @@ use std::time::{Duration, Instant};
 
 use kelda_config::Settings;
 use protocol_compat::ids::{DirectoryId, PartitionIndex, TopicId};
-use storage::log::{CleaningOrder, CleaningOutcome, CleaningReport, Pace};
+use storage::log::{Cleanable, CleaningOrder, CleaningOutcome, CleaningReport, Pace};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::core::Core;
-use crate::log_dirs::space::Space;
+use crate::log_dirs::space::{Need, Space};
+use crate::partition::Partition;
 use crate::runtime::budget::Kind;
 use crate::runtime::clock::monotonic;
 use crate::runtime::lock;
@@ -31,6 +32,10 @@ const PACE_STEP: Duration = Duration::from_millis(100);
 /// A cleaning that took longer, or freed more, is told in the log.
 const TOLD_SINCE: Duration = Duration::from_secs(1);
 const TOLD_FROM_BYTES: u64 = 16 << 20;
+/// The longest time between two surveys while a disk is full.
+const FULL_BACKOFF: Duration = Duration::from_secs(2);
+/// On a full disk, a log rests this many times as long as its last cleaning took.
+const REST_FACTOR: u32 = 10;
 /// The logs that a survey visits before the core serves requests again.
 const SURVEY_STEP: usize = 1_024;
 /// The least that is read at a time.
@@ -166,7 +171,15 @@ impl Pace for Budget {
     }
 
     fn reserve(&self, bytes: u64) -> bool {
-        self.space.take_reserve(bytes)
+        self.space.take_for(Need::Compaction, bytes)
+    }
+
+    fn release(&self, bytes: u64) {
+        self.space.refund(bytes);
+    }
+
+    fn room(&self) -> u64 {
+        self.space.room(Need::Compaction)
     }
 }
 
@@ -221,8 +234,17 @@ impl Due {
         let partition = place.here().filter(|it| !it.is_being_copied(core))?;
         partition.check_clock(core);
         let cleanable = partition.replica.borrow().log().cleanable(core.wall_clock())?;
-        cleanable.is_due.then_some(Self { ratio: cleanable.dirty_ratio, ..self })
+        is_due(core, partition, cleanable).then_some(Self { ratio: cleanable.dirty_ratio, ..self })
     }
+}
+
+/// On a full disk any dirty segment is worth a cleaning, unless the topic's ratio rules all out.
+fn is_due(core: &Core, partition: &Partition, cleanable: Cleanable) -> bool {
+    let frees_space = partition.space.is_low()
+        && cleanable.dirty_bytes > 0
+        && partition.topic.config().log.min_cleanable_dirty_ratio < 1.0;
+    let has_rested = partition.cleaner_rests_until.get().is_none_or(|until| core.now() >= until);
+    (cleanable.is_due || frees_space) && has_rested
 }
 
 /// Decides between a survey, a cleaning and a pause. It does no IO.
@@ -291,7 +313,7 @@ impl Survey {
             let ratio = cleanable.dirty_ratio;
             survey.dirty_ratio = survey.dirty_ratio.max(ratio);
             survey.delay_ms = survey.delay_ms.max(cleanable.delay_ms);
-            if cleanable.is_due && !partition.is_being_copied(&core) {
+            if is_due(&core, &partition, cleanable) && !partition.is_being_copied(&core) {
                 let (topic, index) = (partition.topic.id, partition.index);
                 survey.due.push(Due { ratio, owner: core.id, topic, index });
             }
@@ -318,7 +340,9 @@ pub async fn run(core: Rc<Core>) {
         let config = Arc::clone(&changes.borrow());
         let has_place =
             config.enable && running.len() < config.threads && core.shared.state.has_recovered();
-        match schedule.next(monotonic(), config.backoff.max(PACE_STEP), has_place) {
+        let longest =
+            if core.shared.directories.is_any_low() { FULL_BACKOFF } else { Duration::MAX };
+        match schedule.next(monotonic(), config.backoff.clamp(PACE_STEP, longest), has_place) {
             Step::Survey => {
                 let due = look(&core).await;
                 schedule.replace(monotonic(), due);
@@ -331,7 +355,7 @@ pub async fn run(core: Rc<Core>) {
                     ended.into_iter().flatten().for_each(|log| schedule.add(log));
                 }
                 _ = changes.changed() => schedule = Schedule::default(),
-                () = tasks::pause(pause) => {}
+                () = tasks::pause(pause.min(FULL_BACKOFF)) => {}
             },
         }
     }
@@ -358,10 +382,11 @@ async fn clean(core: Rc<Core>, log: Due, config: Arc<CleanerConfig>) -> Option<D
     let run = move |core: Rc<Core>| async move {
         // The log may have changed since the survey.
         log.checked(&core)?;
+        let begin = monotonic();
         let outcome = clean_here(&core, log.topic, log.index, &config).await?;
         if matches!(outcome, CleaningOutcome::NoRoom(_)) {
-            // The next log would be read in vain too, so the thread's place stays taken.
-            tasks::pause(config.backoff.max(PACE_STEP)).await;
+            // The next log may be read in vain too, so the thread's place stays taken for as long.
+            tasks::pause((monotonic() - begin).max(PACE_STEP)).await;
         }
         log.checked(&core).filter(|_| matches!(outcome, CleaningOutcome::Done(_)))
     };
@@ -394,7 +419,10 @@ async fn clean_here(
     core.partitions.mark_dirty(core, &partition);
     let outcome = tasks::idle(partition.cleaned()).await?;
     let took = monotonic() - begin;
-    let name = partition.name();
+    let (name, lacked_room) = (partition.name(), matches!(outcome, CleaningOutcome::NoRoom(_)));
+    let rests = lacked_room || partition.space.is_low();
+    let lacked_room_before = partition.cleaner_lacked_room.replace(lacked_room);
+    partition.cleaner_rests_until.set(rests.then(|| core.now() + took * REST_FACTOR));
     match &outcome {
         CleaningOutcome::Done(report) => {
             core.shared.cleaner.note(report, took);
@@ -410,6 +438,7 @@ async fn clean_here(
             }
         }
         CleaningOutcome::Stopped => tracing::debug!(partition = %name, "compaction aborted"),
+        CleaningOutcome::NoRoom(_) if lacked_room_before => {}
         CleaningOutcome::NoRoom(what) => {
             tracing::warn!(partition = %name, what, "not enough disk space for compaction: retrying later");
         }

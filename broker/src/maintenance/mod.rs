@@ -2,3 +2,4 @@
 
 pub(crate) mod checkpoints;
 pub mod cleaner;
+pub(crate) mod reclaim;

@@ -44,25 +44,50 @@ fn groups(text: &mut Text, scrape: &Scrape) {
     }
 }
 
+fn or_infinity(value: Option<u64>) -> String {
+    value.map_or_else(|| "+Inf".to_owned(), |value| value.to_string())
+}
+
 /// Writes what the cores tell.
 pub fn write(text: &mut Text, shared: &Shared, scrape: &Scrape) {
     let view = &scrape.view;
     let directories = shared.directories.all().map(|directory| {
         let path = directory.path().display().to_string();
-        (Labels::new(&[("logDirectory", &path)]), directory.space())
+        (Labels::new(&[("logDirectory", &path)]), &directory.volume)
     });
     let directories: Vec<_> = directories.collect();
     text.each(
         "kelda_log_dir_usable_bytes",
         "Usable space in the log directory.",
         &directories,
-        |space| space.usable_bytes(),
+        |volume| volume.space.usable_bytes(),
     );
     text.each(
         "kelda_log_dir_low_space",
         "Whether the log directory rejects writes because of low disk space.",
         &directories,
-        |space| u8::from(space.is_low()),
+        |volume| u8::from(volume.space.is_low()),
+    );
+    text.each(
+        "kelda_log_dir_usable_inodes",
+        "Free inodes in the log directory's file system; +Inf without a limit.",
+        &directories,
+        |volume| or_infinity(volume.space.usable_files()),
+    );
+    text.each(
+        "kelda_log_dir_seconds_until_full",
+        "Estimated time until the log directory rejects writes; +Inf unless it is filling.",
+        &directories,
+        |volume| match volume.forecast() {
+            _ if volume.space.is_low() => or_infinity(Some(0)),
+            forecast => or_infinity(forecast.map(|(_, it)| it.until_full.as_secs())),
+        },
+    );
+    text.each(
+        "kelda_log_dir_ballast_bytes",
+        "Space that the broker holds in the log directory's file system for a full disk.",
+        &directories,
+        |volume| volume.space.ballast_bytes(),
     );
     let set_aside = shared.directories.set_aside_usage().into_iter().map(|(path, usage)| {
         (Labels::new(&[("logDirectory", &path.display().to_string())]), usage)

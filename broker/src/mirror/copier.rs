@@ -20,6 +20,7 @@ use super::rules::batches::{self, Compared, Plain};
 use super::rules::cursor::{Cursor, Purpose, Verdict};
 use super::rules::marks::Named;
 use crate::core::Core;
+use crate::log_dirs::space::Need;
 use crate::partition::{Partition, mirrored, origin, place, reader};
 use crate::runtime::lock;
 
@@ -210,7 +211,7 @@ impl Copier {
             return Err(Halt::Done);
         }
         let bytes = log.bytes_copied_by_truncation(first);
-        if bytes > 0 && !partition.space.take_reserve(bytes) {
+        if bytes > 0 && !partition.space.take_for(Need::Recovery, bytes) {
             return Err("the log directory has too little space to set the records aside".into());
         }
         let (name, end) = (partition.name(), log.staged());
@@ -378,7 +379,11 @@ impl Copier {
 
     fn append(&self, core: &Rc<Core>, batches: Vec<CheckedBatch>) -> Result<(), Halt> {
         let (partition, now_ms) = (self.leader()?, core.wall_clock().0);
-        if !origin::take_space(&partition, batches.iter().map(|it| it.bytes.len()).sum()) {
+        if !origin::take_space(
+            &partition,
+            Need::Data,
+            batches.iter().map(|it| it.bytes.len()).sum(),
+        ) {
             return Err("the log directory is low on space".into());
         }
         for batch in batches {

@@ -9,6 +9,7 @@ use protocol_compat::batch::{BatchError, BatchHeader};
 use storage::log::AppendError;
 
 use super::append_queue::Turn;
+use super::origin::AppendOrigin;
 use super::outcome::{self, AppendTarget, refuse, reject, reject_records};
 use super::{Incoming, NOTHING_APPENDED, Partition, QueuedAppend, mirrored};
 use crate::core::Core;
@@ -166,6 +167,12 @@ fn run_queue(core: &Rc<Core>, partition: &Rc<Partition>) {
     partition.stepped.notify_waiters();
 }
 
+/// Charges the bytes by which a client's records have grown since they were admitted.
+fn take_growth(partition: &Partition, bytes: usize) -> bool {
+    let need = AppendOrigin::Client.checks(partition.topic.rules).need;
+    bytes == 0 || partition.space.take_for(need, bytes as u64)
+}
+
 /// Makes a batch of what is the first in the queue, appends it, and goes on.
 async fn finish_first(core: &Rc<Core>, partition: Weak<Partition>, incoming: Incoming, turn: Turn) {
     let size = incoming.size_bytes();
@@ -190,7 +197,7 @@ async fn finish_first(core: &Rc<Core>, partition: Weak<Partition>, incoming: Inc
     let first = partition.queue.borrow_mut().finished(turn);
     let Some(QueuedAppend { incoming, acks, target }) = first else { return };
     match done {
-        Ok(Ok(Some(batch))) if !partition.space.take(batch.bytes.len().saturating_sub(size)) => {
+        Ok(Ok(Some(batch))) if !take_growth(&partition, batch.bytes.len().saturating_sub(size)) => {
             outcome::refuse_for_space(core, &partition, &batch.bytes, target);
         }
         Ok(Ok(Some(batch))) => {

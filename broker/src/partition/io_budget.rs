@@ -1,4 +1,4 @@
-//! Gives a log the memory and the disk space for its direct IO.
+//! Gives a log the memory and the disk space that it takes ahead of its records.
 
 use std::sync::Arc;
 
@@ -32,9 +32,10 @@ impl IoBudget for Limits {
     }
 }
 
-/// Lets a log in the log directory of `space` use the core's disk engine for segments.
+/// Puts a log under the ledger `space`, and lets it use the core's disk engine for segments.
 pub(super) fn attach(shared: &Shared, space: &Arc<Space>, log: &mut Log) {
     let limits = Arc::new(Limits { memory: Arc::clone(&shared.memory), space: Arc::clone(space) });
+    log.wait_for_space(Arc::clone(&limits) as _);
     let bytes_min = shared.config.settings.int("kelda.direct.io.min.bytes");
     if let Ok(bytes_min @ 1..) = usize::try_from(bytes_min) {
         log.use_direct_writes(Arc::clone(&limits) as _, bytes_min);

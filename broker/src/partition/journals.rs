@@ -14,6 +14,7 @@ use crate::core::Core;
 use crate::core::shared::Shared;
 use crate::health::watchdog::DiskActivity;
 use crate::log_dirs::Directory;
+use crate::log_dirs::space::{Need, Urgency};
 use crate::runtime::budget::Kind;
 use crate::runtime::placement::CoreId;
 
@@ -48,6 +49,7 @@ impl Journals {
         let journals = shared.placement.count() * shared.directories.all().count().max(1);
         let new_journal = |directory: &Directory| {
             let mut journal = directory.new_journal(max_bytes);
+            journal.wait_for_space();
             journal.limit_memory(shared.memory.limit(Kind::WriteBuffer) / journals);
             journal
         };
@@ -132,6 +134,8 @@ impl Journals {
         hosted.activity.syncs.complete();
         let id = ticket & ((1 << ID_BITS) - 1);
         let done = hosted.journal.borrow_mut().write_done(id, completion.result.map(drop));
+        let stall = hosted.journal.borrow_mut().take_space_error();
+        stall.inspect(|error| core.shared.work_failed(hosted.directory, error, Urgency::Append));
         let owners = done.inspect_err(|error| hosted.fail(core, error)).ok()?;
         let owners: Vec<_> = owners.into_iter().filter_map(|owner| owner.upgrade()).collect();
         for partition in prefetch::each(&owners).filter(|it| !it.replica.borrow().is_offline()) {
@@ -167,8 +171,11 @@ impl Journals {
 
 fn grow(core: &Core, index: usize, job: GrowJob) {
     let mailbox = core.shared.mailbox(core.id).clone();
+    let space = core.shared.directories.space(core.journals.0[index].directory);
+    let has_room =
+        space.has_room(Need::Data, job.bytes()) && space.take_for(Need::Data, job.bytes());
     core.shared.pool.spawn_first(move || {
-        let grown = job.run();
+        let grown = if has_room { job.run() } else { job.refuse() };
         mailbox.answer(move |core| {
             let hosted = &core.journals.0[index];
             let result = hosted.journal.borrow_mut().grown(grown);

@@ -8,9 +8,10 @@ use std::time::Duration;
 use storage::disk::{Completion, Op, Ticket};
 use storage::log::{DirectoryFailed, Durability, LogIo, LogJob, LogJobDone};
 
-use super::{Partition, Partitions, fail, progress};
+use super::{Partition, Partitions, deliver, fail, progress};
 use crate::core::Core;
 use crate::core::events::PartitionEvent;
+use crate::log_dirs::space::{Cost, Urgency};
 use crate::runtime::background::Background;
 use crate::runtime::host;
 use crate::runtime::tasks::{self, Task};
@@ -22,7 +23,7 @@ const WRITE: u16 = 256;
 const SYNC: u16 = 257;
 /// Added to the id of a direct write that belongs to a [round](super::write_rounds).
 const IN_ROUND: u16 = 512;
-/// The wait after a job has lacked a descriptor.
+/// The wait after a job has lacked a descriptor or space.
 const RETRY_BACKOFF: Duration = Duration::from_millis(200);
 /// How long such jobs may delay a shutdown.
 const SHUTDOWN_RETRY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -103,6 +104,15 @@ pub(super) fn start_io(core: &Rc<Core>, partition: &Rc<Partition>, is_alone: boo
     }
 }
 
+/// Handles work of a log that has found the disk full. The log retries it after its next tick.
+#[cold]
+fn stalled(core: &Rc<Core>, partition: &Partition, error: &DirectoryFailed) {
+    core.shared.work_failed(partition.directory, error, Urgency::Append);
+    let mut released = Vec::new();
+    partition.replica.borrow_mut().release_stalled(&mut released);
+    deliver(core, released);
+}
+
 fn submit_after(core: Rc<Core>, delay: Duration, ticket: Ticket, op: Op) {
     tasks::spawn(Task::Step, async move {
         tokio::time::sleep(delay).await;
@@ -143,6 +153,11 @@ fn start_job(core: &Core, partition: &Partition, job: LogJob) {
     let (job, removal) = job.detach_removal();
     if let Some(removal) = removal {
         start_removal(core, partition, removal);
+    }
+    match job.name() {
+        "roll" => partition.space.charge(Cost::ROLL),
+        "seal" | "checkpoint" => partition.space.charge(Cost::SAVE),
+        _ => {}
     }
     let mailbox = core.shared.mailbox(core.id).clone();
     let slot = partition.slot;
@@ -234,6 +249,9 @@ impl Partitions {
                 }
                 return partition.stepped.notify_waiters();
             }
+            if done.into_result().is_err_and(|error| error.is_disk_full()) {
+                partition.space.note_full(Urgency::Append);
+            }
             let core = Rc::clone(core);
             tasks::spawn(Task::Step, async move {
                 tokio::time::sleep(RETRY_BACKOFF).await;
@@ -248,6 +266,9 @@ impl Partitions {
         let outcome = partition.replica.borrow_mut().log_mut().job_done(done);
         if start() > before {
             core.partition_event(&partition, PartitionEvent::LogStartMoved);
+        }
+        if partition.replica.borrow().log().is_log_start_deferred() {
+            partition.space.note_full(Urgency::Freeing);
         }
         self.after(core, &partition, outcome);
     }
@@ -267,6 +288,8 @@ impl Partitions {
         match outcome {
             Ok(()) => {
                 progress(core, partition);
+                let error = partition.replica.borrow_mut().log_mut().take_space_error();
+                error.inspect(|error| stalled(core, partition, error));
                 self.mark_dirty(core, partition);
             }
             Err(error) if partition.replica.borrow().is_offline() => {

@@ -192,6 +192,10 @@ pub struct Partition {
     pub(crate) is_withdrawn: Cell<bool>,
     /// See [`Partition::remote_size_bytes`].
     pub(crate) remote_size: Cell<u64>,
+    /// On a full disk, the cleaner leaves the log alone until then.
+    pub(crate) cleaner_rests_until: Cell<Option<Instant>>,
+    /// The log's last cleaning freed nothing for lack of space.
+    pub(crate) cleaner_lacked_room: Cell<bool>,
 }
 
 /// How long after a leader began requests wait for it to know its high watermark: not each anew, whatever a disk does.
@@ -263,11 +267,16 @@ impl Partition {
 
     /// Waits until all that it has counts, and gives whether it may be asked for more: it may be closed, or its directory fail.
     pub async fn settled(&self) -> bool {
+        self.settled_or(|_| false).await
+    }
+
+    /// As [`Self::settled`], and also ends once `gives_up` holds for the log.
+    pub(crate) async fn settled_or(&self, gives_up: fn(&Log) -> bool) -> bool {
         loop {
             let stepped = self.stepped.notified();
             {
                 let replica = self.replica.borrow();
-                if replica.is_offline() || replica.is_settled() {
+                if replica.is_offline() || replica.is_settled() || gives_up(replica.log()) {
                     return !replica.is_offline();
                 }
             }
@@ -473,6 +482,8 @@ impl Partitions {
             is_confirmed: Cell::new(false),
             is_withdrawn: Cell::new(false),
             remote_size: Cell::new(0),
+            cleaner_rests_until: Cell::new(None),
+            cleaner_lacked_room: Cell::new(false),
         });
         if at == slots.len() {
             slots.push(None);
@@ -539,6 +550,13 @@ impl Partitions {
         true
     }
 
+    /// Lets the last write of an offline replica give up on a full disk: its files will be deleted.
+    fn discard_failed(&self, key: (TopicId, PartitionIndex)) {
+        if let Some(partition) = self.failed.borrow().get(&key) {
+            partition.replica.borrow_mut().log_mut().prepare_discard();
+        }
+    }
+
     /// Waits until [`Self::release_failed`] succeeds.
     pub(crate) async fn drain_failed(&self, key: (TopicId, PartitionIndex)) {
         while !self.release_failed(key) {
@@ -579,7 +597,8 @@ impl Partitions {
         self.close_after(core, partition, place_after, Log::release_journal).await
     }
 
-    /// As [`Self::close`], and calls `prepare` until the log is idle.
+    /// As [`Self::close`], and calls `prepare` until the log is idle. A log that waits for disk
+    /// space may never be, so its replica goes offline instead.
     pub(crate) async fn close_after(
         &self,
         core: &Rc<Core>,
@@ -595,7 +614,7 @@ impl Partitions {
         partition.replica.borrow_mut().log_mut().stop_cleaning();
         loop {
             let notified = partition.stepped.notified();
-            {
+            let stall = {
                 let mut replica = partition.replica.borrow_mut();
                 if replica.is_offline() {
                     return None;
@@ -604,6 +623,11 @@ impl Partitions {
                 if replica.log().is_idle() {
                     break;
                 }
+                replica.log().stall().cloned()
+            };
+            if let Some(error) = stall {
+                fail(core, &partition, &error);
+                return None;
             }
             self.mark_dirty(core, &partition);
             notified.await;

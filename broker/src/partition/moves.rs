@@ -193,7 +193,7 @@ async fn copy(
     let mut rate = Bucket::new(bytes_a_second(core), WINDOW, WINDOW, monotonic());
     let (directories, now, to) =
         (Arc::clone(&core.shared.directories), core.wall_clock(), moving.to);
-    // Log directories may share a file system, and each counts only its own writes.
+    // The operator may have just made room for this move.
     let (all, mark) = (Arc::clone(&directories), core.config().low_space_bytes);
     core.shared.pool.call(move || all.refresh_space(mark)).await.map_err(|_| Ended::Stopping)?;
     let space = directories.space(to);

@@ -21,6 +21,7 @@ use super::{Partition, Place, Topic, place};
 use crate::core::Core;
 use crate::health::replicas::{Cause, Offline};
 use crate::kraft::assignments;
+use crate::log_dirs::space::Urgency;
 use crate::replica::eligibility;
 use crate::runtime::tasks::{self, Task};
 
@@ -40,6 +41,7 @@ fn cause_of(error: &DirectoryFailed) -> Cause {
     match error.damage() {
         Some(damage) => Cause::Damaged(damage.expected_end),
         None if error.is_shortage() => Cause::Shortage,
+        None if error.is_disk_full() => Cause::NoSpace,
         None if is_panic(error) => Cause::Panic,
         None => Cause::Unavailable,
     }
@@ -88,6 +90,9 @@ pub(super) fn open_failed(
 fn escalate(core: &Core, directory: DirectoryId, error: &DirectoryFailed) {
     let is_contained = match cause_of(error) {
         Cause::Shortage | Cause::Panic => true,
+        Cause::NoSpace => {
+            return core.shared.directories.note_full(directory, error, Urgency::Append);
+        }
         // Without assignments the controller cannot take a single replica offline.
         Cause::Damaged(_) => assignments::are_supported(&core.image()),
         Cause::Unavailable | Cause::Restoring => false,
@@ -116,6 +121,7 @@ pub(super) fn set(
     } else if !is_repeated && !is_logged {
         let advice = match cause {
             Cause::Shortage => ": raise the limit on open files (ulimit -n)",
+            Cause::NoSpace => ": it returns once the disk has space",
             Cause::Damaged(_) | Cause::Unavailable | Cause::Restoring | Cause::Panic => "",
         };
         tracing::error!(partition = %name, error = %reason, "replica went offline{advice}");
@@ -126,7 +132,7 @@ pub(super) fn set(
     let assignment = match cause {
         Cause::Damaged(_) => Some(DIRECTORY_LOST),
         Cause::Restoring => None,
-        Cause::Shortage | Cause::Panic => {
+        Cause::Shortage | Cause::NoSpace | Cause::Panic => {
             let min_isr = topic.config().min_insync_replicas;
             (is_repeated && eligibility::is_dispensable(me, image, min_isr))
                 .then_some(DIRECTORY_WITHDRAWN)

@@ -12,6 +12,7 @@ use storage::log::{AppendError, Appended};
 use super::outcome::{AppendTarget, refuse_for_space};
 use super::{Incoming, Partition, append, trusted_batch};
 use crate::core::Core;
+use crate::log_dirs::space::Need;
 use crate::replica::Acks;
 use crate::runtime::stats::counters::Flow;
 
@@ -36,10 +37,8 @@ pub(crate) struct AppendChecks {
     needs_min_isr: bool,
     /// The batch may carry a [condition](super::conditional).
     pub(crate) may_be_conditional: bool,
-    /// The batch is charged to the free space of its log directory.
-    takes_space: bool,
-    /// It is rejected below the low-space mark.
-    needs_space: bool,
+    /// How far the batch may fill the disk.
+    pub(crate) need: Need,
 }
 
 impl AppendOrigin {
@@ -50,8 +49,10 @@ impl AppendOrigin {
             counts_request: is_client || self == Self::Coordinator,
             needs_min_isr: self != Self::Coordinator,
             may_be_conditional: is_client && topic.owner == Some(Owner::SchemaRegistry),
-            takes_space: is_client,
-            needs_space: is_client && topic.low_space != LowSpace::RefusesNothing,
+            need: match topic.low_space {
+                LowSpace::RefusesAll | LowSpace::RefusesProduce if is_client => Need::Data,
+                _ => Need::Essential,
+            },
         }
     }
 }
@@ -75,15 +76,15 @@ pub(crate) fn admit(
     Ok(())
 }
 
-/// Charges an append to the log directory. Returns false if it would pass the low-space mark.
+/// Charges an append to the ledger. Returns false if it would pass the floor of `need`.
 #[inline]
-pub(crate) fn take_space(partition: &Partition, bytes: usize) -> bool {
+pub(crate) fn take_space(partition: &Partition, need: Need, bytes: usize) -> bool {
     let is_new = partition.replica.borrow().log().staged() == Offset(0);
     if !is_new || partition.new_files.borrow().is_some() {
-        return partition.space.take(bytes);
+        return partition.space.take_for(need, bytes as u64);
     }
     let mut files = partition.new_files.borrow_mut();
-    *files = partition.space.take_with_files(bytes);
+    *files = partition.space.take_with_files(need, bytes as u64);
     files.is_some()
 }
 
@@ -96,8 +97,7 @@ pub(crate) fn append_admitted(
     acks: Acks,
     target: AppendTarget,
 ) {
-    let checks = origin.checks(partition.topic.rules);
-    if !checks.takes_space || take_space(partition, incoming.size_bytes()) || !checks.needs_space {
+    if take_space(partition, origin.checks(partition.topic.rules).need, incoming.size_bytes()) {
         return append(core, partition, incoming, acks, target);
     }
     let batch: &[u8] = if let Incoming::Batch(batch) = &incoming { &batch.bytes } else { &[] };
@@ -128,6 +128,10 @@ pub(crate) fn append_for_coordinator(
     admit(core, partition, AppendOrigin::Coordinator, Acks::All)?;
     let batch = trusted_batch(batch).map_err(|error| error.code)?;
     let (size, count) = (batch.bytes.len() as u64, batch.header.records_count);
+    // The requests that stop earlier were refused before they reached the coordinator.
+    if !take_space(partition, Need::Essential, batch.bytes.len()) {
+        return Err(ErrorCode::KafkaStorageError);
+    }
     let appended = partition.replica.borrow_mut().append_own(batch, core.wall_clock());
     let appended = appended.map_err(|error| error.code())?;
     core.count(&partition.topic, Flow::MessagesIn, u64::try_from(count).unwrap_or(0));
@@ -163,24 +167,19 @@ mod tests {
     #[test]
     fn each_origin_has_its_checks() {
         for (origin, topic, expected) in [
-            (Client, &ORDINARY, "request isr charge space"),
-            (Client, &SCHEMAS, "request isr condition charge space"),
-            (Client, &REMOTE_LOG_METADATA, "request isr charge"),
+            (Client, &ORDINARY, "request isr mark"),
+            (Client, &SCHEMAS, "request isr condition mark"),
+            (Client, &REMOTE_LOG_METADATA, "request isr"),
             (Coordinator, &ORDINARY, "request"),
             (Marker, &ORDINARY, "isr"),
             (Marker, &SCHEMAS, "isr"),
             (Internal, &REMOTE_LOG_METADATA, "isr"),
         ] {
-            let super::AppendChecks {
-                counts_request,
-                needs_min_isr,
-                may_be_conditional,
-                takes_space,
-                needs_space,
-            } = origin.checks(topic);
+            let super::AppendChecks { counts_request, needs_min_isr, may_be_conditional, need } =
+                origin.checks(topic);
             let checks =
-                [counts_request, needs_min_isr, may_be_conditional, takes_space, needs_space];
-            let names = ["request", "isr", "condition", "charge", "space"].into_iter().zip(checks);
+                [counts_request, needs_min_isr, may_be_conditional, need == super::Need::Data];
+            let names = ["request", "isr", "condition", "mark"].into_iter().zip(checks);
             let names = Vec::from_iter(names.filter(|it| it.1).map(|it| it.0));
             assert_eq!(names.join(" "), expected, "{origin:?} to {:?}", topic.name);
         }

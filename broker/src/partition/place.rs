@@ -285,9 +285,11 @@ pub(crate) async fn release(
     let open = topic.place(index).here().map(Rc::clone);
     if let Some(partition) = open {
         directory = Some(partition.directory);
-        log = core.partitions.close(core, partition, after.clone()).await;
+        log =
+            core.partitions.close_after(core, partition, after.clone(), Log::prepare_discard).await;
     }
     topic.set_place(index, after);
+    core.partitions.discard_failed((topic.id, index));
     core.partitions.drain_failed((topic.id, index)).await;
     let offline = core.shared.replicas.forget((topic.id, index));
     let directory = directory.or_else(|| offline?.directory)?;

@@ -25,7 +25,7 @@ use super::reopen::Attempt;
 use super::{Topic, offline};
 use crate::core::Core;
 use crate::log_dirs::confirm::{self, Budget, Confirmation, Fetched};
-use crate::log_dirs::space::Promise;
+use crate::log_dirs::space::{Need, Promise};
 use crate::runtime::tasks::{self, Task};
 
 /// Attempts in which the leader did not serve a patch, before the log is truncated instead.
@@ -80,7 +80,7 @@ impl Repair<'_> {
             };
             records = self.fetch(offset).await?;
             fetched_bytes += records.len();
-            if records.is_empty() || !space.take_reserve(records.len() as u64) {
+            if records.is_empty() || !space.take_for(Need::Recovery, records.len() as u64) {
                 return Some(false);
             }
         }
@@ -155,10 +155,6 @@ impl Repair<'_> {
         let run = move |stop: &AtomicBool| Some(job(directories.online(id)?, stop));
         match self.attempt.run(self.core, true, run).await?? {
             Ok(result) => return Some(result),
-            // The log is offline and still marked as damaged, so nothing depends on this write.
-            Err(error) if error.is_disk_full() => {
-                tracing::debug!(%error, "no disk space for a repair: retrying");
-            }
             Err(error) => self.core.shared.directory_failed(id, &error),
         }
         None

@@ -407,6 +407,13 @@ impl<T> Replica<T> {
         self.release_all(code, released);
     }
 
+    /// Fails the appends that wait, if the log waits for disk space. It may still write them later.
+    pub(crate) fn release_stalled(&mut self, released: &mut Vec<Released<T>>) {
+        if self.log.append_stall().is_some() {
+            self.release_all(ErrorCode::KafkaStorageError, released);
+        }
+    }
+
     fn release_all(&mut self, code: ErrorCode, released: &mut Vec<Released<T>>) {
         let mut waiters = Vec::new();
         self.waiting_written.drain(&mut waiters);

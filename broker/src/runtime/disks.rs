@@ -21,9 +21,31 @@ pub struct DiskSpace {
 /// Asks the file system that holds a path. Blocks.
 #[must_use]
 pub fn disk_space(path: &Path) -> Option<DiskSpace> {
+    measure(path).map(|reading| reading.bytes)
+}
+
+/// Everything that a file system can run out of.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Reading {
+    pub(crate) bytes: DiskSpace,
+    /// `None` if the file system has no limit on inodes.
+    pub(crate) files: Option<DiskSpace>,
+}
+
+/// Blocks.
+pub(crate) fn measure(path: &Path) -> Option<Reading> {
     let stat = rustix::fs::statvfs(path).ok()?;
     let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
-    Some(DiskSpace { total: bytes(stat.f_blocks), usable: bytes(stat.f_bavail) })
+    Some(Reading {
+        bytes: DiskSpace { total: bytes(stat.f_blocks), usable: bytes(stat.f_bavail) },
+        files: (stat.f_files > 0)
+            .then_some(DiskSpace { total: stat.f_files, usable: stat.f_favail }),
+    })
+}
+
+/// The device of the file system that holds a path. Blocks.
+pub(crate) fn device(path: &Path) -> Option<u64> {
+    Some(rustix::fs::stat(path).ok()?.st_dev)
 }
 
 /// Makes the disk engine of a core; the first core says which it is and why.

@@ -22,6 +22,7 @@ use super::http::Admin;
 use super::http_security::Protection;
 use super::{ServerError, bind_admin, controller_config, controller_http, discover, introduce};
 use crate::kraft::{ActiveController, Links, LinksThread, membership};
+use crate::log_dirs::space::volume::Volumes;
 use crate::runtime::bind::SocketOptions;
 use crate::runtime::host::{self, BoundListener, Controller, bind};
 use crate::runtime::reachability::Unreachable;
@@ -364,7 +365,14 @@ pub async fn run(config: BrokerConfig, stop: impl Future<Output = ()>) -> Result
     introduce(&config, &identity);
     let metrics = Metrics::new(&identity.cluster_id, config.node_id.0).map_err(io::Error::other)?;
     let controller = controller_config(&config, &identity, metrics.quorum.observer());
+    let volumes = Volumes::new(&fs, std::iter::once(&*identity.metadata.0));
+    if !super::room::for_metadata(&volumes, &identity.metadata.0, stop.as_mut()).await {
+        return Ok(());
+    }
+    let fs = volumes.for_metadata(&fs, &identity.metadata.0);
     let member = join_with(&config, controller.clone(), fs, listeners, &security, |_, _| {})?;
+    volumes.refresh(Some(0));
+    let _monitors = volumes.monitor(Some(0))?;
     let admin = admin.map(|socket| {
         let routes = controller_http::routes(
             member.active.clone(),

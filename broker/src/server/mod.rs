@@ -11,6 +11,7 @@ mod http_security;
 pub mod member;
 pub(crate) mod preflight;
 mod resources;
+mod room;
 mod schema_registry;
 pub(crate) mod shutdown;
 pub mod timers;
@@ -43,8 +44,8 @@ use crate::core::Core;
 use crate::core::mailbox::mailbox;
 use crate::core::reactor::CoreThread;
 use crate::core::shared::{BrokerState, Parts, Shared};
-use crate::log_dirs::Directories;
 use crate::log_dirs::descriptors::Descriptors;
+use crate::log_dirs::space::volume::Monitors;
 use crate::net::listener;
 use crate::partition::{Partition, Place};
 use crate::remote_log::{self, RemoteStorage};
@@ -109,6 +110,7 @@ pub struct Server {
     registry: Option<HttpListener>,
     member: Member,
     heartbeats: Option<Heartbeats>,
+    monitors: Option<Monitors>,
 }
 
 /// Runs a broker until SIGTERM or SIGINT, then stops it cleanly.
@@ -240,8 +242,12 @@ impl Server {
         let cores = core_count(&config);
         let files = FileLimit::current(cores.into());
         resources::log(&config, cores, files);
-        let mut directories = Directories::open(&fs, &identity)?;
+        let Some(mut directories) = room::open_directories(&fs, &identity, stop.as_mut()).await?
+        else {
+            return Ok(None);
+        };
         directories.refresh_space(config.low_space_bytes);
+        let monitors = directories.volumes.monitor(config.low_space_bytes)?;
         let (mailboxes, inboxes): (Vec<_>, Vec<_>) = (0..cores).map(|_| mailbox()).unzip();
         let metrics =
             Metrics::new(&identity.cluster_id, config.node_id.0).map_err(io::Error::other)?;
@@ -251,7 +257,7 @@ impl Server {
         let member = member::join_with(
             &config,
             controller.clone(),
-            Arc::clone(&fs),
+            directories.volumes.for_metadata(&fs, &identity.metadata.0),
             controller_sockets,
             &security,
             publisher,
@@ -316,6 +322,7 @@ impl Server {
             registry: None,
             member,
             heartbeats: None,
+            monitors: Some(monitors),
         };
         let served = tokio::select! {
             served = server.serve(sockets, controller, descriptors) => Some(served),
@@ -414,6 +421,8 @@ impl Server {
         if let Some(heartbeats) = self.heartbeats.take() {
             heartbeats.end();
         }
+        // The ballast must not take back the space that the logs need in order to close.
+        self.monitors = None;
         let progress = shutdown.clone();
         self.on_first_core(move |core| leave(core, progress)).await;
         shutdown.wait_for("the HTTP listeners");
@@ -475,6 +484,10 @@ async fn leave(core: Rc<Core>, shutdown: Shutdown) {
     tokio::join!(register::shut_down(&core.shared), handover::end(&core));
     handover::close(&core).await;
     core.shared.state.advance(BrokerState::ShuttingDown);
+    if core.shared.directories.is_any_low() {
+        let directories = Arc::clone(&core.shared.directories);
+        let _ = core.shared.pool.call(move || directories.volumes.make_room_to_stop()).await;
+    }
     for owner in core.shared.placement.cores() {
         let shutdown = shutdown.clone();
         let closed = core.on_core_async(owner, move |core| close_core(core, shutdown)).await;

@@ -25,6 +25,7 @@ const SEND_AWAY_AFTER: Duration = Duration::from_secs(1);
 /// Runs until the core ends.
 pub async fn run(core: Rc<Core>) {
     core.supervise(Task::Timeouts, |core| async move { run_timeouts(&core).await });
+    core.supervise(Task::Reclaim, crate::maintenance::reclaim::run);
     run_periodic(core).await;
 }
 
@@ -113,11 +114,12 @@ async fn run_periodic(core: Rc<Core>) {
         }
         if now.duration_since(retention) >= every && core.shared.state.has_recovered() {
             retention = now;
-            for partition in core.partitions.all() {
+            // The reclaim task has the partitions on the other disks.
+            for partition in core.partitions.all().iter().filter(|it| !it.space.is_tight()) {
                 partition.check_clock(&core);
-                let (now, may_roll) = (core.wall_clock(), || partition.space.take_roll());
+                let (now, may_roll) = (core.wall_clock(), || partition.space.may_roll_to_delete());
                 partition.replica.borrow_mut().log_mut().start_retention_with(now, may_roll);
-                core.partitions.poll_log(&core, &partition);
+                core.partitions.poll_log(&core, partition);
             }
         }
     }
@@ -154,6 +156,9 @@ fn tick_partitions(core: &Rc<Core>) {
     core.partitions.tick(|partition| {
         partition.check_clock(core);
         partition.replica.borrow_mut().log_mut().tick(core.wall_clock());
+        if partition.space.is_at_last_reserve() {
+            partition.replica.borrow_mut().log_mut().postpone_stalled_work();
+        }
         if partition.replica.borrow().log().has_idle_write_buffer() {
             buffered.push(Rc::downgrade(partition));
         } else {

@@ -92,6 +92,14 @@ conditions! {
     LogDirOffline: "log_dir_offline", Disks, Degraded,
         "a log directory is offline",
         OFFLINE_LOG_DIR;
+    DiskFull: "disk_full", Disks, Degraded,
+        "a disk is full",
+        "delete or trim a topic, lower its retention, enlarge the volume or the quota, or move \
+         replicas; the broker resumes without a restart; see \"A disk is full\" in docs/runbook.md";
+    DiskFilling: "disk_filling", Disks, Warning,
+        "a disk will soon be full",
+        "lower the retention of the largest topics, enlarge the volume, or move replicas; see \
+         \"A disk is full\" in docs/runbook.md";
     OtherHistory: "other_history", Quorum, Outage,
         "a controller belongs to another history of the metadata quorum",
         "to keep the history of the running majority, stop this node, move its log directories \

@@ -39,7 +39,7 @@ pub use self::lag::Lag;
 pub use self::moves::{Outcomes, Reassignment, elect_request, reassign_request};
 pub use self::node_health::{Finding, NodeHealth};
 pub use self::positions::{Move, Way};
-pub use self::problems::{Area, Problem, examples, low_space_mark};
+pub use self::problems::{Area, Problem, examples, low_inode_mark, low_space_mark};
 pub use self::share::SHARE;
 pub use self::sizes::Sizes;
 pub use self::status::{BrokerStatus, PROBE_TIMEOUT, QuorumState, Status};

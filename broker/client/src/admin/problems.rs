@@ -84,6 +84,12 @@ pub fn low_space_mark(total_bytes: u64) -> u64 {
     (total_bytes / 20).min(1 << 30)
 }
 
+/// The free inodes below which a file system counts as full: a twentieth, and at most 16,384.
+#[must_use]
+pub fn low_inode_mark(total_inodes: u64) -> u64 {
+    (total_inodes / 20).min(1 << 14)
+}
+
 impl LogDir {
     /// Whether so little space is left that Kelda rejects writes by default.
     #[must_use]

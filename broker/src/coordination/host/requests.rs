@@ -11,12 +11,14 @@ use kelda_coordinator::topics::OFFSETS_TOPIC;
 use kelda_coordinator::{Event, GroupShard, Token};
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::PartitionIndex;
+use storage::mutation::Protection;
 use tokio::sync::oneshot;
 
 use super::{Host, Kind, shard_of};
 use crate::coordination::transactions::{Entry, admit};
 use crate::core::Core;
 use crate::core::alarms::Alarm;
+use crate::log_dirs::space::Need;
 use crate::partition::Place;
 
 /// The response to a request. It is small, so that the futures which await it are cheap to move.
@@ -119,6 +121,13 @@ fn submit_here<S: Kind>(
     if core.alarms.is_due(Alarm::Coordinators, core.now()) {
         S::of(core).tick(core);
     }
+    if core.shared.directories.is_any_low()
+        && S::is_commit(&request)
+        && lacks_space::<S>(core, partition)
+    {
+        // Unlike the other retriable errors, this one keeps the client at its coordinator.
+        return refuse::<S>(request, ErrorCode::CoordinatorLoadInProgress);
+    }
     let Some((who, entry)) = S::transaction(&request) else {
         return feed::<S>(core, partition, request, filter);
     };
@@ -130,6 +139,13 @@ fn submit_here<S: Kind>(
             Err(code) => S::refuse(request, code),
         }
     }))
+}
+
+#[cold]
+fn lacks_space<S: Kind>(core: &Core, partition: PartitionIndex) -> bool {
+    let place = core.partitions.topic_by_name(S::TOPIC).map(|topic| topic.place(partition));
+    matches!(place, Some(Place::Online(it)) if !it.space.has_room(Need::Commit, 1))
+        && !Protection::CommitFloor.is_disabled()
 }
 
 fn feed<S: Kind>(

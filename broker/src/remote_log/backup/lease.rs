@@ -162,7 +162,9 @@ impl Host for Broker {
             return false;
         }
         let (core, is_writing) = (Rc::clone(&self.core), Rc::clone(&self.is_writing));
-        let (fs, path) = (Arc::clone(&core.shared.fs), self.directory.join(name));
+        // Without the lease nothing is uploaded, and so no local segment can be evicted.
+        let fs = core.shared.directories.volumes.for_metadata(&core.shared.fs, &self.directory);
+        let path = self.directory.join(name);
         let job = tasks::spawn(Task::Step, async move {
             let result = core.shared.pool.call(move || write_state(&*fs, &path, bytes)).await;
             is_writing.set(false);

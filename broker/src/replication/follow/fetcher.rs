@@ -19,6 +19,7 @@ use super::Feed;
 use super::backoff::PARTITION_RETRY;
 use super::round::{Rounds, Taken, are_markers, is_compacted_past};
 use crate::core::Core;
+use crate::log_dirs::space::Need;
 use crate::net::dial::{self, Destination};
 use crate::net::link::{REQUEST_TIMEOUT, explicit_timeout, frame, open_answer, request_header};
 use crate::net::outbound::Outbound;
@@ -26,6 +27,7 @@ use crate::net::peer::requests::{self, EARLIEST};
 use crate::partition::place::set_withdrawn;
 use crate::partition::{self, Partition, Place};
 use crate::remote_log::rebuild::after_remote_segments;
+use crate::replica::eligibility::is_dispensable;
 use crate::runtime::budget::{Kind, LocalCharge, Owner};
 use crate::runtime::tasks::{self, Task};
 
@@ -409,11 +411,18 @@ impl<'a> Fetcher<'a> {
         Ok(())
     }
 
-    /// Asks for more once what was taken counts.
+    /// Asks for more once what was taken counts. A log that waits for disk space holds up no other.
     async fn settle(&self, partition: &Rc<Partition>) {
-        if partition.settled().await {
-            partition::progress(self.core, partition);
-            self.feed.session.borrow_mut().touch((partition.topic.id, partition.index));
+        if !partition.settled_or(|log| log.append_stall().is_some()).await {
+            return;
+        }
+        let place = (partition.topic.id, partition.index);
+        partition::progress(self.core, partition);
+        if partition.replica.borrow().is_settled() {
+            self.feed.session.borrow_mut().touch(place);
+        } else {
+            set_withdrawn(self.core, partition, true);
+            self.pause(place, sleep(TROUBLE_RETRY));
         }
     }
 
@@ -503,23 +512,26 @@ impl<'a> Fetcher<'a> {
     }
 }
 
-/// Applies the low-space mark. As on a leader, coordinators and transaction markers are exempt.
+/// Charges fetched records to the ledger. Returns false if they must wait for space.
 fn take_room(core: &Core, partition: &Partition, records: &[u8]) -> bool {
-    if records.is_empty() {
-        return true;
+    let take = |need| partition::origin::take_space(partition, need, records.len());
+    if records.is_empty() || partition.space.has_spare(records.len() as u64) {
+        return records.is_empty() || take(Need::Replication);
     }
-    // A reassignment must not fill the disk until the broker's other partitions reject producers.
-    let is_being_added = || {
-        let metadata = core.image();
-        let image = metadata.topics().partition(partition.topic.id, partition.index);
-        let me = core.shared.node_id();
-        image.is_some_and(|it| it.adding_replicas.contains(&me) && !it.isr.contains(&me))
+    let (metadata, me) = (core.image(), core.shared.node_id());
+    let Some(image) = metadata.topics().partition(partition.topic.id, partition.index) else {
+        return false;
     };
-    let bytes = records.len();
-    let is_refused = !partition.space.has_spare(bytes as u64) && is_being_added();
-    (!is_refused && partition::origin::take_space(partition, bytes))
-        || partition.topic.rules.low_space != LowSpace::RefusesAll
-        || are_markers(records)
+    let is_in_sync = image.isr.contains(&me);
+    let is_needed = is_in_sync && !is_dispensable(me, image, partition.min_isr());
+    let is_system = partition.topic.rules.low_space != LowSpace::RefusesAll;
+    match (is_system, is_in_sync) {
+        _ if are_markers(records) || (is_system && is_needed) => take(Need::Essential),
+        (true, _) => take(Need::Recovery),
+        (false, true) => take(Need::Replication),
+        // A reassignment must not fill the disk until the broker's other partitions reject producers.
+        (false, false) => !image.adding_replicas.contains(&me) && take(Need::Data),
+    }
 }
 
 /// Reserves the space with which a truncation sets committed records aside.
@@ -529,7 +541,7 @@ fn take_room_to_truncate(core: &Core, partition: &Partition, fetched: &Fetched) 
     };
     let replica = partition.replica.borrow();
     let bytes = replica.log().bytes_copied_by_truncation(replica.common_end(parted));
-    let has_room = bytes == 0 || partition.space.take_reserve(bytes);
+    let has_room = bytes == 0 || partition.space.take_for(Need::Recovery, bytes);
     if !has_room && core.following.full_lines.line(core.now()).is_some() {
         tracing::error!(partition = %partition.name(), bytes, "too little disk space to set aside committed records that the leader lacks: replication waits for free space");
     }

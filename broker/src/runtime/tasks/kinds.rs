@@ -78,6 +78,8 @@ tasks! {
     DurableOffsets: "durable-offsets", Loop, Exit, Degraded;
     DeletionRetries: "deletion-retries", Loop, Exit, Degraded;
     SetAside: "set-aside", Loop, Exit, Warning;
+    DiskSpace: "disk-space", Loop, Exit, Warning;
+    Reclaim: "reclaim", Loop, Exit, Degraded;
     Cleaner: "cleaner", Loop, Exit, Degraded;
     Scrubber: "scrubber", Loop, Exit, Warning;
     Descriptors: "descriptors", Loop, Restart, Warning;

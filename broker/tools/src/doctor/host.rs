@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use indicatif::HumanBytes;
-use kelda_client::admin::low_space_mark;
+use kelda_client::admin::{low_inode_mark, low_space_mark};
 use kelda_config::BrokerConfig;
 use procfs::process::{LimitValue, Process};
 use rustix::process::{Flock, FlockType, Resource, fcntl_getlk, geteuid, getrlimit};
@@ -145,9 +145,11 @@ fn directory(config: &BrokerConfig, path: &Path, file_system: &str) -> Vec<Findi
             return vec![DIRECTORY.fail(text, fix)];
         }
     };
-    let space = rustix::fs::statvfs(probe)
-        .map(|it| [it.f_bavail, it.f_blocks].map(|blocks| blocks.saturating_mul(it.f_frsize)));
-    let [free, total] = space.unwrap_or_default();
+    let space = rustix::fs::statvfs(probe).map(|it| {
+        let bytes = [it.f_bavail, it.f_blocks].map(|blocks| blocks.saturating_mul(it.f_frsize));
+        (bytes, [it.f_favail, it.f_files])
+    });
+    let ([free, total], [free_inodes, inodes]) = space.unwrap_or_default();
     let subject =
         format!("{name} ({file_system}) has {} of {} free", HumanBytes(free), HumanBytes(total));
     let mark = config.low_space_bytes.unwrap_or_else(|| low_space_mark(total));
@@ -157,6 +159,10 @@ fn directory(config: &BrokerConfig, path: &Path, file_system: &str) -> Vec<Findi
         _ if free < mark => DIRECTORY.fail(
             format!("{subject}; below {} the node rejects writes", HumanBytes(mark)),
             more_space,
+        ),
+        _ if mark > 0 && free_inodes < low_inode_mark(inodes) => DIRECTORY.fail(
+            format!("{subject}, but only {free_inodes} of {inodes} inodes, so the node rejects writes"),
+            "remove small files of other programs, or delete topics with many partitions or segments",
         ),
         _ if is_only_for_root(probe) => DIRECTORY.warn(
             format!(

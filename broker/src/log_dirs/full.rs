@@ -1,0 +1,75 @@
+//! What the log directories do when their disks are full.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use protocol_compat::ids::{DirectoryId, TopicId, TopicPartition};
+use protocol_compat::system_topics::{self, LowSpace};
+use storage::log::DirectoryFailed;
+
+use super::space::volume::Volume;
+use super::space::{Cost, Need, Urgency};
+use super::{Directories, Directory};
+use crate::runtime::lock;
+
+/// The ledger has refused a new log. No write has failed.
+#[derive(Debug, thiserror::Error)]
+#[error("the free space is below kelda.low.space.bytes")]
+struct Refused;
+
+impl Directory {
+    /// Frees a log's name of a deleted partition, and checks that a new log has space.
+    pub(super) fn prepare_open(
+        &self,
+        name: &TopicPartition,
+        topic_id: TopicId,
+    ) -> Result<(), DirectoryFailed> {
+        match self.finish_deletions() {
+            Err(error) if error.is_disk_full() && !lock(&self.undeleted).contains(name) => {}
+            finished => finished?,
+        }
+        let need = match system_topics::rules(&name.topic).low_space {
+            LowSpace::RefusesAll => Need::Data,
+            _ => return Ok(()),
+        };
+        if self.space().can_afford(need, Cost::NEW_LOG) || self.log_dir.holds(name, topic_id) {
+            return Ok(());
+        }
+        let cause = Arc::new(io::Error::new(io::ErrorKind::StorageFull, Refused));
+        Err(DirectoryFailed { attempt: format!("creation of the log of {name}"), cause })
+    }
+}
+
+impl Directories {
+    /// Tells the ledger of work that has found the disk full.
+    pub(crate) fn note_full(&self, id: DirectoryId, error: &DirectoryFailed, urgency: Urgency) {
+        if !error.cause.get_ref().is_some_and(|cause| cause.is::<Refused>()) {
+            self.space(id).note_full(urgency);
+        }
+    }
+
+    /// The online directories whose partitions other brokers should lead.
+    pub(crate) fn lastingly_full(&self) -> Vec<DirectoryId> {
+        let full = self.all().filter(|it| !it.is_offline() && it.volume.stays_low());
+        full.map(Directory::id).collect()
+    }
+
+    /// Whether any disk refuses producers.
+    pub(crate) fn is_any_low(&self) -> bool {
+        self.volumes.all().any(|volume| volume.space.is_low())
+    }
+
+    /// The log directories on a file system.
+    pub(crate) fn on<'a>(&'a self, volume: &'a Arc<Volume>) -> impl Iterator<Item = &'a Directory> {
+        self.all().filter(|directory| Arc::ptr_eq(&directory.volume, volume))
+    }
+
+    /// Tells each file system how many logs it has, which sizes its ballast.
+    pub(crate) fn count_logs(&self) {
+        for volume in self.volumes.all() {
+            let logs = self.on(volume).map(|it| it.partitions.load(Ordering::Relaxed)).sum();
+            volume.logs.store(logs, Ordering::Relaxed);
+        }
+    }
+}

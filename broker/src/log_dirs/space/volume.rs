@@ -1,0 +1,301 @@
+//! [`Volume`]: a file system of this node, with its ledger, its ballast and the thread that keeps
+//! both up to date.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use storage::ballast::{Ballast, PIECES};
+use storage::disk::{FileSystem, with_relief};
+
+use super::books::piece_bytes;
+use super::forecast::{Estimate, Forecast};
+use super::{Cost, Need, Shortage, Space, Urgency};
+use crate::runtime::clock::monotonic;
+use crate::runtime::host::{self, EventLoop, Thread};
+use crate::runtime::lock;
+use crate::runtime::tasks::{self, Task};
+
+/// The time between two readings, and that time while the file system is tight.
+const INTERVAL: Duration = Duration::from_secs(1);
+const TIGHT_INTERVAL: Duration = Duration::from_millis(200);
+/// A reading may lack what was taken in this time before it.
+const WRITE_DELAY: Duration = Duration::from_millis(50);
+/// Stalled work retries once a second. It gets one piece of the ballast for each attempt.
+const RELEASE_INTERVAL: Duration = Duration::from_millis(700);
+/// The disk counts as full until no write has failed for this long.
+const QUIET: Duration = Duration::from_millis(1500);
+/// A leader whose disk is full for a shorter time keeps its partitions.
+const HANDOVER_DELAY: Duration = Duration::from_secs(2);
+/// What the metadata log needs in order to open.
+const START_BYTES: u64 = 16 << 10;
+
+/// One file system. Every method that changes the ballast blocks.
+#[derive(Debug)]
+pub(crate) struct Volume {
+    pub(crate) space: Arc<Space>,
+    /// The directories in it. The first one has the ballast.
+    paths: Vec<PathBuf>,
+    /// The number of open logs.
+    pub(crate) logs: AtomicUsize,
+    fs: Arc<dyn FileSystem>,
+    ballast: Mutex<Ballast>,
+    /// Never held during IO.
+    history: Mutex<History>,
+}
+
+#[derive(Debug, Default)]
+struct History {
+    low_since: Option<Instant>,
+    released: Option<Instant>,
+    /// The ledger's count of failed writes, and when it last rose.
+    failures: (u64, Option<Instant>),
+    bytes: Forecast,
+    files: Forecast,
+}
+
+impl Volume {
+    pub(crate) fn path(&self) -> &Path {
+        &self.paths[0]
+    }
+
+    /// Whether leaders should hand their partitions to other replicas.
+    pub(crate) fn stays_low(&self) -> bool {
+        lock(&self.history).low_since.is_some_and(|since| monotonic() - since >= HANDOVER_DELAY)
+    }
+
+    /// What will run out first, and when. `None` unless the file system is filling.
+    pub(crate) fn forecast(&self) -> Option<(Shortage, Estimate)> {
+        let history = lock(&self.history);
+        let both = [(Shortage::Bytes, &history.bytes), (Shortage::Inodes, &history.files)];
+        let estimates = both.into_iter().filter_map(|(what, it)| Some((what, it.estimate()?)));
+        estimates.min_by_key(|(_, estimate)| (!estimate.is_urgent, estimate.until_full))
+    }
+
+    /// Whether an operator is warned of this file system.
+    pub(crate) fn needs_attention(&self) -> bool {
+        self.space.is_low() || self.forecast().is_some_and(|(_, estimate)| estimate.is_urgent)
+    }
+
+    /// Measures the file system. `taken_bytes` tells how much was taken too recently to show.
+    fn refresh(&self, mark: Option<u64>, taken_bytes: impl FnOnce() -> u64) {
+        let Some(reading) = self.paths.iter().find_map(|path| host::measure(path)) else { return };
+        let piece_bytes = piece_bytes(reading.bytes.total, self.logs.load(Ordering::Relaxed));
+        self.space.edit(|books| books.piece_bytes = piece_bytes);
+        self.space.update(reading, mark, taken_bytes());
+
+        let (now, mut history) = (monotonic(), lock(&self.history));
+        let files_left = lock(&self.space.books).files_left(Need::Data).unwrap_or(0);
+        let left = self.space.room(Need::Data).min(reading.bytes.usable);
+        history.bytes.add(now, left, reading.bytes.total);
+        reading.files.inspect(|files| history.files.add(now, files_left, files.total));
+        let (path, usable_bytes) = (self.path().display(), reading.bytes.usable);
+        match (self.space.shortage(), history.low_since) {
+            (Some(shortage), None) => {
+                history.low_since = Some(now);
+                let cause = match shortage {
+                    Shortage::Bytes => "too little space is free (kelda.low.space.bytes)",
+                    Shortage::Inodes => "too few inodes are free",
+                    Shortage::Quota => "writes exceed a quota",
+                };
+                tracing::error!(
+                    %path, usable_bytes,
+                    "low disk space: {cause}; rejecting Produce requests and pausing replication"
+                );
+            }
+            (None, Some(_)) => {
+                history.low_since = None;
+                tracing::info!(%path, usable_bytes, "disk space recovered: accepting Produce requests");
+            }
+            _ => {}
+        }
+    }
+
+    fn lacks_space(&self, bytes: u64) -> bool {
+        lock(&self.ballast).lacks_space(bytes)
+    }
+
+    /// Frees a piece of the ballast, if work of this urgency may have one.
+    pub(crate) fn release(&self, urgency: Urgency) -> bool {
+        let mut ballast = lock(&self.ballast);
+        let Some(left) = ballast.pieces().checked_sub(1).filter(|it| *it >= urgency.kept_pieces())
+        else {
+            return false;
+        };
+        // The floors rise first, so that no other work takes the space.
+        self.space.edit(|books| books.missing_pieces = PIECES - left);
+        tracing::warn!(path = %self.path().display(), pieces_left = left, "the disk is full: releasing a piece of the ballast");
+        ballast.release_piece()
+    }
+
+    /// Releases a piece for the work that has asked for one, unless the disk has visible room.
+    fn serve(&self, urgency: Urgency) {
+        let books = lock(&self.space.books);
+        let is_short = books.is_exhausted
+            || self.space.room(Need::Compaction) < books.piece_bytes
+            || books.files_left(Need::Compaction) < Some(Cost::SEAL.files);
+        drop(books);
+        let is_due =
+            lock(&self.history).released.is_none_or(|at| monotonic() - at >= RELEASE_INTERVAL);
+        if is_short && is_due && self.release(urgency) {
+            lock(&self.history).released = Some(monotonic());
+        }
+    }
+
+    /// Completes the ballast if it fits. That also proves that a full disk has space again.
+    fn restore(&self) {
+        let (now, failures) = (monotonic(), self.space.failures());
+        let mut history = lock(&self.history);
+        if history.failures.0 != failures {
+            history.failures = (failures, Some(now));
+        }
+        let is_quiet = history.failures.1.max(history.released).is_none_or(|at| now - at >= QUIET);
+        drop(history);
+        let books = lock(&self.space.books);
+        let (piece, is_exhausted) = (books.piece_bytes, books.is_exhausted);
+        let needed = books.missing_pieces as u64 * piece + books.restoring_margin();
+        if !is_quiet || !books.can_restore_ballast() {
+            return;
+        }
+        drop(books);
+        let mut ballast = lock(&self.ballast);
+        if is_exhausted && ballast.lacks_space(needed) {
+            return;
+        }
+        let mut result = Ok(());
+        while result.is_ok() && !ballast.is_complete(piece) {
+            result = ballast.restore_piece(piece);
+        }
+        if let Err(error) = result {
+            tracing::debug!(path = %self.path().display(), %error, "failed to restore the ballast");
+        }
+        self.space.edit(|books| {
+            books.missing_pieces = PIECES - ballast.pieces();
+            books.is_exhausted &= self.space.failures() != failures;
+        });
+    }
+
+    async fn monitor(self: Arc<Self>, mark: Option<u64>) {
+        for other in &self.paths[1..] {
+            // The directories were in another order, or on separate file systems.
+            let mut ballast = Ballast::open(Arc::clone(&self.fs), other.clone());
+            while ballast.release_piece() {}
+        }
+        let free = || self.space.free.load(Ordering::Relaxed);
+        let mut before = free();
+        loop {
+            if let Some(urgency) = self.space.take_wanted() {
+                self.serve(urgency);
+            }
+            self.restore();
+            self.refresh(mark, || u64::try_from(before.saturating_sub(free())).unwrap_or(0));
+            let measured = free();
+            let interval = if self.space.is_tight() { TIGHT_INTERVAL } else { INTERVAL };
+            let is_asked = tokio::select! {
+                () = tasks::pause(interval) => false,
+                () = self.space.changed.notified() => true,
+            };
+            before = free();
+            if is_asked || before != measured {
+                tasks::pause(WRITE_DELAY).await;
+            }
+        }
+    }
+}
+
+/// The file systems of a node's directories.
+#[derive(Debug, Default)]
+pub(crate) struct Volumes(Vec<Arc<Volume>>);
+
+/// Dropping it ends the monitors without waiting for a disk.
+#[derive(Debug)]
+pub(crate) struct Monitors(#[expect(dead_code, reason = "held for its drop")] Vec<Thread>);
+
+impl Volumes {
+    /// Groups directories by their file systems, and changes nothing. Blocks.
+    pub(crate) fn new<'a>(fs: &Arc<dyn FileSystem>, paths: impl Iterator<Item = &'a Path>) -> Self {
+        let mut groups: Vec<(_, Vec<PathBuf>)> = Vec::new();
+        for path in paths {
+            // Directories with project quotas share a device, but report their own sizes.
+            let key = host::device(path).zip(host::measure(path).map(|it| it.bytes.total));
+            match groups.iter_mut().find(|(other, _)| key.is_some() && *other == key) {
+                Some((_, paths)) if paths.iter().any(|it| it == path) => {}
+                Some((_, paths)) => paths.push(path.to_owned()),
+                None => groups.push((key, vec![path.to_owned()])),
+            }
+        }
+        let volume = |(_, paths): (_, Vec<PathBuf>)| {
+            let (ballast, space) =
+                (Ballast::open(Arc::clone(fs), paths[0].clone()), Space::default());
+            space.edit(|books| books.missing_pieces = PIECES - ballast.pieces());
+            Arc::new(Volume {
+                space: Arc::new(space),
+                paths,
+                logs: AtomicUsize::new(0),
+                fs: Arc::clone(fs),
+                ballast: Mutex::new(ballast),
+                history: Mutex::default(),
+            })
+        };
+        Self(groups.into_iter().map(volume).collect())
+    }
+
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Arc<Volume>> {
+        self.0.iter()
+    }
+
+    /// The file system of a directory that [`Self::new`] was given.
+    pub(crate) fn of(&self, path: &Path) -> Option<&Arc<Volume>> {
+        self.0.iter().find(|volume| volume.paths.iter().any(|it| it == path))
+    }
+
+    /// Measures all file systems. Blocks for a moment.
+    pub(crate) fn refresh(&self, mark: Option<u64>) {
+        self.0.iter().for_each(|volume| volume.refresh(mark, || 0));
+    }
+
+    /// Starts a thread for each file system, so that a hung disk delays no other.
+    pub(crate) fn monitor(&self, mark: Option<u64>) -> io::Result<Monitors> {
+        let start = |volume: &Arc<Volume>| {
+            let volume = Arc::clone(volume);
+            let run = move || {
+                tasks::supervise(Task::DiskSpace, move || Arc::clone(&volume).monitor(mark))
+            };
+            EventLoop::new()?.start("space", run)
+        };
+        self.0.iter().map(start).collect::<io::Result<_>>().map(Monitors)
+    }
+
+    /// `fs` for the files in the metadata log directory, which may use all of the ballast.
+    pub(crate) fn for_metadata(&self, fs: &Arc<dyn FileSystem>, dir: &Path) -> Arc<dyn FileSystem> {
+        let Some(volume) = self.of(dir).cloned() else { return Arc::clone(fs) };
+        with_relief(Arc::clone(fs), move |path| {
+            // A snapshot can be larger than the ballast, and the log works without it.
+            let is_snapshot = path.extension().is_some_and(|it| it == "part");
+            volume.space.note_full(Urgency::Background);
+            volume.release(if is_snapshot { Urgency::Append } else { Urgency::Freeing })
+        })
+    }
+
+    /// Whether the metadata log in `dir` has the space to open. The ballast is released for it.
+    pub(crate) fn make_room_to_start(&self, dir: &Path) -> bool {
+        let Some(volume) = self.of(dir) else { return true };
+        while volume.lacks_space(START_BYTES) {
+            volume.space.note_full(Urgency::Background);
+            if !volume.release(Urgency::Freeing) {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Releases the part of the ballast that the open logs need in order to close cleanly.
+    pub(crate) fn make_room_to_stop(&self) {
+        for volume in self.0.iter().filter(|volume| volume.space.is_low()) {
+            let needed = Cost::SAVE.bytes * (volume.logs.load(Ordering::Relaxed) as u64 + 1);
+            while volume.lacks_space(needed) && volume.release(Urgency::Append) {}
+        }
+    }
+}

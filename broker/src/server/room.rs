@@ -1,0 +1,67 @@
+//! A start on a disk that is so full that the ballast does not suffice waits for space.
+
+use std::path::Path;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use controller::bootstrap::NodeIdentity;
+use storage::dirs::DirError;
+use storage::disk::FileSystem;
+
+use crate::log_dirs::Directories;
+use crate::log_dirs::space::volume::Volumes;
+
+const RETRY_BACKOFF: Duration = Duration::from_secs(1);
+/// The warning is repeated after this many attempts.
+const ATTEMPTS_PER_WARNING: u32 = 60;
+
+/// Repeats `attempt` while it names a full disk. Returns `None` if `stop` comes first.
+async fn until_room<T>(
+    mut stop: Pin<&mut impl Future<Output = ()>>,
+    mut attempt: impl FnMut() -> Result<T, String>,
+) -> Option<T> {
+    for count in (0..ATTEMPTS_PER_WARNING).cycle() {
+        match attempt() {
+            Ok(result) => return Some(result),
+            Err(cause) if count == 0 => {
+                tracing::warn!(%cause, "waiting for disk space in order to start: see \"A disk is full\" in docs/runbook.md");
+            }
+            Err(_) => {}
+        }
+        tokio::select! {
+            () = &mut stop => break,
+            () = tokio::time::sleep(RETRY_BACKOFF) => {}
+        }
+    }
+    None
+}
+
+/// Opens the log directories, and waits until the metadata log can open too.
+pub(super) async fn open_directories(
+    fs: &Arc<dyn FileSystem>,
+    identity: &NodeIdentity,
+    mut stop: Pin<&mut impl Future<Output = ()>>,
+) -> Result<Option<Directories>, DirError> {
+    let open = || match Directories::open(fs, identity) {
+        Err(DirError::Disk(error)) if error.is_disk_full() => Err(error.to_string()),
+        opened => Ok(opened),
+    };
+    let Some(directories) = until_room(stop.as_mut(), open).await.transpose()? else {
+        return Ok(None);
+    };
+    let has_room = for_metadata(&directories.volumes, &identity.metadata.0, stop).await;
+    Ok(has_room.then_some(directories))
+}
+
+/// Waits until the metadata log in `dir` can open. Returns false if `stop` comes first.
+pub(super) async fn for_metadata(
+    volumes: &Volumes,
+    dir: &Path,
+    stop: Pin<&mut impl Future<Output = ()>>,
+) -> bool {
+    let full = || format!("{} is full, and its ballast is used up", dir.display());
+    until_room(stop, || volumes.make_room_to_start(dir).then_some(()).ok_or_else(full))
+        .await
+        .is_some()
+}
