@@ -65,17 +65,19 @@ pub(super) fn log_line(process: &Process, level: Level, line: &str) {
         was_damaged || process.machine.had_disk_errors.get()
     } else if line.starts_with("broker stalled: the metadata log") {
         // Its writes are retried while descriptors or disk space are lacking.
-        exposure.stall.get() || exposure.shortage.get() || exposure.io_errors.get()
+        exposure.stall.get() || exposure.lacks_resources() || exposure.io_errors.get()
     } else if line.contains("stall") {
         exposure.stall.get()
     } else {
-        let had_fault = exposure.io_errors.get() || exposure.shortage.get() || exposure.stall.get();
+        let had_fault =
+            exposure.io_errors.get() || exposure.lacks_resources() || exposure.stall.get();
         level == Level::WARN || was_damaged || had_fault
     };
     assert!(is_explained, "unexplained report on node {}: {line}", process.machine.id);
 }
 
 /// A process may exit after SIGTERM or a disk error, or if it lacks the descriptors to start.
+/// A full disk explains no exit.
 pub(super) fn exit(process: &Process, got_sigterm: bool, result: Result<(), ServerError>) {
     let could_not_start = process.exposure.shortage.get() && process.cores.borrow().is_empty();
     let is_explained = match result {
@@ -85,7 +87,7 @@ pub(super) fn exit(process: &Process, got_sigterm: bool, result: Result<(), Serv
             let (exposure, machine) = (&process.exposure, &process.machine);
             got_sigterm
                 && (exposure.io_errors.get()
-                    || exposure.shortage.get()
+                    || exposure.lacks_resources()
                     || exposure.stall.get()
                     || machine.was_damaged.get()
                     || machine.restores_topic.get() && machine.unfinished_runs.get() > 1

@@ -101,7 +101,11 @@ impl Cluster {
         Self::start_on(number * 3, None, (Durability::Fsync, false), overrides.to_vec())
     }
 
-    fn start_with(durability: Durability, is_tiered: bool, overrides: &[&str]) -> Rc<Self> {
+    pub(super) fn start_with(
+        durability: Durability,
+        is_tiered: bool,
+        overrides: &[&str],
+    ) -> Rc<Self> {
         let overrides = overrides.iter().map(ToString::to_string).collect();
         Self::start_on(0, None, (durability, is_tiered), overrides)
     }

@@ -127,19 +127,18 @@ pub(super) async fn trim_on_a_full_disk() -> usize {
     let (process, trim) = (node.process().expect("a running node"), async || {
         delete_records(&mut Client::new(cluster), &log).await
     });
-    let (rejected, ()) = tokio::join!(
+    tokio::join!(
         async {
             sleep(Duration::from_millis(10)).await;
-            trim().await
+            checks::within(Duration::from_secs(10), "the trim needs free space", trim).await;
         },
         node.suffer(DiskFault::Full(0), Duration::from_secs(40))
     );
-    assert!(rejected.is_err(), "a log start was acknowledged that is not durable");
     assert!(node.process().is_some_and(|it| Rc::ptr_eq(&it, &process)), "the node exited");
     let core = Rc::clone(&process.cores.borrow()[0]);
     assert!(core.shared.directories.all().all(|it| !it.is_offline()), "a log directory failed");
+    drop(node.stop(Stop::PowerLoss).await);
     await_health(cluster).await;
-    eventually("the trim does not succeed", trim).await;
     workload.share(Rc::clone(&log));
     eventually("replicas are wrong", async || checks::replicas_are_equal(&workload).await).await;
     log.committed_count()

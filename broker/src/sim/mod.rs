@@ -25,6 +25,7 @@ mod damage;
 mod direct_buffer;
 mod exhaustion;
 mod faults;
+mod full_disks;
 mod isolation;
 mod mirror;
 mod model;

@@ -51,6 +51,7 @@ enum Scenario {
     Backup,
     Registry,
     Mirror,
+    FullDisks,
     /// The crash model of `storage`, whose own tests plant the fault.
     CrashModel,
 }
@@ -100,6 +101,8 @@ const TABLE: &[Row] = &[
     (P(OverlapCheck), Mirror, OnRequest, &["the copy is spliced"]),
     (P(PromotionWait), Mirror, OnRequest, &["a promotion loses", "the pipeline skips"]),
     (P(RewindFirst), Mirror, OnRequest, &["a local group skips"]),
+    (P(CommitFloor), FullDisks, Always, &["the reserve is used up", "commits do not stop"]),
+    (P(RewriteAfterFullDisk), FullDisks, Always, &["is lost", "is damaged", "corrupt"]),
 ];
 
 /// `Protection` is not exhaustive for this crate, so the test reads the variants in the source.
@@ -131,6 +134,7 @@ mod detection {
 
     use super::super::backup::operated_backup;
     use super::super::cluster::Durability;
+    use super::super::full_disks::lasting_full_disks;
     use super::super::isolation::bystander_beside_parties;
     use super::super::mirror::two_clusters;
     use super::super::registry::operated_registry;
@@ -194,5 +198,6 @@ mod detection {
         a_disabled_safeguard_of_the_backup_is_detected: Backup => operated_backup,
         a_schema_id_that_is_issued_again_is_detected: Registry => operated_registry,
         a_disabled_safeguard_of_the_mirror_is_detected: Mirror => two_clusters,
+        a_disabled_safeguard_of_full_disks_is_detected: FullDisks => lasting_full_disks,
     }
 }

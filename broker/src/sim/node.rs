@@ -197,13 +197,22 @@ impl Node {
         self.apply_faults();
     }
 
+    /// Ends the faults of calls to [`Self::suffer`] that were cancelled.
+    pub(super) fn end_disk_faults(&self) {
+        self.disk_faults.take();
+        self.apply_faults();
+    }
+
     /// Exposes the current process to the machine's current faults.
     pub(super) fn apply_faults(&self) {
         let Some(process) = self.process() else { return };
         let (disk, exposure) = (&process.disk, &process.exposure);
         exposure.stall.update(|before| before || self.is_stalled());
         disk.heal();
-        disk.set_capacity(self.machine.capacity.get());
+        let foreign_bytes = self.machine.foreign_bytes.get();
+        disk.set_capacity(self.machine.capacity.get().map(|bytes| bytes - foreign_bytes));
+        disk.set_quota(self.machine.has_quota.get());
+        exposure.no_space.update(|before| before || foreign_bytes > 0);
         for fault in self.disk_faults.borrow().values() {
             match fault {
                 DiskFault::Errors(fault) => disk.inject(fault.clone()),
@@ -211,7 +220,10 @@ impl Node {
             }
             match fault {
                 DiskFault::Errors(Fault { errno: libc::EMFILE, .. }) => exposure.shortage.set(true),
-                _ => exposure.io_errors.set(true),
+                DiskFault::Errors(Fault { errno: libc::EDQUOT, .. }) | DiskFault::Full(_) => {
+                    exposure.no_space.set(true);
+                }
+                DiskFault::Errors(_) => exposure.io_errors.set(true),
             }
         }
     }

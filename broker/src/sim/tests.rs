@@ -4,6 +4,7 @@ use storage::testkit::seeds;
 
 use super::backup::operated_backup;
 use super::coverage::Case;
+use super::full_disks::lasting_full_disks;
 use super::isolation::bystander_beside_parties;
 use super::mirror::two_clusters;
 use super::registry::operated_registry;
@@ -51,6 +52,11 @@ fn a_mirror_is_a_prefix_of_its_source() {
 #[test]
 fn a_bystander_keeps_its_service() {
     Runner::new(bystander_beside_parties).run_all(seeds(0..12));
+}
+
+#[test]
+fn full_disks_heal_without_a_restart() {
+    Runner::new(lasting_full_disks).run_all(seeds(0..12));
 }
 
 #[test]

@@ -12,7 +12,7 @@ use storage::disk::sim::Latency;
 use storage::disk::{Completion, Engine, EngineSetting, FileSystem, Op, Ticket};
 
 use super::process::Process;
-use crate::runtime::disks::DiskSpace;
+use crate::runtime::disks::{DiskSpace, Reading};
 use crate::runtime::host::system;
 use crate::runtime::placement::CoreId;
 use crate::runtime::stats::registry::Metrics;
@@ -31,12 +31,15 @@ pub(crate) fn directory_instance(path: &Path) -> Option<Uuid> {
     Some(Uuid::from_u128(u128::from(machine.id) << 64 | u128::from(machine.boots.get())))
 }
 
-pub(crate) fn disk_space(path: &Path) -> Option<DiskSpace> {
-    let Some(process) = Process::try_current() else { return system::disk_space(path) };
-    Some(DiskSpace {
-        total: process.machine.capacity.get().unwrap_or(DISK_BYTES),
-        usable: process.disk.free_bytes(path).ok()?.min(DISK_BYTES),
-    })
+pub(crate) fn device(path: &Path) -> Option<u64> {
+    Process::try_current().map_or_else(|| system::device(path), |_| Some(0))
+}
+
+pub(crate) fn measure(path: &Path) -> Option<Reading> {
+    let Some(process) = Process::try_current() else { return system::measure(path) };
+    let total = process.machine.capacity.get().unwrap_or(DISK_BYTES);
+    let bytes = DiskSpace { total, usable: process.disk.free_bytes(path).ok()?.min(total) };
+    Some(Reading { bytes, files: None })
 }
 
 pub(crate) fn engine(

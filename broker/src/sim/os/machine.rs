@@ -90,6 +90,10 @@ pub(in crate::sim) struct Machine {
     pub unfinished_runs: Cell<usize>,
     /// The size of a small disk.
     pub capacity: Cell<Option<u64>>,
+    /// The part of a small disk that another program has taken, or that a quota forbids.
+    pub foreign_bytes: Cell<u64>,
+    /// The disk reports free space that writes cannot have.
+    pub has_quota: Cell<bool>,
     /// A process exited with an error because of a slip.
     pub has_refused: Cell<bool>,
     /// How often the machine has lost its power.
@@ -109,6 +113,8 @@ impl Machine {
             had_disk_errors: Cell::new(false),
             unfinished_runs: Cell::new(0),
             capacity: Cell::new(None),
+            foreign_bytes: Cell::new(0),
+            has_quota: Cell::new(false),
             has_refused: Cell::new(false),
             boots: Cell::new(0),
             restores_topic: Cell::new(false),

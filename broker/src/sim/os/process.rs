@@ -58,14 +58,22 @@ pub(in crate::sim) fn simulate(seed: u64, main: impl Future<Output = ()> + 'stat
 /// The faults that a process has been exposed to, which explain its errors.
 #[derive(Default)]
 pub(in crate::sim) struct Exposure {
-    /// EIO or ENOSPC.
+    /// EIO.
     pub io_errors: Cell<bool>,
+    /// ENOSPC or EDQUOT, or a disk below its mark.
+    pub no_space: Cell<bool>,
     /// EMFILE.
     pub shortage: Cell<bool>,
     /// A hung disk or a pause.
     pub stall: Cell<bool>,
     /// A task was killed or parked.
     pub task_fault: Cell<bool>,
+}
+
+impl Exposure {
+    pub(in crate::sim) fn lacks_resources(&self) -> bool {
+        self.shortage.get() || self.no_space.get()
+    }
 }
 
 /// Receives each metadata image that a process publishes.

@@ -45,9 +45,11 @@ fn stage(task: Task) -> Stage {
         Mailbox | Turns | Completions | Timers | Timeouts | Watchdog | ClientListener
         | ControllerListener | Supervisor | Quorum | Metadata | IsrChanges | Heartbeats
         | Assignments | ReplicaFetcher | NodeLink | FailureDetector | Balancer | Checkpoints
-        | DurableOffsets | DeletionRetries | SetAside | Cleaner | Scrubber | Clocks
-        | ReplicaMove | ReplicaReopen | CoordinatorLoad | CoordinatorJob | PoolJob | SlowJob
-        | LogJob | Compaction | Removal | Expiry | Scan | Request | Step => Stage::Plain,
+        | DurableOffsets | DeletionRetries | SetAside | DiskSpace | Reclaim | Cleaner
+        | Scrubber | Clocks | ReplicaMove | ReplicaReopen | CoordinatorLoad | CoordinatorJob
+        | PoolJob | SlowJob | LogJob | Compaction | Removal | Expiry | Scan | Request | Step => {
+            Stage::Plain
+        }
         Upload | RemoteExpiry | RemoteCleanup | Transfer => Stage::Tiered,
         Backup | BackupLease | SchemaBackup | SchemaReader => Stage::Backup,
         MirrorDispatcher | MirrorFeed | MirrorNotes | MirrorRefresh | MirrorOffsets

@@ -38,30 +38,48 @@ pub(super) struct Member {
     sent: i64,
 }
 
+/// Joins and syncs as the member `id`, which the coordinator may replace. Returns the coordinator
+/// and the generation.
+async fn rebalance(
+    client: &mut Client,
+    group: &str,
+    id: &mut StrBytes,
+) -> Outcome<(BrokerId, i32)> {
+    let coordinator = client.coordinator(KEY_TYPE, group).await?;
+    let request = JoinGroupRequest::default()
+        .with_group_id(GroupId(text(group)))
+        .with_member_id(id.clone())
+        .with_session_timeout_ms(6000)
+        .with_rebalance_timeout_ms(500)
+        .with_protocol_type(text("simulated"))
+        .with_protocols(vec![JoinGroupRequestProtocol::default().with_name(text("any"))]);
+    let joined = client.call(coordinator, 6, &request).await?;
+    match ErrorCode::from_code(joined.error_code) {
+        Some(ErrorCode::MemberIdRequired) => *id = joined.member_id,
+        Some(ErrorCode::UnknownMemberId) => *id = StrBytes::default(),
+        _ => {}
+    }
+    check(joined.error_code, REJOIN)?;
+    let request = SyncGroupRequest::default()
+        .with_group_id(GroupId(text(group)))
+        .with_member_id(id.clone())
+        .with_generation_id(joined.generation_id);
+    check(client.call(coordinator, 4, &request).await?.error_code, REJOIN)?;
+    Ok((coordinator, joined.generation_id))
+}
+
+/// Joins as a new member. The first attempt only gets the member id.
+pub(super) async fn join_alone(client: &mut Client, group: &str) -> Outcome {
+    let mut id = StrBytes::default();
+    let _ = rebalance(client, group, &mut id).await;
+    rebalance(client, group, &mut id).await.map(drop)
+}
+
 impl Member {
     async fn join(&mut self, workload: &Workload, client: &mut Client) -> Outcome<(BrokerId, i32)> {
-        let coordinator = client.coordinator(KEY_TYPE, GROUP).await?;
-        let request = JoinGroupRequest::default()
-            .with_group_id(GroupId(text(GROUP)))
-            .with_member_id(self.id.clone())
-            .with_session_timeout_ms(6000)
-            .with_rebalance_timeout_ms(500)
-            .with_protocol_type(text("simulated"))
-            .with_protocols(vec![JoinGroupRequestProtocol::default().with_name(text("any"))]);
-        let joined = client.call(coordinator, 6, &request).await?;
-        match ErrorCode::from_code(joined.error_code) {
-            Some(ErrorCode::MemberIdRequired) => self.id = joined.member_id,
-            Some(ErrorCode::UnknownMemberId) => self.id = StrBytes::default(),
-            _ => {}
-        }
-        check(joined.error_code, REJOIN)?;
-        let request = SyncGroupRequest::default()
-            .with_group_id(GroupId(text(GROUP)))
-            .with_member_id(self.id.clone())
-            .with_generation_id(joined.generation_id);
-        check(client.call(coordinator, 4, &request).await?.error_code, REJOIN)?;
+        let (coordinator, generation) = rebalance(client, GROUP, &mut self.id).await?;
         self.check_offset(workload, client, coordinator).await?;
-        Ok((coordinator, joined.generation_id))
+        Ok((coordinator, generation))
     }
 
     async fn check_offset(

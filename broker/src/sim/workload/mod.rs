@@ -1,6 +1,7 @@
 //! The clients of a run. Each repeats one step and records when a step last succeeded.
 
 mod admin;
+mod filling;
 mod groups;
 mod records;
 mod sessions;
@@ -17,6 +18,7 @@ use tokio::task::spawn_local;
 use tokio::time::Instant;
 
 pub(super) use self::admin::delete_records;
+pub(super) use self::filling::Filler;
 use super::checks::eventually;
 use super::client::{Client, Outcome, ensure};
 use super::cluster::{Cluster, MIN_ISR};
