@@ -67,7 +67,7 @@ pub trait Kind:
     }
 
     /// Whether a request stops with offset commits when the disk fills. The others stop last.
-    fn is_commit(_request: &Self::Request) -> bool {
+    fn is_commit(&self, _request: &Self::Request) -> bool {
         false
     }
 
@@ -124,7 +124,7 @@ impl Kind for GroupShard {
         }
     }
 
-    fn is_commit(request: &GroupRequest) -> bool {
+    fn is_commit(&self, request: &GroupRequest) -> bool {
         matches!(request.body, GroupRequestBody::OffsetCommit(_))
     }
 
@@ -143,7 +143,7 @@ impl Kind for ShareShard {
         &core.share_coordinators
     }
 
-    fn is_commit(request: &ShareRequest) -> bool {
+    fn is_commit(&self, request: &ShareRequest) -> bool {
         matches!(request, ShareRequest::Write { .. })
     }
 
@@ -159,8 +159,8 @@ impl Kind for TxnShard {
         &core.txn_coordinators
     }
 
-    fn is_commit(request: &TxnRequest) -> bool {
-        matches!(request, TxnRequest::Add { .. })
+    fn is_commit(&self, request: &TxnRequest) -> bool {
+        self.is_new_work(request)
     }
 
     async fn work(core: &Rc<Core>, shard: PartitionIndex, job: Markers) -> Option<Markers> {

@@ -49,15 +49,19 @@ fn problems(shared: &Shared) -> Vec<Finding> {
         .collect();
 
     let (listed, offline) = shared.replicas.first_offline(LISTED_MAX);
+    let lacks_space = |it: &replicas::Offline| it.cause == replicas::Cause::NoSpace;
     lines.extend(listed.iter().map(|it| {
+        if lacks_space(it) {
+            return Condition::DiskFull.finding(format!("replica {} waits for space", it.name));
+        }
         offline_condition(&it.reason)
             .finding(format!("replica {} is offline: {}", it.name, it.reason))
     }));
     if offline > LISTED_MAX {
-        lines.push(
-            Condition::ReplicaOffline
-                .finding(format!("{} more replicas are offline", offline - LISTED_MAX)),
-        );
+        let is_full = listed.iter().all(lacks_space);
+        let condition = if is_full { Condition::DiskFull } else { Condition::ReplicaOffline };
+        lines
+            .push(condition.finding(format!("{} more replicas are offline", offline - LISTED_MAX)));
     }
 
     let image = shared.controller.image();

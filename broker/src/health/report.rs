@@ -28,9 +28,8 @@ pub(crate) fn of(shared: &Shared) -> Readiness {
     let dialers = [&*shared.security.to_controllers, &shared.security.to_brokers];
     let peers = super::peers::findings(&dialers, image.as_deref());
     // A starting broker has not yet asked for the leadership of its partitions.
-    let mut others =
-        if shared.state.has_recovered() { super::problems(shared) } else { Vec::new() };
-    others.extend(super::disks::findings(shared));
+    let problems = if shared.state.has_recovered() { super::problems(shared) } else { Vec::new() };
+    let mut others = Vec::from_iter(super::disks::findings(shared).chain(problems));
     others.extend(super::tasks::findings(shared.tasks).chain(warnings(shared)));
     Readiness { node: Some(shared.node_id().0), cause, peers, others }
 }

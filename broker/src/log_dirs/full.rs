@@ -1,12 +1,14 @@
 //! What the log directories do when their disks are full.
 
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use protocol_compat::ids::{DirectoryId, TopicId, TopicPartition};
 use protocol_compat::system_topics::{self, LowSpace};
 use storage::log::DirectoryFailed;
+use uuid::Uuid;
 
 use super::space::volume::Volume;
 use super::space::{Cost, Need, Urgency};
@@ -19,6 +21,23 @@ use crate::runtime::lock;
 struct Refused;
 
 impl Directory {
+    /// Renames partitions for their deletion. On a full disk it retries at once after each piece of
+    /// the ballast, before another program can take that space.
+    pub(super) fn mark_deleted(
+        &self,
+        names: &[TopicPartition],
+    ) -> Result<Vec<PathBuf>, DirectoryFailed> {
+        loop {
+            match self.log_dir.mark_deleted(names, Uuid::new_v4) {
+                Err(error) if error.is_disk_full() && self.volume.release(Urgency::Freeing) => {
+                    // The failed attempt may have renamed some.
+                    self.delete_later(&[]);
+                }
+                marked => return marked,
+            }
+        }
+    }
+
     /// Frees a log's name of a deleted partition, and checks that a new log has space.
     pub(super) fn prepare_open(
         &self,
@@ -47,6 +66,12 @@ impl Directories {
         if !error.cause.get_ref().is_some_and(|cause| cause.is::<Refused>()) {
             self.space(id).note_full(urgency);
         }
+    }
+
+    /// Releases a piece of the ballast of each directory that was too full to be reconciled.
+    pub(crate) fn release_for_next_start(&self) {
+        let is_full = |it: &&Directory| it.log_dir.failure().is_some_and(|it| it.is_disk_full());
+        self.all().filter(is_full).for_each(|it| _ = it.volume.release(Urgency::Freeing));
     }
 
     /// The online directories whose partitions other brokers should lead.

@@ -59,7 +59,7 @@ async fn retry_deletions(core: Rc<Core>) {
             if let Ok(Err(error)) = core.shared.pool.call_in(Background::Removal, sweep).await {
                 directory.delete_later(&[]);
                 if error.is_disk_full() {
-                    directory.space().note_full(Urgency::Freeing);
+                    directory.space().note_full(Urgency::Background);
                 }
                 if lines.line(core.now()).is_some() {
                     tracing::warn!(%error, "failed to remove a deleted partition: retrying");

@@ -436,10 +436,7 @@ impl Directories {
         // Some of them may never have been opened.
         let less = |count: usize| Some(count.saturating_sub(partitions.len()));
         let _ = directory.partitions.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less);
-        directory
-            .log_dir
-            .mark_deleted(partitions, Uuid::new_v4)
-            .inspect_err(|_| directory.delete_later(partitions))
+        directory.mark_deleted(partitions).inspect_err(|_| directory.delete_later(partitions))
     }
 
     /// The directory that has a partition of this topic.
@@ -709,7 +706,7 @@ pub async fn discard(
             });
         }
         // Where they still stand under their names, no new topic may open them.
-        Ok(Err(failure)) => core.shared.work_failed(directory, &failure, Urgency::Freeing),
+        Ok(Err(failure)) => core.shared.directory_failed(directory, &failure),
         Err(stopped) => {
             tracing::debug!(%directory, %stopped, "deferred partition deletion to the next startup");
         }

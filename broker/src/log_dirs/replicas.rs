@@ -39,7 +39,7 @@ impl Directory {
     pub(super) fn finish_deletions(&self) -> Result<(), DirectoryFailed> {
         let mut undeleted = self.undeleted.lock().unwrap_or_else(PoisonError::into_inner);
         if !undeleted.is_empty() {
-            self.log_dir.mark_deleted(&undeleted, Uuid::new_v4)?;
+            self.mark_deleted(&undeleted)?;
             undeleted.clear();
         }
         Ok(())

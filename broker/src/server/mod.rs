@@ -158,7 +158,7 @@ pub(crate) async fn run_until(
         }
         return member::run(config, stop).await;
     }
-    let Some(server) = Server::start(config, &mut stop).await? else { return Ok(()) };
+    let Some(server) = room::start(config, stop.as_mut()).await? else { return Ok(()) };
     for (name, address) in server.listening() {
         tracing::info!(listener = %name, %address, "listening");
     }
@@ -277,6 +277,7 @@ impl Server {
         directories.reconcile(&*fs, &image, config.node_id);
         if let Some(failure) = directories.shortage() {
             member.stop().await;
+            directories.release_for_next_start();
             return Err(ServerError::Directories(failure.into()));
         }
         directories.cordon(&dynamic::effective(&config.settings, image.configs(), config.node_id));

@@ -6,15 +6,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use controller::bootstrap::NodeIdentity;
+use kelda_config::BrokerConfig;
 use storage::dirs::DirError;
 use storage::disk::FileSystem;
 
+use super::{Server, ServerError};
 use crate::log_dirs::Directories;
 use crate::log_dirs::space::volume::Volumes;
 
 const RETRY_BACKOFF: Duration = Duration::from_secs(1);
+/// A whole start joins the quorum, so it is repeated less often.
+const START_BACKOFF: Duration = Duration::from_secs(5);
 /// The warning is repeated after this many attempts.
 const ATTEMPTS_PER_WARNING: u32 = 60;
+
+fn warn(cause: &str) {
+    tracing::warn!(%cause, "waiting for disk space in order to start: see \"A disk is full\" in docs/runbook.md");
+}
 
 /// Repeats `attempt` while it names a full disk. Returns `None` if `stop` comes first.
 async fn until_room<T>(
@@ -24,9 +32,7 @@ async fn until_room<T>(
     for count in (0..ATTEMPTS_PER_WARNING).cycle() {
         match attempt() {
             Ok(result) => return Some(result),
-            Err(cause) if count == 0 => {
-                tracing::warn!(%cause, "waiting for disk space in order to start: see \"A disk is full\" in docs/runbook.md");
-            }
+            Err(cause) if count == 0 => warn(&cause),
             Err(_) => {}
         }
         tokio::select! {
@@ -35,6 +41,25 @@ async fn until_room<T>(
         }
     }
     None
+}
+
+/// Starts a broker, again and again while a full disk keeps it from sorting out its partitions.
+pub(super) async fn start(
+    config: BrokerConfig,
+    mut stop: Pin<&mut impl Future<Output = ()>>,
+) -> Result<Option<Server>, ServerError> {
+    loop {
+        match Server::start(config.clone(), stop.as_mut()).await {
+            Err(ServerError::Directories(DirError::Disk(error))) if error.is_disk_full() => {
+                warn(&error.to_string());
+            }
+            started => return started,
+        }
+        tokio::select! {
+            () = &mut stop => return Ok(None),
+            () = tokio::time::sleep(START_BACKOFF) => {}
+        }
+    }
 }
 
 /// Opens the log directories, and waits until the metadata log can open too.

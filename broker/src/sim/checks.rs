@@ -62,7 +62,9 @@ pub(super) fn log_line(process: &Process, level: Level, line: &str) {
         was_damaged
     } else if line.contains("is missing or offline") {
         // An earlier process may have been unable to create the replica.
-        was_damaged || process.machine.had_disk_errors.get()
+        was_damaged
+            || process.machine.had_disk_errors.get()
+            || process.machine.capacity.get().is_some()
     } else if line.starts_with("broker stalled: the metadata log") {
         // Its writes are retried while descriptors or disk space are lacking.
         exposure.stall.get() || exposure.lacks_resources() || exposure.io_errors.get()

@@ -16,7 +16,7 @@ use super::model::LogModel;
 use super::node::{DiskFault, Node, Stop};
 use super::random;
 use super::scenario::{finish, start_workload};
-use super::workload::{BULK, Filler, PLAIN, Workload};
+use super::workload::{BULK, Filler, PLAIN, QUIET, Workload};
 use crate::log_dirs::space::{Need, Space};
 
 const DISK_BYTES: u64 = 16 << 20;
@@ -60,6 +60,8 @@ struct Run {
     cause: Cause,
     /// The topic whose deletion frees space.
     bulk: Rc<LogModel>,
+    /// A topic that the administrator leaves on all three nodes, with its only producer.
+    probe: Filler,
 }
 
 /// Returns the number of committed records.
@@ -72,13 +74,16 @@ pub(super) async fn lasting_full_disks() -> usize {
     let workload = start_workload(&cluster, false).await;
     let bulk = workload.create_private_topic(BULK).await;
     workload.produce(&bulk, 16).await;
+    let probe = workload.create_private_topic(QUIET).await;
+    workload.produce(&probe, 1).await;
     let cause =
         random::pick(&[Producers, Commits, OtherProgram, Quota, GreedyProgram, InjectedErrors]);
     let count = random::pick(&[1, 3]);
     let first = random::pick(&[0, 1, 2]);
     let full = Vec::from_iter(cluster.nodes.iter().cycle().skip(first).take(count).cloned());
     tracing::info!(?cause, count, first = %full[0].id, "SIM disks fill");
-    let run = Run { workload: Rc::clone(&workload), full, cause, bulk };
+    let mut run =
+        Run { workload: Rc::clone(&workload), full, cause, bulk, probe: Filler::new(&probe) };
 
     let mut fault = JoinSet::new();
     run.fill(&mut fault).await;
@@ -95,6 +100,7 @@ pub(super) async fn lasting_full_disks() -> usize {
     }
     fault.shutdown().await;
     run.return_space().await;
+    workload.share(probe);
     finish(&cluster, &workload).await
 }
 
@@ -199,8 +205,8 @@ impl Run {
     }
 
     /// What must work while the disks stay full.
-    async fn check_service(&self) {
-        let (start, workload) = (Instant::now(), &self.workload);
+    async fn check_service(&mut self) {
+        let (start, workload) = (Instant::now(), &Rc::clone(&self.workload));
         sleep(random::millis(2000..8000)).await;
         if self.cause.leaves_ballast() {
             eventually("a full node does not run", async || {
@@ -216,10 +222,8 @@ impl Run {
             eventually("no member can join", async || workload.join_new_group(&name).await).await;
         }
         if self.has_room_elsewhere() {
-            // The administrator leaves this topic on all three nodes.
-            let mut producer = Filler::new(&self.bulk);
-            eventually("the nodes with space do not serve", async || producer.step(workload).await)
-                .await;
+            let produce = async || self.probe.step(workload).await;
+            eventually("the nodes with space do not serve", produce).await;
         }
         tracing::info!(took = ?start.elapsed(), "SIM served with full disks");
     }
@@ -244,20 +248,19 @@ impl Run {
         Ok(())
     }
 
-    async fn return_space(&self) {
+    async fn return_space(&mut self) {
         tracing::info!("SIM space returns");
         for node in &self.full {
             node.machine.foreign_bytes.set(0);
             node.end_disk_faults();
         }
-        let mut producer = Filler::new(&random::pick(&self.workload.logs_of(&[PLAIN])));
         // Without the ballast, a node may have to start or to register first.
         let limit = if self.cause.leaves_ballast() { RESUME_LIMIT } else { 2 * RESUME_LIMIT };
         within(limit, "producers do not resume", async || {
             for node in &self.full {
                 ensure!(space_of(node).is_some_and(|it| !it.is_low()), "node {} is full", node.id);
             }
-            producer.step(&self.workload).await
+            self.probe.step(&self.workload).await
         })
         .await;
     }

@@ -33,3 +33,39 @@ impl FullDisks {
         self.0.get(&broker).is_some_and(|full| directory.is_none_or(|id| full.contains(&id)))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::super::testkit::{Bed, directory};
+    use super::super::{Decision, elections};
+    use super::*;
+
+    /// Returns the leaders of `t` after a heartbeat and a periodic balancing.
+    fn report(bed: &mut Bed, broker: i32, is_full: bool) -> [Option<i32>; 3] {
+        bed.decide(|_, sessions, _| {
+            let full = is_full.then(|| directory(broker));
+            sessions.full_disks.replace(BrokerId(broker), full.into_iter().collect());
+            Decision { records: Vec::new(), response: () }
+        });
+        bed.decide(|context, _, _| {
+            let records = elections::leave_full_disks(context, BrokerId(broker));
+            Decision { records, response: () }
+        });
+        bed.decide(|context, _, _| Decision { records: elections::balance(context), response: () });
+        [0, 1, 2].map(|index| bed.partition("t", index).leader.map(|id| id.0))
+    }
+
+    #[test]
+    fn a_full_broker_leads_only_where_no_replica_in_the_isr_has_space() {
+        let mut bed = Bed::new();
+        bed.brokers(&[1, 2, 3]);
+        bed.assigned("t", &[&[1, 2, 3], &[1, 2, 3], &[1]]);
+        bed.set_isr("t", 1, &[1, 2]);
+        assert_eq!(report(&mut bed, 2, true), [Some(1); 3]);
+        assert_eq!(report(&mut bed, 1, true), [Some(3), Some(1), Some(1)]);
+        bed.assigned("new", &[&[1, 2, 3]]);
+        assert_eq!(bed.partition("new", 0).leader, Some(BrokerId(3)));
+        assert_eq!(report(&mut bed, 2, false), [Some(3), Some(2), Some(1)]);
+        assert_eq!(report(&mut bed, 1, false), [Some(1); 3]);
+    }
+}

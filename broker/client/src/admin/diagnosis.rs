@@ -35,7 +35,11 @@ impl Cluster {
     ) -> Diagnosis {
         let mut reports = reports(&self.connect, within, status);
         reports.retain(|id, _| known.is_none_or(|it| it.node != Some(*id)));
-        Diagnosis::join(status.problems(), known.into_iter().chain(reports.values()))
+        let reports = known.into_iter().chain(reports.values());
+        let is_full = |it: &Finding| it.condition() == Some(Condition::DiskFull);
+        let full = reports.clone().filter(|it| it.findings.iter().any(is_full));
+        let full = Vec::from_iter(full.filter_map(|it| it.node));
+        Diagnosis::join(status.problems_beside(&full), reports)
     }
 }
 

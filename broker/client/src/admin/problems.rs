@@ -103,6 +103,11 @@ impl Status {
     /// All problems, causes before their effects. A healthy cluster has none.
     #[must_use]
     pub fn problems(&self) -> Vec<Problem> {
+        self.problems_beside(&[])
+    }
+
+    /// As [`Self::problems`]. The brokers in `full` report their full disks in more detail.
+    pub(super) fn problems_beside(&self, full: &[i32]) -> Vec<Problem> {
         let mut problems = Vec::from_iter(quorum(&self.quorum));
         problems.extend(self.brokers.iter().filter_map(|it| broker(it, self)));
         for it in &self.brokers {
@@ -112,7 +117,9 @@ impl Status {
                     "check its host for a hung disk, with `kelda health` and the kernel log",
                 ));
             }
-            problems.extend(it.log_dirs.iter().filter_map(|dir| log_dir(it.broker.id, dir, self)));
+            let id = it.broker.id;
+            let dirs = it.log_dirs.iter().filter(|dir| dir.error_code != 0 || !full.contains(&id));
+            problems.extend(dirs.filter_map(|dir| log_dir(id, dir, self)));
         }
         let mut add = |places: &[Place], is_outage, what: &str, fix: &str| {
             if !places.is_empty() {

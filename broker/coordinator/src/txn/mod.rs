@@ -39,6 +39,8 @@ const STEP_EXPIRED_MAX: usize = 256;
 const WEIGHT_MAX: usize = 976;
 /// After how long markers that could not be written are tried again.
 const MARKERS_AGAIN: Duration = Duration::from_millis(100);
+/// The pause before the coordinator repeats a write of its own that a full disk has failed.
+const WRITE_RETRY: Duration = Duration::from_secs(1);
 const FEATURE: &str = "transaction.version";
 
 /// What the coordinator is told by the broker's settings.
@@ -438,6 +440,22 @@ impl TxnShard {
         Some(answer.unwrap_or_else(TxnResponse::Failed))
     }
 
+    /// Whether a request adds to the log although it ends no open transaction.
+    #[must_use]
+    pub fn is_new_work(&self, request: &TxnRequest) -> bool {
+        let is_open = |id: &Arc<str>| {
+            let state = self.known.get(id).map(|known| known.transaction.state);
+            state.is_some_and(|state| state == State::Ongoing || state.is_ending())
+        };
+        match request {
+            TxnRequest::Add { .. } => true,
+            TxnRequest::Begin { id, .. } | TxnRequest::End { id, commit: false, .. } => {
+                !is_open(id)
+            }
+            _ => false,
+        }
+    }
+
     /// What metrics tell of it.
     #[must_use]
     pub fn view(&self) -> TxnView {
@@ -504,8 +522,28 @@ impl TxnShard {
         }
         if markers.partitions.is_empty() {
             self.write(&markers.id, &self.retired.seal(transaction.completed(now.wall)), fx);
+            fx.continuations.push(Continuation::Changed(markers.id));
         } else {
             fx.jobs.push(markers);
+        }
+    }
+
+    /// Writes the record that completes a transaction again, after the log has refused it.
+    fn complete_later(&mut self, now: Now, id: &Arc<str>) {
+        if let Some(known) = self.known.get_mut(id) {
+            let markers =
+                Markers { partitions: Partitions::new(), ..Markers::of(id, &known.transaction) };
+            known.again = Some((now.clock + WRITE_RETRY, markers));
+            self.settle(now, id);
+        }
+    }
+
+    /// Keeps a timeout whose abort the log has refused from firing again at once.
+    fn time_out_later(&mut self, now: Now, id: &Arc<str>) {
+        self.settle(now, id);
+        if let Some((_, at)) = self.known.get_mut(id).and_then(|known| known.deadline.as_mut()) {
+            *at = (*at).max(now.clock + WRITE_RETRY);
+            self.settle(now, id);
         }
     }
 
@@ -719,6 +757,10 @@ impl Shard for TxnShard {
         fx: &mut Fx,
     ) {
         match continuation {
+            // The log has refused a record. Only one that completes a transaction waits with this.
+            Continuation::Changed(id) if result == Err(ErrorCode::NotCoordinator) => {
+                self.complete_later(now, &id);
+            }
             Continuation::Changed(id) => {
                 self.wake(now, &id, fx);
                 self.settle(now, &id);
@@ -728,7 +770,7 @@ impl Shard for TxnShard {
                     self.write_markers(now, Markers::of(&id, &known.transaction), fx);
                 }
                 // It was taken back: the transaction may be late again.
-                (Err(_), _) => self.settle(now, &id),
+                (Err(_), _) => self.time_out_later(now, &id),
                 (Ok(()), None) => {}
             },
             Continuation::Expire(from) if result.is_ok() => {

@@ -18,6 +18,8 @@ pub struct Story {
     pub answers: BTreeMap<u64, TxnResponse>,
     pub markers: Vec<Markers>,
     pub tokens: u64,
+    /// While this is set, the log refuses appends and counts them.
+    pub refused: Option<u32>,
     ids: i64,
 }
 
@@ -52,6 +54,7 @@ impl Story {
             answers: BTreeMap::new(),
             markers: Vec::new(),
             tokens: 0,
+            refused: None,
             ids: 100,
         };
         let mut out = Vec::new();
@@ -102,6 +105,10 @@ impl Story {
                 }
                 Action::Work { job, .. } => self.markers.push(job),
                 Action::Yield { .. } => self.feed(Event::GoOn),
+                Action::Append { append, .. } if let Some(count) = &mut self.refused => {
+                    *count += 1;
+                    self.feed(Event::AppendFailed { append, code: ErrorCode::KafkaStorageError });
+                }
                 Action::Append { append, batch, .. } => {
                     let count = BatchIter::new(&batch).next().expect("a batch").expect("whole");
                     self.end += i64::from(count.header.records_count);

@@ -147,6 +147,23 @@ fn the_epoch_that_a_timeout_has_reserved_is_given_to_no_producer() {
 }
 
 #[test]
+fn the_coordinator_repeats_its_own_writes_after_a_full_disk() {
+    let mut story = Story::of(producer(101, 0));
+    story.add(producer(101, 0), 0);
+    story.refused = Some(0);
+    [61_000, 1, 1, 1_000].into_iter().for_each(|ms| story.sleep(ms));
+    assert_eq!(story.refused.take(), Some(2), "one abort a second");
+    story.sleep(1_000);
+
+    story.refused = Some(0);
+    assert_eq!(story.write_markers().len(), 1);
+    story.sleep(1_000);
+    assert_eq!((story.refused.take(), story.describe().state), (Some(2), State::PrepareAbort));
+    story.sleep(1_000);
+    assert_eq!((story.describe().state, story.markers.len()), (State::CompleteAbort, 0));
+}
+
+#[test]
 fn a_step_of_the_wall_clock_does_not_move_a_timeout() {
     for step_ms in [-3_600_000, 3_600_000] {
         let mut story = Story::of(producer(101, 0));

@@ -121,10 +121,7 @@ fn submit_here<S: Kind>(
     if core.alarms.is_due(Alarm::Coordinators, core.now()) {
         S::of(core).tick(core);
     }
-    if core.shared.directories.is_any_low()
-        && S::is_commit(&request)
-        && lacks_space::<S>(core, partition)
-    {
+    if core.shared.directories.is_any_low() && lacks_space::<S>(core, partition, &request) {
         // Unlike the other retriable errors, this one keeps the client at its coordinator.
         return refuse::<S>(request, ErrorCode::CoordinatorLoadInProgress);
     }
@@ -142,9 +139,10 @@ fn submit_here<S: Kind>(
 }
 
 #[cold]
-fn lacks_space<S: Kind>(core: &Core, partition: PartitionIndex) -> bool {
+fn lacks_space<S: Kind>(core: &Core, partition: PartitionIndex, request: &S::Request) -> bool {
     let place = core.partitions.topic_by_name(S::TOPIC).map(|topic| topic.place(partition));
     matches!(place, Some(Place::Online(it)) if !it.space.has_room(Need::Commit, 1))
+        && S::of(core).read(partition, |shard| shard.is_commit(request)) == Some(true)
         && !Protection::CommitFloor.is_disabled()
 }
 

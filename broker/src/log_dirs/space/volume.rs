@@ -29,6 +29,9 @@ const RELEASE_INTERVAL: Duration = Duration::from_millis(700);
 const QUIET: Duration = Duration::from_millis(1500);
 /// A leader whose disk is full for a shorter time keeps its partitions.
 const HANDOVER_DELAY: Duration = Duration::from_secs(2);
+/// A refused append keeps the disk low for this long, unless it fits, so that leaders do not move
+/// back and forth between a client's retries.
+const REFUSAL_MEMORY: Duration = Duration::from_secs(60);
 /// What the metadata log needs in order to open.
 const START_BYTES: u64 = 16 << 10;
 
@@ -52,8 +55,22 @@ struct History {
     released: Option<Instant>,
     /// The ledger's count of failed writes, and when it last rose.
     failures: (u64, Option<Instant>),
+    /// The size of the last append that was refused, and when.
+    refusal: Option<(i64, Instant)>,
     bytes: Forecast,
     files: Forecast,
+}
+
+impl History {
+    /// Notes the largest append that was refused since the last reading, or 0. Returns the size that
+    /// must fit before the file system stops counting as low.
+    fn recall(&mut self, refused: i64, now: Instant) -> i64 {
+        if refused > 0 {
+            self.refusal = Some((refused, now));
+        }
+        self.refusal.take_if(|(_, at)| now - *at >= REFUSAL_MEMORY);
+        self.refusal.map_or(0, |(bytes, _)| bytes)
+    }
 }
 
 impl Volume {
@@ -84,6 +101,9 @@ impl Volume {
         let Some(reading) = self.paths.iter().find_map(|path| host::measure(path)) else { return };
         let piece_bytes = piece_bytes(reading.bytes.total, self.logs.load(Ordering::Relaxed));
         self.space.edit(|books| books.piece_bytes = piece_bytes);
+        let refused = self.space.refused.swap(0, Ordering::Relaxed);
+        let refused = lock(&self.history).recall(refused, monotonic());
+        self.space.refused.fetch_max(refused, Ordering::Relaxed);
         self.space.update(reading, mark, taken_bytes());
 
         let (now, mut history) = (monotonic(), lock(&self.history));

@@ -7,6 +7,7 @@
 
 mod deferred;
 mod direct_buffer;
+mod full_disk;
 mod write_ahead;
 mod write_buffer;
 
