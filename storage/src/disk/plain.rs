@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, IoSlice, IoSliceMut};
+use std::ops::Range;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
@@ -25,8 +26,12 @@ use super::{DirEntry, File, FileRef, FileSystem, OpenFiles, OpenMode, aligned};
 use crate::failure::sync_error;
 use crate::format::journal::{BLOCK, aligned_start};
 
+mod allocation;
 mod engine;
+pub(super) mod ext4;
+mod unwritten;
 
+use allocation::Allocation;
 pub use engine::PlainEngine;
 
 /// Mode of new files: the group may read (backups), others nothing.
@@ -90,6 +95,7 @@ impl FileSystem for PlainFs {
             }
             written => written?,
         }
+        file.allocation = Some(Box::default());
         Ok(Arc::new(file))
     }
 
@@ -140,7 +146,8 @@ impl FileSystem for PlainFs {
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         let dir = fs::OpenOptions::new().read(true).custom_flags(libc::O_DIRECTORY).open(dir)?;
         // Not `File::sync_all`, which repeats the call when interrupted.
-        rustix::fs::fsync(&dir).map_err(sync_error)
+        rustix::fs::fsync(&dir).map_err(sync_error)?;
+        ext4::check_directory(dir.as_fd())
     }
 
     fn write_back(&self, dir: &Path) {
@@ -150,7 +157,8 @@ impl FileSystem for PlainFs {
     }
 
     fn open_volume(&self, path: &Path, jobs: usize) -> Option<Box<dyn Volume>> {
-        Some(Box::new(PlainVolume::open(path, jobs)?))
+        let volume = PlainVolume::open(path, jobs)?;
+        Some(Box::new(ext4::CheckedVolume { volume, file: fs::File::open(path).ok()? }))
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
@@ -188,6 +196,9 @@ pub struct PlainFile {
     is_direct: bool,
     is_synchronous: bool,
     is_on_overlayfs: OnceLock<bool>,
+    /// Only for a journal file, which no other handle changes. A lock, since a core writes frames
+    /// while the pool adds a region.
+    allocation: Option<Box<Mutex<Allocation>>>,
 }
 
 impl PlainFile {
@@ -220,7 +231,43 @@ impl PlainFile {
             is_direct: false,
             is_synchronous: flags & libc::O_DSYNC != 0,
             is_on_overlayfs: OnceLock::new(),
+            allocation: None,
         })
+    }
+
+    fn with_allocation<T>(&self, action: impl FnOnce(&mut Allocation) -> T) -> Option<T> {
+        Some(action(&mut self.allocation.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner)))
+    }
+
+    /// Call before a synchronous write. If it returns true, [`Self::checked_write`] must follow.
+    pub(super) fn begin_write(&self, range: &Range<u64>) -> bool {
+        self.with_allocation(|it| it.begin_write(range)).unwrap_or(false)
+    }
+
+    /// Whether a synchronous write that has just completed needs [`ext4::check_file`].
+    pub(super) fn needs_check(&self) -> bool {
+        self.with_allocation(|it| it.needs_check()).unwrap_or(true)
+    }
+
+    pub(super) fn checked_write(&self, range: Range<u64>) {
+        self.with_allocation(|it| it.checked_write(range));
+    }
+
+    fn write_unchecked(&self, chunks: &[Bytes], pos: u64) -> io::Result<()> {
+        match chunks {
+            [chunk] if self.is_synchronous || chunk.len() <= STEP_BYTES => {
+                self.file.write_all_at(chunk, pos)
+            }
+            _ => write_chunks(self.file.as_fd(), chunks, pos),
+        }
+    }
+
+    /// Runs a call that changes the file's space or size, and keeps the bytes before `kept`.
+    fn resize<T>(&self, kept: u64, call: impl FnOnce() -> T) -> T {
+        self.with_allocation(|it| it.begin_resize(kept));
+        let result = call();
+        self.with_allocation(Allocation::end_resize);
+        result
     }
 
     fn cached_pages(&self, pos: u64, len: u32) -> Option<u64> {
@@ -252,7 +299,7 @@ impl PlainFile {
     fn read_blocks(&self, blocks: &mut [u8], pos: u64) -> io::Result<usize> {
         let mut done = 0;
         while done < blocks.len() && done.is_multiple_of(BLOCK) {
-            match self.file.read_at(&mut blocks[done..], pos + done as u64) {
+            match unwritten::read_at(&self.file, &mut blocks[done..], pos + done as u64) {
                 Ok(0) => break,
                 Ok(count) => done += count,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -276,7 +323,7 @@ impl File for PlainFile {
         }
         let mut done = 0;
         while done < buf.len() {
-            match self.file.read_at(&mut buf[done..], pos + done as u64) {
+            match unwritten::read_at(&self.file, &mut buf[done..], pos + done as u64) {
                 Ok(0) => break,
                 Ok(count) => done += count,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -333,12 +380,19 @@ impl File for PlainFile {
     }
 
     fn write_all_at(&self, chunks: &[Bytes], pos: u64) -> io::Result<()> {
-        match chunks {
-            [chunk] if self.is_synchronous || chunk.len() <= STEP_BYTES => {
-                self.file.write_all_at(chunk, pos)
-            }
-            _ => write_chunks(self.file.as_fd(), chunks, pos),
+        if !self.is_synchronous {
+            return self.write_unchecked(chunks, pos);
         }
+        let range = range_of(chunks, pos);
+        let allocates = self.begin_write(&range);
+        self.write_unchecked(chunks, pos)?;
+        if self.needs_check() {
+            ext4::check_file(self.file.as_fd())?;
+        }
+        if allocates {
+            self.checked_write(range);
+        }
+        Ok(())
     }
 
     fn is_synchronous(&self) -> bool {
@@ -360,12 +414,17 @@ impl File for PlainFile {
             is_direct: true,
             is_synchronous: true,
             is_on_overlayfs,
+            allocation: None,
         }))
     }
 
     fn sync_data(&self) -> io::Result<()> {
+        let resizes = self.with_allocation(Allocation::begin_sync).unwrap_or(0);
         // Not `File::sync_data`, which repeats the call when interrupted.
-        rustix::fs::fdatasync(&self.file).map_err(sync_error)
+        rustix::fs::fdatasync(&self.file).map_err(sync_error)?;
+        ext4::check_file(self.file.as_fd())?;
+        self.with_allocation(|it| it.checked_sync(resizes));
+        Ok(())
     }
 
     fn check_writeback(&self) -> io::Result<()> {
@@ -373,12 +432,13 @@ impl File for PlainFile {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.file.set_len(len)
+        self.resize(len, || self.file.set_len(len))
     }
 
     fn reserve(&self, pos: u64, len: u64) -> io::Result<()> {
+        let reserve = || rustix::fs::fallocate(&self.file, FallocateFlags::KEEP_SIZE, pos, len);
         loop {
-            match rustix::fs::fallocate(&self.file, FallocateFlags::KEEP_SIZE, pos, len) {
+            match self.resize(u64::MAX, reserve) {
                 Ok(()) => return Ok(()),
                 Err(Errno::INTR) => {}
                 Err(Errno::OPNOTSUPP | Errno::NOSYS) => {
@@ -396,6 +456,11 @@ impl File for PlainFile {
     fn fd(&self) -> Option<BorrowedFd<'_>> {
         Some(self.file.as_fd())
     }
+}
+
+/// The bytes of the file that a write covers.
+pub(super) fn range_of(chunks: &[Bytes], pos: u64) -> Range<u64> {
+    pos..pos + chunks.iter().map(|chunk| chunk.len() as u64).sum::<u64>()
 }
 
 /// The most bytes of the next `pwritev` of a write that has `left` bytes from `pos` on.

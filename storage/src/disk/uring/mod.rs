@@ -8,6 +8,7 @@
 //! is closed when nothing is in flight.
 #![allow(unsafe_code, reason = "the ring takes pointers; see the SAFETY notes")]
 
+mod check;
 mod stall;
 mod table;
 mod transfer;
@@ -21,10 +22,12 @@ use std::time::{Duration, Instant};
 use io_uring::types::{Fd, FsyncFlags};
 use io_uring::{IoUring, Probe, opcode, squeue};
 
+use self::check::Check;
 use self::stall::StallGuard;
 use self::table::{Key, Table};
 use self::transfer::{ReadTransfer, Step, WriteTransfer, take_sync};
 use super::eventfd::EventFd;
+use super::plain::range_of;
 use super::{Completion, Done, Engine, File, FileRef, Op, Ticket, aligned};
 
 /// Places of the submission queue. A turn submits at most a sync or write for each dirty partition; more wait in the
@@ -67,6 +70,8 @@ pub struct RingEngine {
     stall: StallGuard,
     /// The thread's count of sleeps, while no write of this flush can have changed it.
     sleeps: Option<i64>,
+    /// Whether the ring can run a [`Check`], as from Linux 5.19 on.
+    can_submit_checks: bool,
 }
 
 #[derive(Debug)]
@@ -74,6 +79,8 @@ struct Running {
     ticket: Ticket,
     file: FileRef,
     work: Work,
+    /// For work that promises durability.
+    check: Option<Check>,
 }
 
 #[derive(Debug)]
@@ -135,6 +142,7 @@ impl RingEngine {
             append,
             stall: StallGuard::default(),
             sleeps: None,
+            can_submit_checks: probe.is_supported(opcode::SetXattr::CODE),
         };
         if let Err(error) = engine.limit_workers(WORKERS) {
             tracing::debug!(%error, "failed to limit io_uring worker threads");
@@ -152,26 +160,29 @@ impl RingEngine {
     }
 
     fn start(&mut self, ticket: Ticket, op: Op, in_place: bool) {
-        let (file, work) = match op {
+        let (file, work, check) = match op {
             Op::Write { file, pos, chunks } => {
                 if (in_place && !file.is_synchronous()) || file.fd().is_none() {
                     let result = self.write_in_place(&*file, &chunks, pos);
                     self.ended.push(Completion { ticket, result: result.map(|()| Done::Written) });
                     return;
                 }
-                (file, Work::Write(WriteTransfer::new(chunks, pos)))
+                let range = range_of(&chunks, pos);
+                let is_durable = file.is_synchronous() && !range.is_empty();
+                let check = is_durable.then(|| Check::of_write(&*file, range));
+                (file, Work::Write(WriteTransfer::new(chunks, pos)), check)
             }
-            Op::SyncData { file } => (file, Work::Sync),
+            Op::SyncData { file } => (file, Work::Sync, Some(Check::of_sync())),
             Op::Read { file, pos, len } if file.fd().is_none() => {
                 let result = aligned::read(len, |buf| file.read_at(buf, pos)).map(Done::Read);
                 return self.ended.push(Completion { ticket, result });
             }
             Op::Read { file, pos, len } => {
                 let transfer = ReadTransfer::new(pos, len, file.is_synchronous());
-                (file, Work::Read(transfer))
+                (file, Work::Read(transfer), None)
             }
         };
-        let running = Running { ticket, file, work };
+        let running = Running { ticket, file, work, check };
         let nothing_to_do = match &running.work {
             Work::Write(transfer) => transfer.is_done(),
             Work::Read(transfer) => transfer.is_done(),
@@ -232,7 +243,7 @@ impl RingEngine {
                     continue;
                 };
                 let entry = entry.user_data(key.to_bits());
-                // SAFETY: the entry's descriptor, pieces and buffer belong to the table's entry `key`, whose
+                // SAFETY: the entry's descriptor, pieces, buffer and path belong to the table's entry `key`, whose
                 // allocations do not move and are dropped only after its completion was reaped.
                 if unsafe { queue.push(&entry) }.is_err() {
                     self.waiting.push_front(key);
@@ -267,7 +278,7 @@ impl RingEngine {
             // Keys are removed only here, so the kernel reported one operation twice.
             panic!("io_uring reported an unknown operation");
         };
-        let result = match running.work.take(result) {
+        let result = match running.take(result, self.can_submit_checks) {
             Step::Again => {
                 self.waiting.push_back(key);
                 return;
@@ -382,6 +393,9 @@ impl Drop for RingEngine {
 impl Running {
     /// The submission for what is left; `None` never happens for files that came this far.
     fn entry(&mut self) -> Option<squeue::Entry> {
+        if let Some(entry) = self.check.as_ref().and_then(Check::entry) {
+            return Some(entry);
+        }
         let fd = Fd(self.raw_fd()?);
         Some(match &mut self.work {
             Work::Write(transfer) => {
@@ -397,6 +411,18 @@ impl Running {
                 opcode::Read::new(fd, buf.as_mut_ptr(), len).offset(pos).build()
             }
         })
+    }
+
+    fn take(&mut self, result: i32, can_submit_checks: bool) -> Step {
+        let Some(check) = &mut self.check else { return self.work.take(result) };
+        if check.is_submitted() {
+            return check.take(&*self.file, result);
+        }
+        let is_write = matches!(self.work, Work::Write(_));
+        match self.work.take(result) {
+            Step::Done => check.begin(&*self.file, is_write, can_submit_checks),
+            step @ (Step::Again | Step::Failed(_)) => step,
+        }
     }
 
     fn raw_fd(&self) -> Option<RawFd> {
