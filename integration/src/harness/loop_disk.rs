@@ -53,6 +53,25 @@ fn text(path: &Path) -> &str {
     path.to_str().expect("a path that is text")
 }
 
+/// Whether this process can mount that file system from a loop device. Reports a skip if not.
+pub(super) fn can_mount(kind: FileSystem) -> bool {
+    if !root_can("unshare", &["--mount", "losetup", "--find"]) {
+        skip("needs root and a loop device");
+        return false;
+    }
+    let module = match kind {
+        FileSystem::Xfs => "xfs",
+        FileSystem::Overlay => "overlay",
+        FileSystem::Ext4 | FileSystem::Tmpfs => "",
+    };
+    let is_built_in = fs::read_to_string("/proc/filesystems").is_ok_and(|it| it.contains(module));
+    if !is_built_in && !root_can("modprobe", &[module]) {
+        skip(&format!("the kernel has no {module}"));
+        return false;
+    }
+    true
+}
+
 impl LoopDisk {
     /// Makes one of this size; `None` where the process may not: loop devices are root's.
     /// The test is then reported as skipped.
@@ -83,19 +102,7 @@ impl LoopDisk {
     }
 
     fn make(kind: FileSystem, mebibytes: u64, mount: Option<PathBuf>) -> Option<Self> {
-        if !root_can("unshare", &["--mount", "losetup", "--find"]) {
-            skip("needs root and a loop device");
-            return None;
-        }
-        let module = match kind {
-            FileSystem::Xfs => "xfs",
-            FileSystem::Overlay => "overlay",
-            FileSystem::Ext4 | FileSystem::Tmpfs => "",
-        };
-        let is_built_in =
-            fs::read_to_string("/proc/filesystems").is_ok_and(|it| it.contains(module));
-        if !is_built_in && !root_can("modprobe", &[module]) {
-            skip(&format!("the kernel has no {module}"));
+        if !can_mount(kind) {
             return None;
         }
         let folder = TempDir::with_prefix("kelda-disk-").expect("a temporary folder");

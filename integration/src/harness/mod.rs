@@ -24,6 +24,7 @@ pub mod s3;
 pub mod s3_proxy;
 mod skip;
 mod spawn;
+mod volatile_disk;
 
 pub use broker::{Broker, Kind, kafka_script};
 pub use cluster::Cluster;
@@ -41,3 +42,4 @@ pub(crate) use retry::is_retriable;
 pub use retry::{eventually, retry_write, wait_for};
 pub use skip::skip;
 pub use spawn::{run, spawn_bound};
+pub use volatile_disk::{DiskRequest, VolatileDisk};
