@@ -161,8 +161,10 @@ transaction-loop: campaign-binaries ## Kill a broker and its clients during tran
 schema-kill-loop: $(if $(KELDA_BIN),,campaign-binaries) ## Kill the leader of _schemas during concurrent registrations [ROUNDS]
 	KELDA_BIN="$(call broker_in,$(CAMPAIGN_PROFILE))" KELDA_TEST_ROUNDS=$(ROUNDS) $(LIVE_TESTS) --nocapture schemas::leader_kills::
 
-power-loop: campaign-binaries ## Simulate power losses of a broker's disk; needs root [ROUNDS SEED]
-	$(CAMPAIGN) killloop $(ROUNDS) $(SEED) power
+# Each file system gets ROUNDS cuts, and half as many after write errors. FS=ext4 or FS=xfs selects one.
+power-loop: campaign-binaries ## Cut the power of a broker's disk, also after write errors; needs root [ROUNDS SEED FS]
+	$(CAMPAIGN) killloop $(ROUNDS) $(SEED) power $(FS)
+	$(CAMPAIGN) killloop $$((($(ROUNDS) + 1) / 2)) $(SEED) write-errors $(FS)
 
 # A third of the episodes each have several faults at once (EPISODES=faults), an operator
 # (EPISODES=operator; PROCEDURE=NAME selects one), and bad name servers with moving addresses

@@ -1,8 +1,10 @@
-//! `killloop ROUNDS [SEED [power|clean|commits|cluster|compound|cluster-transactions|transactions|stock-transactions]]`: kills a broker ROUNDS times under load and says whether anything
-//! acknowledged was lost; with `power` by cutting the power of its disk, which only root may do; with `clean` while it compacts logs;
+//! `killloop ROUNDS [SEED [power|write-errors|clean|commits|cluster|compound|cluster-transactions|transactions|stock-transactions]]`: kills a broker ROUNDS times under load and says whether anything
+//! acknowledged was lost; with `clean` while it compacts logs;
 //! with `commits` while offsets are committed and groups rebalance. With `cluster` three brokers are broken in every way, ROUNDS times; with
 //! `cluster-transactions` while Kafka's own clients have transactions there. With `transactions` each round is a history of transactions with
 //! faults of all kinds, which is checked; with `stock-transactions` Kafka's own clients take part.
+//! With `power [ext4|xfs]` the power of its disk is cut ROUNDS times on each file system, which only root may do.
+//! With `write-errors [ext4|xfs]` the disk also fails writes or flushes before each cut.
 //! With `faults` each round injects several faults at once into three multi-core brokers.
 //! With `operator [PROCEDURE]` an operator performs one procedure in each round.
 //! With `names` nodes change their addresses while the name servers misbehave.
@@ -12,7 +14,8 @@
 use std::process::ExitCode;
 
 use integration::chaos::killtransactions::Clients;
-use integration::harness::LoopDisk;
+use integration::chaos::power_loss::{self, Faults};
+use integration::harness::FileSystem;
 
 pub(crate) fn main() -> ExitCode {
     let mut arguments = crate::arguments();
@@ -28,8 +31,11 @@ pub(crate) fn main() -> ExitCode {
         return crate::usage_error("ROUNDS and SEED must be numbers");
     };
     println!("seed {seed}");
-    let disk = match arguments.next().as_deref() {
-        Some("power") => LoopDisk::new(1024),
+    match arguments.next().as_deref() {
+        Some("power") => return power(rounds, seed, Faults::Cuts, arguments.next().as_deref()),
+        Some("write-errors") => {
+            return power(rounds, seed, Faults::ErrorsAndCuts, arguments.next().as_deref());
+        }
         Some("clean") => return clean(rounds, seed),
         Some("commits") => return commits(rounds, seed),
         Some("cluster") => return cluster(rounds, seed),
@@ -42,9 +48,9 @@ pub(crate) fn main() -> ExitCode {
         Some("cluster-transactions") => return cluster_transactions(rounds, seed),
         Some("stock-transactions") => return transactions(rounds, seed, Clients::Stock),
         Some(other) => return crate::usage_error(&format!("unknown campaign {other:?}")),
-        None => None,
-    };
-    match integration::chaos::killloop::run(rounds, seed, &[], disk.as_ref()) {
+        None => {}
+    }
+    match integration::chaos::killloop::run(rounds, seed, &[], None) {
         Ok(outcomes) => {
             println!(
                 "{} kills, {} records acknowledged, {} batches sent again, back within {} ms at most",
@@ -64,6 +70,33 @@ pub(crate) fn main() -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+fn power(rounds: u32, seed: u64, faults: Faults, only: Option<&str>) -> ExitCode {
+    let kinds: &[_] = match only {
+        None => &[FileSystem::Ext4, FileSystem::Xfs],
+        Some("ext4") => &[FileSystem::Ext4],
+        Some("xfs") => &[FileSystem::Xfs],
+        Some(other) => return crate::usage_error(&format!("unknown file system {other:?}")),
+    };
+    for kind in kinds {
+        match power_loss::run(*kind, faults, rounds, seed, &[]) {
+            Ok(Some(summary)) => {
+                println!("{kind:?}: {summary}");
+                if !summary.verdicts.is_empty() {
+                    summary.verdicts.iter().take(20).for_each(|verdict| println!("{verdict}"));
+                    return ExitCode::FAILURE;
+                }
+            }
+            // The harness has printed what is missing.
+            Ok(None) => return ExitCode::FAILURE,
+            Err(error) => {
+                println!("{kind:?}: {error:#}");
+                return ExitCode::FAILURE;
+            }
+        }
+    }
+    ExitCode::SUCCESS
 }
 
 fn clean(rounds: u32, seed: u64) -> ExitCode {

@@ -18,9 +18,10 @@ use std::process::{ExitCode, Termination};
 
 const USAGE: &str = "usage: campaign PROGRAM [ARGUMENTS...]
 
-  killloop [ROUNDS [SEED [CAMPAIGN]]]  CAMPAIGN is power, clean, commits, transactions,
-      stock-transactions, cluster, cluster-transactions, faults, operator [PROCEDURE], names,
-      compound or upgrade. Without one, a single broker is killed under load.
+  killloop [ROUNDS [SEED [CAMPAIGN]]]  CAMPAIGN is power [ext4|xfs], write-errors [ext4|xfs],
+      clean, commits, transactions, stock-transactions, cluster, cluster-transactions, faults,
+      operator [PROCEDURE], names, compound or upgrade. Without one, a single broker is killed
+      under load.
   failover [ROUNDS [PARTITIONS [real]]]
   bench [OPTIONS...]                   See docs/bench/method.md.
   bystander [CELLS [SETUPS...]]        SETUPS are default, container and kafka.

@@ -1,5 +1,5 @@
 //! Kills a broker again and again under load, and checks that no acknowledged record is lost, doubled or moved: by SIGKILL, or
-//! by cutting the power of its disk.
+//! by shutting its file system down. [`super::power_loss`] also loses the cache of the disk.
 //!
 //! Each round: idempotent producers, acks=all, several requests in flight, onto a few partitions; a death at a random moment;
 //! a start on the same folder; the producers send again what was not answered, with the same sequences, and go on. At the
@@ -133,14 +133,9 @@ pub fn run(
         broker.start_again();
         outcomes.restart_max = outcomes.restart_max.max(begin.elapsed());
         if let Some(expected) = recreated {
-            let mut client = broker.connect();
-            await_leaders(&mut client, RECREATED, 1);
-            let found = client.read_committed(RECREATED, 0);
-            ensure!(found == expected, "round {round}: the recreated topic has {found:?}");
+            check_recreated(&broker, round, &expected)?;
         }
-        let is_restored =
-            broker.has_logged("restored_bytes=") && !broker.has_logged("restored_bytes=0");
-        replays += u32::from(is_restored);
+        replays += u32::from(has_restored_from_journal(&broker));
         if round % CHECK_EVERY == 0 || round == rounds {
             settle(&mut lanes, &target, &mut events, &resent)?;
             let mut history = events.clone();
@@ -163,8 +158,21 @@ pub fn run(
     Ok(outcomes)
 }
 
+pub(super) fn has_restored_from_journal(broker: &Broker) -> bool {
+    broker.has_logged("restored_bytes=") && !broker.has_logged("restored_bytes=0")
+}
+
+/// Compares the topic of [`recreate`] with the values that it returned.
+pub(super) fn check_recreated(broker: &Broker, round: u32, expected: &[String]) -> Result<()> {
+    let mut client = broker.connect();
+    await_leaders(&mut client, RECREATED, 1);
+    let found = client.read_committed(RECREATED, 0);
+    ensure!(found == expected, "round {round}: the recreated topic has {found:?}");
+    Ok(())
+}
+
 /// Recreates a topic twice, so that the journal has entries of both. Returns the last one's values.
-fn recreate(broker: &Broker, round: u32) -> Result<Vec<String>> {
+pub(super) fn recreate(broker: &Broker, round: u32) -> Result<Vec<String>> {
     let (mut client, mut values) = (broker.connect(), Vec::new());
     for count in [5, 3] {
         let delete = DeleteTopicsRequest::default().with_topic_names(vec![topic_name(RECREATED)]);

@@ -51,6 +51,8 @@ pub(crate) struct Lane {
     id: i64,
     sequence: i32,
     next_value: u64,
+    /// Leading zeros make each value at least this long.
+    digits: usize,
     /// Sent and not answered: sequence and values.
     pending: VecDeque<(i32, Vec<u64>)>,
 }
@@ -59,7 +61,12 @@ impl Lane {
     /// A producer with this id, which nobody else has.
     pub(crate) fn new(process: Process, partition: i32, id: i64) -> Self {
         let pending = VecDeque::new();
-        Self { process, partition, id, sequence: 0, next_value: 0, pending }
+        Self { process, partition, id, sequence: 0, next_value: 0, digits: 0, pending }
+    }
+
+    /// Makes each value at least this many bytes long.
+    pub(crate) fn padded(self, digits: usize) -> Self {
+        Self { digits, ..self }
     }
 }
 
@@ -81,7 +88,9 @@ fn batch(lane: &Lane, sequence: i32, values: &[u64]) -> Vec<u8> {
     // Of today: a producer whose newest record is a day old is forgotten, by Apache Kafka as well.
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
     let now = i64::try_from(now).unwrap_or(i64::MAX);
-    let records = values.iter().map(|value| Record::value(&value.to_string()).at(now)).collect();
+    let zeros = "0".repeat(lane.digits.saturating_sub(1));
+    let record = |value| Record::value(&format!("{zeros}{value}")).at(now);
+    let records = values.iter().map(record).collect();
     Batch::of(records).from_producer(lane.id, 0, sequence).bytes()
 }
 

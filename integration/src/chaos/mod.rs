@@ -7,3 +7,4 @@ pub mod killcommits;
 pub mod killloop;
 pub mod killtransactions;
 mod lanes;
+pub mod power_loss;

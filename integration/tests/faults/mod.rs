@@ -17,6 +17,7 @@ mod kill_loop;
 mod lost_disks;
 mod matrix;
 mod misplaced_files;
+mod power_loss;
 mod repairs;
 mod silence;
 mod state;
