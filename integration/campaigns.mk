@@ -185,6 +185,10 @@ damage-matrix: $(if $(KELDA_BIN),,campaign-binaries) ## Damage each kind of file
 	KELDA_BIN="$(call broker_in,$(CAMPAIGN_PROFILE))" \
 	  KELDA_TEST_CELLS='$(CELLS)' KELDA_TEST_SEED=$(SEED) $(LIVE_TESTS) --nocapture --test-threads 4 faults::matrix::
 
+# CELLS='xfs 3-node' runs the cells whose names contain each of those words.
+full-disk: campaign-binaries ## Fill ext4 and XFS in each way, on one node and three; needs root [CELLS]
+	$(CAMPAIGN) full-disk '$(CELLS)'
+
 ##@ Benchmarks
 
 bench: bench-binaries setup-clients ## Compare Kelda with Kafka, and regenerate docs/bench/README.md [BENCH PROFILE]

@@ -7,6 +7,7 @@ mod bystander;
 mod compaction;
 mod console;
 mod failover;
+mod full_disk;
 mod growth;
 mod killloop;
 mod mirror;
@@ -23,6 +24,7 @@ const USAGE: &str = "usage: campaign PROGRAM [ARGUMENTS...]
       operator [PROCEDURE], names, compound or upgrade. Without one, a single broker is killed
       under load.
   failover [ROUNDS [PARTITIONS [real]]]
+  full-disk [CELLS]                    CELLS are parts of a name such as xfs/3-node/commits.
   bench [OPTIONS...]                   See docs/bench/method.md.
   bystander [CELLS [SETUPS...]]        SETUPS are default, container and kafka.
   compaction [MB [KEYS [ROUNDS]]]
@@ -48,6 +50,7 @@ fn main() -> ExitCode {
         Some("compaction") => compaction::main().report(),
         Some("console") => console::main().report(),
         Some("failover") => failover::main(),
+        Some("full-disk") => full_disk::main().report(),
         Some("growth") => growth::main().report(),
         Some("killloop") => killloop::main(),
         Some("mirror") => mirror::main().report(),

@@ -25,6 +25,7 @@ pub mod s3_proxy;
 mod skip;
 mod spawn;
 mod volatile_disk;
+mod volume;
 
 pub use broker::{Broker, Kind, kafka_script};
 pub use cluster::Cluster;
@@ -43,3 +44,4 @@ pub use retry::{eventually, retry_write, wait_for};
 pub use skip::skip;
 pub use spawn::{run, spawn_bound};
 pub use volatile_disk::{DiskRequest, VolatileDisk};
+pub use volume::Volume;
