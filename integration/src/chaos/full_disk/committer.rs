@@ -6,7 +6,7 @@ use super::background::Actor;
 use crate::wire::router::Router;
 
 /// The length of the group ids and transactional ids that fill a disk in a few hundred requests.
-const LONG_ID_BYTES: usize = 16_000;
+const LONG_ID_BYTES: usize = 32_000;
 
 /// An id that is distinct for each prefix and number.
 pub(super) fn long_id(prefix: &str, number: i64) -> String {

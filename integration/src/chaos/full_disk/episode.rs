@@ -77,7 +77,8 @@ impl Episode<'_> {
         let mut producer = Producer::new(&spare, 0, RECORD_BYTES);
         self.nodes.write(LIMIT, |router| producer.send(router))?;
         while !self.open.is_open() {
-            self.nodes.write(LIMIT, |router| self.open.step(router))?;
+            let step = self.nodes.write(LIMIT, |router| self.open.step(router));
+            step.context("opening a transaction")?;
         }
 
         let mut filling = Filling::start(self.nodes, self.cause, round)?;
@@ -117,6 +118,7 @@ impl Episode<'_> {
             if is_rejected(&self.load) {
                 return Ok(filling.is_complete());
             }
+            filling.refill(self.nodes)?;
             let near = filling.nearly_full(self.nodes)?;
             near_since = (!near.is_empty()).then(|| near_since.unwrap_or_else(Instant::now));
             if near_since.is_some_and(|since| since.elapsed() > STUCK_FOR) {
@@ -223,12 +225,12 @@ impl Episode<'_> {
         self.check_read_pause()
     }
 
-    /// Reads back every acknowledged write outside the deleted topics, and returns their number.
+    /// Reads back what the load, the feed and the open transaction wrote, and counts those writes.
     fn verify(&mut self) -> Result<u64> {
         self.load.all().try_for_each(Background::check)?;
         self.nodes.observe(LIMIT, |nodes| {
             let router = nodes.router();
-            let clients = self.load.all().chain(&self.floods).map(|it| it.verify(&router));
+            let clients = self.load.all().map(|it| it.verify(&router));
             let feed = self.feed.iter().map(|it| it.verify(&router));
             clients.chain(feed).chain([self.open.verify(&router)]).sum()
         })
@@ -240,7 +242,12 @@ impl Episode<'_> {
         for id in self.nodes.ids() {
             let router = Router::new(vec![self.nodes.cluster().node(id).address()]);
             self.nodes.write(LIMIT, |_| router.lead_all(id))?;
-            acknowledged = self.verify().with_context(|| format!("node {id} leads"))?;
+            let leads = || format!("node {id} leads");
+            acknowledged = self.verify().with_context(leads)?;
+            for flood in &self.floods {
+                let verified = self.nodes.observe(LIMIT, |_| flood.verify(&router));
+                acknowledged += verified.with_context(leads)?;
+            }
         }
         self.figures.acknowledged += acknowledged;
         Ok(self.figures)

@@ -91,6 +91,17 @@ impl Filling {
         self.cause.is_foreign() || self.flood().is_none_or(|it| it.has_failed_for(REJECTED_FOR))
     }
 
+    /// Lets the program fill the disks again if a broker has freed more than the mark, as a start
+    /// does with its journal.
+    pub(super) fn refill(&self, nodes: &SmallCluster) -> Result<()> {
+        for volume in volumes(nodes, self.cause).iter().filter(|_| self.cause == Cause::Program) {
+            if volume.free_bytes()? >= volume.mark_bytes()? {
+                volume.leave_bytes(0)?;
+            }
+        }
+        Ok(())
+    }
+
     /// The volumes with so little room above the mark that the cause's next write may not fit.
     pub(super) fn nearly_full(&self, nodes: &SmallCluster) -> Result<Vec<Arc<Volume>>> {
         let mut near = Vec::new();
