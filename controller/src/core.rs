@@ -555,6 +555,9 @@ impl Core {
         });
         self.append(&elected)?;
         let moved = self.with_context(|context, _, _| elections::leave_full_disks(context, id));
+        if !moved.is_empty() {
+            tracing::info!(broker = %id, partitions = moved.len(), "moving leaders off a full disk");
+        }
         self.append(&moved)?;
         // A slow disk holds the answer back, and the broker sends no more until it has it.
         if self.decided > self.node.high_watermark() {

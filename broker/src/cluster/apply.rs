@@ -27,7 +27,7 @@ use crate::log_dirs;
 #[doc(hidden)]
 pub use crate::log_dirs::replicas::{assigned, directory_of, is_known};
 use crate::net::limits::{LimitConfig, room_for_connections};
-use crate::partition::place::{place, release};
+use crate::partition::place::{Fate, place, release};
 use crate::partition::{Place, Topic};
 use crate::replication::alter_partition;
 use crate::runtime::clock::monotonic;
@@ -154,7 +154,7 @@ async fn apply(core: &Rc<Core>, image: Arc<MetadataImage>, delta: &MetadataDelta
                 && !partition.replicas.contains(&core.shared.node_id())
                 && !before.topics().partition(id, index).is_some_and(|old| follows(old, partition))
                 && let Some((directory, files)) =
-                    release(core, &topic, index, Place::NotLeader).await
+                    release(core, &topic, index, Place::NotLeader, Fate::Kept).await
             {
                 log_dirs::set_aside::keep(core, directory, vec![files], Reason::Reassigned).await;
             }
@@ -229,7 +229,8 @@ async fn delete_topics(core: &Rc<Core>, deleted: &BTreeMap<TopicId, Arc<TopicIma
             }
             let (core, topic) = (Rc::clone(core), Rc::clone(&topic));
             tasks::spawn_part(&mut closing, async move {
-                let (directory, files) = release(&core, &topic, index, Place::Absent).await?;
+                let (directory, files) =
+                    release(&core, &topic, index, Place::Absent, Fate::Deleted).await?;
                 Some(((directory, is_proven), files))
             });
         }

@@ -34,8 +34,6 @@ const TOLD_SINCE: Duration = Duration::from_secs(1);
 const TOLD_FROM_BYTES: u64 = 16 << 20;
 /// The longest time between two surveys while a disk is full.
 const FULL_BACKOFF: Duration = Duration::from_secs(2);
-/// On a full disk, a log rests this many times as long as its last cleaning took.
-const REST_FACTOR: u32 = 10;
 /// The logs that a survey visits before the core serves requests again.
 const SURVEY_STEP: usize = 1_024;
 /// The least that is read at a time.
@@ -240,11 +238,14 @@ impl Due {
 
 /// On a full disk any dirty segment is worth a cleaning, unless the topic's ratio rules all out.
 fn is_due(core: &Core, partition: &Partition, cleanable: Cleanable) -> bool {
+    let pressure = partition.cleaner_pressure.get();
     let frees_space = partition.space.is_low()
-        && cleanable.dirty_bytes > 0
+        && pressure.frees_space(cleanable)
         && partition.topic.config().log.min_cleanable_dirty_ratio < 1.0;
-    let has_rested = partition.cleaner_rests_until.get().is_none_or(|until| core.now() >= until);
-    (cleanable.is_due || frees_space) && has_rested
+    // A segment may still not fit on a disk that is not tight.
+    let rests =
+        (partition.space.is_tight() || pressure.lacked_room) && pressure.is_resting(core.now());
+    (cleanable.is_due || frees_space) && !rests
 }
 
 /// Decides between a survey, a cleaning and a pause. It does no IO.
@@ -419,10 +420,9 @@ async fn clean_here(
     core.partitions.mark_dirty(core, &partition);
     let outcome = tasks::idle(partition.cleaned()).await?;
     let took = monotonic() - begin;
-    let (name, lacked_room) = (partition.name(), matches!(outcome, CleaningOutcome::NoRoom(_)));
-    let rests = lacked_room || partition.space.is_low();
-    let lacked_room_before = partition.cleaner_lacked_room.replace(lacked_room);
-    partition.cleaner_rests_until.set(rests.then(|| core.now() + took * REST_FACTOR));
+    let (name, before) = (partition.name(), partition.cleaner_pressure.get());
+    let after = before.after(&outcome, partition.space.is_low(), (core.now(), took));
+    partition.cleaner_pressure.set(after);
     match &outcome {
         CleaningOutcome::Done(report) => {
             core.shared.cleaner.note(report, took);
@@ -438,7 +438,7 @@ async fn clean_here(
             }
         }
         CleaningOutcome::Stopped => tracing::debug!(partition = %name, "compaction aborted"),
-        CleaningOutcome::NoRoom(_) if lacked_room_before => {}
+        CleaningOutcome::NoRoom(_) if before.lacked_room => {}
         CleaningOutcome::NoRoom(what) => {
             tracing::warn!(partition = %name, what, "not enough disk space for compaction: retrying later");
         }

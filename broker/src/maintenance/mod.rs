@@ -2,4 +2,5 @@
 
 pub(crate) mod checkpoints;
 pub mod cleaner;
+pub(crate) mod pressure;
 pub(crate) mod reclaim;

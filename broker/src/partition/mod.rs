@@ -66,6 +66,7 @@ use crate::core::events::PartitionEvent;
 use crate::health::stall::Activity;
 use crate::health::watchdog::DiskActivity;
 use crate::log_dirs::space::{NewFiles, Space};
+use crate::maintenance::pressure::Pressure;
 use crate::net::peer::PeerPartition;
 use crate::net::pending_produce::ProduceError;
 use crate::replica::isr::Isr;
@@ -190,12 +191,11 @@ pub struct Partition {
     pub(crate) is_confirmed: Cell<bool>,
     /// The follower stays out of the ISR until it has accepted another Fetch response.
     pub(crate) is_withdrawn: Cell<bool>,
+    /// The Fetch responses in a row that the follower's disk had no space for.
+    pub(crate) refused_fetches: Cell<u8>,
     /// See [`Partition::remote_size_bytes`].
     pub(crate) remote_size: Cell<u64>,
-    /// On a full disk, the cleaner leaves the log alone until then.
-    pub(crate) cleaner_rests_until: Cell<Option<Instant>>,
-    /// The log's last cleaning freed nothing for lack of space.
-    pub(crate) cleaner_lacked_room: Cell<bool>,
+    pub(crate) cleaner_pressure: Cell<Pressure>,
 }
 
 /// How long after a leader began requests wait for it to know its high watermark: not each anew, whatever a disk does.
@@ -481,9 +481,9 @@ impl Partitions {
             pacing: write_pacing::Pacing::default(),
             is_confirmed: Cell::new(false),
             is_withdrawn: Cell::new(false),
+            refused_fetches: Cell::new(0),
             remote_size: Cell::new(0),
-            cleaner_rests_until: Cell::new(None),
-            cleaner_lacked_room: Cell::new(false),
+            cleaner_pressure: Cell::default(),
         });
         if at == slots.len() {
             slots.push(None);

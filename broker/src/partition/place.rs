@@ -155,6 +155,22 @@ pub(crate) fn set_withdrawn(core: &Core, partition: &Partition, is_withdrawn: bo
     }
 }
 
+/// As [`set_withdrawn`], after each Fetch response that the disk had or lacked the space for.
+/// Followers whose disks fill together withdraw in turn, so that the ISR keeps its minimum.
+pub(crate) fn note_room(core: &Core, partition: &Partition, has_room: bool) {
+    let refusals = partition.refused_fetches.get();
+    partition.refused_fetches.set(if has_room { 0 } else { refusals.saturating_add(1) });
+    let is_turn = || {
+        let metadata = core.image();
+        let image = metadata.topics().partition(partition.topic.id, partition.index);
+        let me = core.shared.node_id();
+        image.is_none_or(|it| usize::from(refusals) >= eligibility::followers_after(me, it))
+    };
+    if has_room || is_turn() {
+        set_withdrawn(core, partition, !has_room);
+    }
+}
+
 /// Corrects the directory that the metadata has for an open replica.
 fn tell_directory(core: &Core, partition: &Partition, image: &PartitionImage) {
     let me = core.shared.node_id();
@@ -268,28 +284,41 @@ async fn lead_later(core: Rc<Core>, partition: Rc<Partition>) {
 /// Removes a replica that is not one any more.
 async fn give_up(core: &Rc<Core>, topic: &Topic, index: PartitionIndex) {
     tracing::info!(partition = %topic.partition_name(index), "replica was reassigned: deleting its log");
-    if let Some((directory, files)) = release(core, topic, index, Place::NotLeader).await {
+    if let Some((directory, files)) =
+        release(core, topic, index, Place::NotLeader, Fate::Deleted).await
+    {
         crate::log_dirs::discard(core, directory, vec![files]).await;
     }
 }
 
-/// Stops all work on a replica, online or offline. Returns the files to discard, if it has any.
+/// What becomes of the files of a released replica.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Fate {
+    /// Writes that wait for disk space are dropped.
+    Deleted,
+    Kept,
+}
+
+/// Stops all work on a replica, online or offline. Returns its files, if it has any.
 pub(crate) async fn release(
     core: &Rc<Core>,
     topic: &Topic,
     index: PartitionIndex,
     after: Place,
+    fate: Fate,
 ) -> Option<(DirectoryId, (TopicPartition, Option<Log>))> {
     core.partitions.attempts.cancel(core, (topic.id, index)).await;
     let (mut directory, mut log) = (None, None);
     let open = topic.place(index).here().map(Rc::clone);
     if let Some(partition) = open {
         directory = Some(partition.directory);
-        log =
-            core.partitions.close_after(core, partition, after.clone(), Log::prepare_discard).await;
+        let prepare = if fate == Fate::Kept { Log::release_journal } else { Log::prepare_discard };
+        log = core.partitions.close_after(core, partition, after.clone(), prepare).await;
     }
     topic.set_place(index, after);
-    core.partitions.discard_failed((topic.id, index));
+    if fate == Fate::Deleted {
+        core.partitions.discard_failed((topic.id, index));
+    }
     core.partitions.drain_failed((topic.id, index)).await;
     let offline = core.shared.replicas.forget((topic.id, index));
     let directory = directory.or_else(|| offline?.directory)?;

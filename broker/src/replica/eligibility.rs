@@ -28,6 +28,11 @@ pub(crate) fn is_dispensable(me: BrokerId, image: &PartitionImage, min_isr: usiz
     image.isr.contains(&me) && image.isr.len() > min_isr.max(1)
 }
 
+/// The number of followers in the ISR whose id is higher.
+pub(crate) fn followers_after(me: BrokerId, image: &PartitionImage) -> usize {
+    image.isr.iter().filter(|id| **id > me && Some(**id) != image.leader).count()
+}
+
 /// The assignment that keeps an open replica out of the ISR and of elections, if it needs one.
 pub(crate) fn offline_directory(
     me: BrokerId,

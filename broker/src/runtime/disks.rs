@@ -43,9 +43,17 @@ pub(crate) fn measure(path: &Path) -> Option<Reading> {
     })
 }
 
-/// The device of the file system that holds a path. Blocks.
-pub(crate) fn device(path: &Path) -> Option<u64> {
-    Some(rustix::fs::stat(path).ok()?.st_dev)
+/// The device that holds a directory, and the project whose quota it has, or 0. Blocks.
+#[expect(unsafe_code, reason = "rustix has no FS_IOC_FSGETXATTR")]
+pub(crate) fn device(path: &Path) -> Option<(u64, u32)> {
+    use rustix::ioctl::{Getter, Opcode, ioctl, opcode};
+    /// `struct fsxattr`, whose fourth field is the project id.
+    type Attributes = [u32; 7];
+    const FS_IOC_FSGETXATTR: Opcode = opcode::read::<Attributes>(b'X', 31);
+    let dir = std::fs::File::open(path).ok()?;
+    // SAFETY: the request writes one `struct fsxattr`, which has the size of `Attributes`.
+    let attributes = unsafe { ioctl(&dir, Getter::<FS_IOC_FSGETXATTR, Attributes>::new()) };
+    Some((rustix::fs::fstat(&dir).ok()?.st_dev, attributes.map_or(0, |it| it[3])))
 }
 
 /// Makes the disk engine of a core; the first core says which it is and why.

@@ -73,7 +73,7 @@ impl Admin {
         protection: Protection,
         dialer: Arc<Dialer>,
     ) -> io::Result<Self> {
-        Self::wait_for_quorum(socket, protection, dialer, Arc::default())
+        Self::wait_for_quorum(socket, protection, dialer, Arc::default(), Arc::default())
     }
 
     /// As [`Self::wait_with`]. Once `quorum` is set, the response names a conflict of histories.
@@ -82,9 +82,11 @@ impl Admin {
         protection: Protection,
         dialer: Arc<Dialer>,
         quorum: Arc<std::sync::OnceLock<crate::kraft::ActiveController>>,
+        space: Arc<super::room::Wait>,
     ) -> io::Result<Self> {
         let waits = move |request: Request| {
-            let cause = Some(probes::quorum_cause(quorum.get(), Condition::WaitingForQuorum));
+            let for_quorum = || probes::quorum_cause(quorum.get(), Condition::WaitingForQuorum);
+            let cause = Some(space.cause().unwrap_or_else(for_quorum));
             let health = Readiness {
                 cause,
                 peers: health::peers::findings(&[&dialer], None),

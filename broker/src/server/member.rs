@@ -366,7 +366,8 @@ pub async fn run(config: BrokerConfig, stop: impl Future<Output = ()>) -> Result
     let metrics = Metrics::new(&identity.cluster_id, config.node_id.0).map_err(io::Error::other)?;
     let controller = controller_config(&config, &identity, metrics.quorum.observer());
     let volumes = Volumes::new(&fs, std::iter::once(&*identity.metadata.0));
-    if !super::room::for_metadata(&volumes, &identity.metadata.0, stop.as_mut()).await {
+    let wait = super::room::Wait::default();
+    if !super::room::for_metadata(&volumes, &identity.metadata.0, &wait, stop.as_mut()).await {
         return Ok(());
     }
     let fs = volumes.for_metadata(&fs, &identity.metadata.0);

@@ -230,11 +230,18 @@ impl Server {
         let registry = schema_registry::bind(&config)?;
         let [admin_address, registry_address] =
             [&admin, &registry].map(|socket| socket.as_ref()?.local_addr().ok());
-        let quorum = Arc::new(std::sync::OnceLock::new());
+        let (quorum, space) =
+            (Arc::new(std::sync::OnceLock::new()), Arc::new(room::Wait::default()));
         let wait = |socket| {
             let (protection, dialer) =
                 (Protection::new(&config, &security), Arc::clone(&security.to_controllers));
-            Admin::wait_for_quorum(socket, protection, dialer, Arc::clone(&quorum))
+            Admin::wait_for_quorum(
+                socket,
+                protection,
+                dialer,
+                Arc::clone(&quorum),
+                Arc::clone(&space),
+            )
         };
         let waiting = admin.as_ref().map(wait).transpose()?;
         let identity = bootstrap::prepare(&bootstrap_config(&config), &*fs)?;
@@ -242,7 +249,8 @@ impl Server {
         let cores = core_count(&config);
         let files = FileLimit::current(cores.into());
         resources::log(&config, cores, files);
-        let Some(mut directories) = room::open_directories(&fs, &identity, stop.as_mut()).await?
+        let Some(mut directories) =
+            room::open_directories(&fs, &identity, &space, stop.as_mut()).await?
         else {
             return Ok(None);
         };

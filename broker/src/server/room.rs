@@ -3,14 +3,17 @@
 use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use controller::bootstrap::NodeIdentity;
+use kelda_client::admin::{Condition, Finding};
 use kelda_config::BrokerConfig;
 use storage::dirs::DirError;
 use storage::disk::FileSystem;
 
 use super::{Server, ServerError};
+use crate::health::readiness;
 use crate::log_dirs::Directories;
 use crate::log_dirs::space::volume::Volumes;
 
@@ -20,17 +23,32 @@ const START_BACKOFF: Duration = Duration::from_secs(5);
 /// The warning is repeated after this many attempts.
 const ATTEMPTS_PER_WARNING: u32 = 60;
 
+/// Whether a start waits for space, for the health checks.
+#[derive(Debug, Default)]
+pub(super) struct Wait(AtomicBool);
+
+impl Wait {
+    pub(super) fn cause(&self) -> Option<Finding> {
+        let cause =
+            || readiness::cause(Condition::DiskFull, "waiting for disk space in order to start");
+        self.0.load(Ordering::Relaxed).then(cause)
+    }
+}
+
 fn warn(cause: &str) {
     tracing::warn!(%cause, "waiting for disk space in order to start: see \"A disk is full\" in docs/runbook.md");
 }
 
 /// Repeats `attempt` while it names a full disk. Returns `None` if `stop` comes first.
 async fn until_room<T>(
+    wait: &Wait,
     mut stop: Pin<&mut impl Future<Output = ()>>,
     mut attempt: impl FnMut() -> Result<T, String>,
 ) -> Option<T> {
     for count in (0..ATTEMPTS_PER_WARNING).cycle() {
-        match attempt() {
+        let result = attempt();
+        wait.0.store(result.is_err(), Ordering::Relaxed);
+        match result {
             Ok(result) => return Some(result),
             Err(cause) if count == 0 => warn(&cause),
             Err(_) => {}
@@ -66,16 +84,17 @@ pub(super) async fn start(
 pub(super) async fn open_directories(
     fs: &Arc<dyn FileSystem>,
     identity: &NodeIdentity,
+    wait: &Wait,
     mut stop: Pin<&mut impl Future<Output = ()>>,
 ) -> Result<Option<Directories>, DirError> {
     let open = || match Directories::open(fs, identity) {
         Err(DirError::Disk(error)) if error.is_disk_full() => Err(error.to_string()),
         opened => Ok(opened),
     };
-    let Some(directories) = until_room(stop.as_mut(), open).await.transpose()? else {
+    let Some(directories) = until_room(wait, stop.as_mut(), open).await.transpose()? else {
         return Ok(None);
     };
-    let has_room = for_metadata(&directories.volumes, &identity.metadata.0, stop).await;
+    let has_room = for_metadata(&directories.volumes, &identity.metadata.0, wait, stop).await;
     Ok(has_room.then_some(directories))
 }
 
@@ -83,10 +102,11 @@ pub(super) async fn open_directories(
 pub(super) async fn for_metadata(
     volumes: &Volumes,
     dir: &Path,
+    wait: &Wait,
     stop: Pin<&mut impl Future<Output = ()>>,
 ) -> bool {
     let full = || format!("{} is full, and its ballast is used up", dir.display());
-    until_room(stop, || volumes.make_room_to_start(dir).then_some(()).ok_or_else(full))
+    until_room(wait, stop, || volumes.make_room_to_start(dir).then_some(()).ok_or_else(full))
         .await
         .is_some()
 }

@@ -37,7 +37,7 @@ impl FullDisks {
 #[cfg(test)]
 mod tests {
     use super::super::testkit::{Bed, directory};
-    use super::super::{Decision, elections};
+    use super::super::{Decision, elections, partitions};
     use super::*;
 
     /// Returns the leaders of `t` after a heartbeat and a periodic balancing.
@@ -65,6 +65,12 @@ mod tests {
         assert_eq!(report(&mut bed, 1, true), [Some(3), Some(1), Some(1)]);
         bed.assigned("new", &[&[1, 2, 3]]);
         assert_eq!(bed.partition("new", 0).leader, Some(BrokerId(3)));
+        bed.decide(|context, _, _| {
+            let placed = partitions::place(context, 6, 1).expect("placed");
+            assert!(placed.iter().all(|it| it.replicas == [BrokerId(3)]));
+            assert!(partitions::place(context, 1, 2).is_ok(), "with a full broker if need be");
+            Decision { records: Vec::new(), response: () }
+        });
         assert_eq!(report(&mut bed, 2, false), [Some(3), Some(2), Some(1)]);
         assert_eq!(report(&mut bed, 1, false), [Some(1); 3]);
     }

@@ -58,8 +58,12 @@ pub(crate) fn place(
     let bad = |why: &str| RequestError::new(ErrorCode::InvalidReplicationFactor, why);
     let [a, b, c, d, ..] = *(context.new_id)().as_bytes();
     let start = usize::try_from(u32::from_be_bytes([a, b, c, d])).unwrap_or(0);
-    let placed =
-        placement::place(context.image.brokers(), count, factor, start).map_err(|why| bad(&why))?;
+    let roomy = || context.image.brokers().filter(|it| !context.full_disks.has_any(it.id));
+    let avoids_full =
+        roomy().filter(|it| context.is_active(it.id) && !it.is_cordoned()).count() >= factor;
+    let brokers =
+        context.image.brokers().filter(|it| !(avoids_full && context.full_disks.has_any(it.id)));
+    let placed = placement::place(brokers, count, factor, start).map_err(|why| bad(&why))?;
     placed
         .into_iter()
         .map(|replicas| {

@@ -23,7 +23,7 @@ use rustix::io::{Errno, ReadWriteFlags};
 use super::cachestat::{cached_pages, resident_pages};
 use super::volume::{PlainVolume, Volume, await_writeback};
 use super::{DirEntry, File, FileRef, FileSystem, OpenFiles, OpenMode, aligned};
-use crate::failure::sync_error;
+use crate::failure::{is_disk_full, sync_error};
 use crate::format::journal::{BLOCK, aligned_start};
 
 mod allocation;
@@ -254,12 +254,13 @@ impl PlainFile {
     }
 
     fn write_unchecked(&self, chunks: &[Bytes], pos: u64) -> io::Result<()> {
-        match chunks {
+        let written = match chunks {
             [chunk] if self.is_synchronous || chunk.len() <= STEP_BYTES => {
                 self.file.write_all_at(chunk, pos)
             }
             _ => write_chunks(self.file.as_fd(), chunks, pos),
-        }
+        };
+        written.map_err(|error| write_error(self.file.as_fd(), error))
     }
 
     /// Runs a call that changes the file's space or size, and keeps the bytes before `kept`.
@@ -456,6 +457,14 @@ impl File for PlainFile {
     fn fd(&self) -> Option<BorrowedFd<'_>> {
         Some(self.file.as_fd())
     }
+}
+
+/// The error of a write. On NFS, a write can report that an earlier one has found the disk full,
+/// and the next sync then succeeds. Such an error therefore counts as that of a sync.
+#[cold]
+pub(super) fn write_error(file: BorrowedFd<'_>, error: io::Error) -> io::Error {
+    let is_nfs = || rustix::fs::fstatfs(file).is_ok_and(|it| it.f_type == libc::NFS_SUPER_MAGIC);
+    if is_disk_full(&error) && is_nfs() { sync_error(error) } else { error }
 }
 
 /// The bytes of the file that a write covers.

@@ -6,14 +6,19 @@ use std::sync::Arc;
 use protocol_compat::ids::{Offset, Timestamp};
 
 use super::io::{LogJob, Outcome, REMOVE, Slot};
-use super::jobs;
+use super::{DirectoryFailed, jobs};
 use crate::disk::FileSystem;
+use crate::format::names::{SNAPSHOT_SUFFIX, file_name};
+use crate::small_files;
 
 /// Segments that left the log and whose files are still there.
 #[derive(Debug, Default)]
 pub(super) struct Graveyard {
     /// To be renamed.
     pub(super) fresh: Vec<Offset>,
+    /// The producer snapshots of those that were never sealed. No snapshot at their end replaces
+    /// these, so a recovery would restore transactions from them whose markers are gone.
+    pub(super) stale_snapshots: Vec<Offset>,
     /// Being renamed or removed.
     in_job: Vec<Offset>,
     renaming: bool,
@@ -28,7 +33,30 @@ pub(super) struct Graveyard {
     now: Timestamp,
 }
 
+/// The renames of segments that have left the log.
+pub(super) struct Deletion {
+    bases: Vec<Offset>,
+    stale_snapshots: Vec<Offset>,
+}
+
+impl Deletion {
+    /// Blocks.
+    pub(super) fn run(&self, fs: &dyn FileSystem, dir: &Path) -> Result<(), DirectoryFailed> {
+        for offset in &self.stale_snapshots {
+            small_files::remove(fs, &dir.join(file_name(*offset, SNAPSHOT_SUFFIX)))?;
+        }
+        if !self.stale_snapshots.is_empty() {
+            small_files::sync_dir(fs, dir)?;
+        }
+        jobs::mark_deleted(fs, dir, &self.bases)
+    }
+}
+
 impl Graveyard {
+    pub(super) fn deletion(&self) -> Deletion {
+        Deletion { bases: self.fresh.clone(), stale_snapshots: self.stale_snapshots.clone() }
+    }
+
     /// Whether a job is out or could be asked for now, but for the removal of what is renamed: the next start does that too.
     pub(super) fn has_work(&self) -> bool {
         !self.fresh.is_empty() || !self.in_job.is_empty()
@@ -40,7 +68,7 @@ impl Graveyard {
 
     /// A reloaded log has the segments again that were not renamed yet.
     pub(super) fn reloaded(self) -> Self {
-        Self { fresh: Vec::new(), ..self }
+        Self { fresh: Vec::new(), stale_snapshots: Vec::new(), ..self }
     }
 
     pub(super) fn job_done(&mut self) {
@@ -74,12 +102,12 @@ impl Graveyard {
         now: Timestamp,
     ) -> Option<LogJob> {
         if !self.fresh.is_empty() {
-            let (fs, dir) = (fs.clone(), dir.clone());
-            let bases = std::mem::take(&mut self.fresh);
-            self.in_job.clone_from(&bases);
+            let (fs, dir, deletion) = (fs.clone(), dir.clone(), self.deletion());
+            self.in_job = std::mem::take(&mut self.fresh);
+            self.stale_snapshots.clear();
             self.renaming = true;
             return Some(LogJob::new("delete", Slot::Back, move || {
-                jobs::mark_deleted(&*fs, &dir, &bases).map(|()| Outcome::Deleted)
+                deletion.run(&*fs, &dir).map(|()| Outcome::Deleted)
             }));
         }
         if self.renamed.first().is_some_and(|(due, _)| *due <= now) {

@@ -154,6 +154,11 @@ impl RecoveryPoint {
         self.snapshots.range(segment.base..=segment.end).copied().collect()
     }
 
+    /// Forgets the snapshots from a segment's base to just before its end, and returns them.
+    pub(super) fn take_snapshots_in(&mut self, segment: &Segment) -> Vec<Offset> {
+        self.snapshots.extract_if(segment.base..segment.end, |_| true).collect()
+    }
+
     /// A segment has left the log, and the snapshot at its base with it.
     pub(super) fn forget_segment(&mut self, base: Offset) {
         self.snapshots.remove(&base);

@@ -7,7 +7,6 @@ use protocol_compat::ids::{Offset, Timestamp};
 
 use super::LogJob;
 use super::io::{Outcome, Slot};
-use super::jobs;
 use super::log::Log;
 use super::sealed::Sealed;
 use super::segment::{Index, Segment};
@@ -190,6 +189,10 @@ impl Log {
             );
             segment.files.retire();
             self.size_bytes -= u64::from(segment.written);
+            if matches!(segment.index, Index::Memory(_)) {
+                let stale = self.recovery.take_snapshots_in(&segment);
+                self.graveyard.stale_snapshots.extend(stale);
+            }
             self.recovery.forget_segment(segment.base);
             self.graveyard.fresh.push(segment.base);
         }
@@ -209,9 +212,9 @@ impl Log {
         if self.starts.is_deferred() && durable.local >= first_segment {
             return None;
         }
-        let deleted = self.graveyard.fresh.clone();
+        let deletion = self.graveyard.deletion();
         Some(LogJob::new("log start", Slot::Back, move || {
-            let delete = || jobs::mark_deleted(&*tracker.home.fs, &tracker.home.dir, &deleted);
+            let delete = || deletion.run(&*tracker.home.fs, &tracker.home.dir);
             let saved = tracker.save_log_start((durable, starts), first_segment, delete)?;
             Ok(Outcome::LogStart { saved, is_deferred: saved != starts })
         }))

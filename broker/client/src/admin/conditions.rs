@@ -94,8 +94,8 @@ conditions! {
         OFFLINE_LOG_DIR;
     DiskFull: "disk_full", Disks, Degraded,
         "a disk is full",
-        "delete or trim a topic, lower its retention, enlarge the volume or the quota, or move \
-         replicas; the broker resumes without a restart; see \"A disk is full\" in docs/runbook.md";
+        "remove other programs' files, delete or trim a topic, enlarge the volume or the quota, or \
+         move replicas; the broker resumes without a restart; see \"A disk is full\" in docs/runbook.md";
     DiskFilling: "disk_filling", Disks, Warning,
         "a disk will soon be full",
         "lower the retention of the largest topics, enlarge the volume, or move replicas; see \

@@ -120,8 +120,9 @@ impl Volume {
                     Shortage::Inodes => "too few inodes are free",
                     Shortage::Quota => "writes exceed a quota",
                 };
+                let usable_inodes = reading.files.map(|files| files.usable);
                 tracing::error!(
-                    %path, usable_bytes,
+                    %path, usable_bytes, usable_inodes,
                     "low disk space: {cause}; rejecting Produce requests and pausing replication"
                 );
             }
@@ -238,7 +239,7 @@ impl Volumes {
     pub(crate) fn new<'a>(fs: &Arc<dyn FileSystem>, paths: impl Iterator<Item = &'a Path>) -> Self {
         let mut groups: Vec<(_, Vec<PathBuf>)> = Vec::new();
         for path in paths {
-            // Directories with project quotas share a device, but report their own sizes.
+            // Directories with their own limits may share a device.
             let key = host::device(path).zip(host::measure(path).map(|it| it.bytes.total));
             match groups.iter_mut().find(|(other, _)| key.is_some() && *other == key) {
                 Some((_, paths)) if paths.iter().any(|it| it == path) => {}

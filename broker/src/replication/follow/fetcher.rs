@@ -24,10 +24,9 @@ use crate::net::dial::{self, Destination};
 use crate::net::link::{REQUEST_TIMEOUT, explicit_timeout, frame, open_answer, request_header};
 use crate::net::outbound::Outbound;
 use crate::net::peer::requests::{self, EARLIEST};
-use crate::partition::place::set_withdrawn;
+use crate::partition::place::note_room;
 use crate::partition::{self, Partition, Place};
 use crate::remote_log::rebuild::after_remote_segments;
-use crate::replica::eligibility::is_dispensable;
 use crate::runtime::budget::{Kind, LocalCharge, Owner};
 use crate::runtime::tasks::{self, Task};
 
@@ -356,7 +355,7 @@ impl<'a> Fetcher<'a> {
             let now = self.core.wall_clock();
             let outcome = self.rounds.take(&mut partition.replica.borrow_mut(), fetched, now);
             if is_accepted && matches!(outcome, Taken::Heard | Taken::Changed) {
-                set_withdrawn(self.core, &partition, !has_room);
+                note_room(self.core, &partition, has_room);
                 self.core.following.backoffs.borrow_mut().reset(place);
             }
             match outcome {
@@ -421,7 +420,7 @@ impl<'a> Fetcher<'a> {
         if partition.replica.borrow().is_settled() {
             self.feed.session.borrow_mut().touch(place);
         } else {
-            set_withdrawn(self.core, partition, true);
+            note_room(self.core, partition, false);
             self.pause(place, sleep(TROUBLE_RETRY));
         }
     }
@@ -523,7 +522,7 @@ fn take_room(core: &Core, partition: &Partition, records: &[u8]) -> bool {
         return false;
     };
     let is_in_sync = image.isr.contains(&me);
-    let is_needed = is_in_sync && !is_dispensable(me, image, partition.min_isr());
+    let is_needed = image.isr.len() - usize::from(is_in_sync) < partition.min_isr();
     let is_system = partition.topic.rules.low_space != LowSpace::RefusesAll;
     match (is_system, is_in_sync) {
         _ if are_markers(records) || (is_system && is_needed) => take(Need::Essential),

@@ -31,8 +31,8 @@ pub(crate) fn directory_instance(path: &Path) -> Option<Uuid> {
     Some(Uuid::from_u128(u128::from(machine.id) << 64 | u128::from(machine.boots.get())))
 }
 
-pub(crate) fn device(path: &Path) -> Option<u64> {
-    Process::try_current().map_or_else(|| system::device(path), |_| Some(0))
+pub(crate) fn device(path: &Path) -> Option<(u64, u32)> {
+    Process::try_current().map_or_else(|| system::device(path), |_| Some((0, 0)))
 }
 
 pub(crate) fn measure(path: &Path) -> Option<Reading> {

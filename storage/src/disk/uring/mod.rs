@@ -27,7 +27,7 @@ use self::stall::StallGuard;
 use self::table::{Key, Table};
 use self::transfer::{ReadTransfer, Step, WriteTransfer, take_sync};
 use super::eventfd::EventFd;
-use super::plain::range_of;
+use super::plain::{range_of, write_error};
 use super::{Completion, Done, Engine, File, FileRef, Op, Ticket, aligned};
 
 /// Places of the submission queue. A turn submits at most a sync or write for each dirty partition; more wait in the
@@ -284,7 +284,10 @@ impl RingEngine {
                 return;
             }
             Step::Done => Ok(()),
-            Step::Failed(error) => Err(error),
+            Step::Failed(error) => Err(match running.file.fd() {
+                Some(fd) => write_error(fd, error),
+                None => error,
+            }),
         };
         if let Some(running) = self.table.remove(key) {
             self.ended.push(running.ended(result));

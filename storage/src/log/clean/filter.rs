@@ -60,7 +60,7 @@ pub(in crate::log) struct Filter {
     pub(super) is_prefix_dirty: bool,
     /// Why a segment stayed as it was. It still has records that later tombstones and markers
     /// delete, so none of those may expire or start to.
-    pub(super) skipped: Option<String>,
+    pub(super) skipped: Option<Skipped>,
     /// The first offset that cannot be cleaned.
     pub(super) upto: Offset,
     /// The start offsets of all leader epochs but the first, in order.
@@ -98,6 +98,14 @@ pub(super) fn plain_records<'a>(
             .map_err(|error| error.to_string()),
         None => Err(format!("unknown codec in attributes {:#x}", header.attributes.0)),
     }
+}
+
+/// The segments whose output does not fit on the disk.
+#[derive(Debug, Default)]
+pub(in crate::log) struct Skipped {
+    pub(super) why: String,
+    /// The bytes that each would keep, by its base offset.
+    pub(super) needed_bytes: Vec<(Offset, u64)>,
 }
 
 impl Filter {

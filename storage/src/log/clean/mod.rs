@@ -223,12 +223,14 @@ impl Log {
             [first, .., last] | [first @ last] => first.files.base..last.end,
             [] => Offset(0)..Offset(0),
         };
+        let needed = self.compaction.needed_bytes.iter().find(|(base, _)| group == [*base]);
         let work = Cleaning {
             order: running.order.clone(),
             stop: Arc::clone(&running.stop),
             sources,
             producers: self.producers.last_batches(&range),
             index_interval_bytes: self.config.index_interval_bytes,
+            needed_bytes: needed.map_or(0, |(_, bytes)| *bytes),
             is_last: running.groups.len() == 1,
         };
         LogJob::slow("clean", Slot::Clean, move || outcome(work.run(filter)))
@@ -320,14 +322,16 @@ impl Log {
         running.groups.pop_front();
         match rest {
             Rest::More(filter) => running.phase = Phase::Clean(filter),
-            Rest::Done { skipped: Some(why), .. } if running.freed_bytes == 0 => {
-                self.cleaning_ended(CleaningOutcome::NoRoom(why));
+            Rest::Done { skipped: Some(skipped), .. } if running.freed_bytes == 0 => {
+                self.compaction.needed_bytes = skipped.needed_bytes;
+                self.cleaning_ended(CleaningOutcome::NoRoom(skipped.why));
             }
             Rest::Done { mut report, is_prefix_dirty, skipped } => {
                 (report.from, report.freed_bytes) = (running.from, running.freed_bytes);
                 if skipped.is_some() {
                     report.upto = report.from;
                 }
+                self.compaction.needed_bytes = skipped.unwrap_or_default().needed_bytes;
                 self.compaction.first_dirty =
                     Some(if is_prefix_dirty { self.local_log_start_offset() } else { report.upto });
                 self.publish_offsets();

@@ -42,6 +42,8 @@ pub(in crate::log) struct Compaction {
     pub(super) running: Option<Box<Running>>,
     pub(super) outcome: Option<CleaningOutcome>,
     pub(super) is_uncleanable: bool,
+    /// What the segments that the last cleaning has skipped would keep, by their base offsets.
+    pub(super) needed_bytes: Vec<(Offset, u64)>,
     /// A retention pass waits for the end of the cleaning.
     pub(super) retention_waits: bool,
     pub(super) removed: RemovedDeletes,

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use protocol_compat::batch::{BatchHeader, KeyedRecords};
 use protocol_compat::ids::{Offset, Timestamp};
 
-use super::filter::{Filter, Scratch, Verdict, plain_records};
+use super::filter::{Filter, Scratch, Skipped, Verdict, plain_records};
 use super::keys::{KeyHash, KeyMap};
 use super::output::{self, Cleaned, Output};
 use super::transactions::Transactions;
@@ -119,7 +119,7 @@ pub(in crate::log) enum Cleaner {
 #[derive(Debug)]
 pub(in crate::log) enum Rest {
     More(Box<Filter>),
-    Done { report: Box<CleaningReport>, is_prefix_dirty: bool, skipped: Option<String> },
+    Done { report: Box<CleaningReport>, is_prefix_dirty: bool, skipped: Option<Skipped> },
 }
 
 /// Counts bytes, keeps the pace, and notices when to stop.
@@ -365,6 +365,8 @@ pub(in crate::log) struct Cleaning {
     pub(in crate::log) sources: Vec<Source>,
     pub(in crate::log) producers: LastBatches,
     pub(in crate::log) index_interval_bytes: u32,
+    /// What an earlier cleaning has found that the output needs. Without that room, it only counts.
+    pub(in crate::log) needed_bytes: u64,
     /// Whether no other group comes after it.
     pub(in crate::log) is_last: bool,
 }
@@ -403,9 +405,11 @@ impl Cleaning {
         let [first, others @ ..] = &self.sources[..] else { return Ok(None) };
         let only = if others.is_empty() { Some(first.log()?) } else { None };
         let buffer_bytes = self.order.buffer_bytes;
-        let mut output =
-            Ok(Output::new(&first.files, only, self.index_interval_bytes, buffer_bytes));
-        let mut dropped = Vec::new();
+        let mut output = match self.needed_bytes {
+            needed if needed > meter.pace.room() => Err(format!("a segment needs {needed} bytes")),
+            _ => Ok(Output::new(&first.files, only, self.index_interval_bytes, buffer_bytes)),
+        };
+        let (mut dropped, mut kept_bytes) = (Vec::new(), 0);
         for source in &self.sources {
             source.each_batch(0, buffer_bytes, meter, |header, batch, meter| {
                 dropped.clear();
@@ -417,6 +421,8 @@ impl Cleaning {
                         let at = header.base_offset;
                         Halt::Uncleanable(format!("{}: offset {at}: {error}", path.display()))
                     })?;
+                let is_same = matches!(verdict, Verdict::Same);
+                kept_bytes += if is_same { batch.len() } else { buffer.len() - start } as u64;
                 let added = output.as_mut().map_or(Ok(()), |output| match verdict {
                     Verdict::Same => output.same(header, batch, meter),
                     Verdict::New => output.new_batch(start, meter),
@@ -432,7 +438,11 @@ impl Cleaning {
         let aborted = std::mem::take(&mut filter.scratch.aborted);
         match output.map_err(Halt::NoSpace).and_then(|output| output.finish(aborted, meter)) {
             Err(Halt::NoSpace(why)) => {
-                filter.skipped = Some(why);
+                let skipped = filter.skipped.get_or_insert_default();
+                skipped.why = why;
+                skipped
+                    .needed_bytes
+                    .extend(others.is_empty().then_some((first.files.base, kept_bytes)));
                 self.remove_output(meter).map(|()| None)
             }
             finished => finished,

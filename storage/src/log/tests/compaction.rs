@@ -612,6 +612,51 @@ fn a_full_disk_puts_a_cleaning_off() {
     assert_eq!(t.text().len(), 4);
 }
 
+/// Grants no write above `room`, and counts the bytes that it has granted.
+#[derive(Debug, Default)]
+struct Tight {
+    room: u64,
+    granted: std::sync::Mutex<u64>,
+}
+
+impl Pace for Tight {
+    fn took(&self, _bytes: u64, _stop: &AtomicBool) {}
+
+    fn reserve(&self, bytes: u64) -> bool {
+        let mut granted = self.granted.lock().expect("not poisoned");
+        (*granted + bytes <= self.room).then(|| *granted += bytes).is_some()
+    }
+
+    fn room(&self) -> u64 {
+        self.room
+    }
+}
+
+#[test]
+fn a_segment_that_does_not_fit_is_written_once_and_keeps_later_tombstones() {
+    let mut t = T::new(LogConfig { segment_bytes: 4000, ..config() });
+    t.put("gone", Some("old"));
+    (0..20).for_each(|n| _ = t.put(&format!("k{n}"), Some(&"x".repeat(100))));
+    t.roll();
+    t.put("gone", None);
+    t.roll();
+    let granted = [(); 3].map(|()| {
+        let pace = Arc::new(Tight { room: 1500, ..Tight::default() });
+        assert!(
+            t.log.start_cleaning(CleaningOrder { pace: pace.clone(), ..order(t.now, MAP_BYTES) })
+        );
+        t.run();
+        t.log.take_cleaning().expect("an outcome");
+        t.now += 10_000;
+        *pace.granted.lock().expect("not poisoned")
+    });
+    assert!(granted[0] > 700 && granted[2] < 700, "{granted:?}");
+    let count = |t: &mut T| t.text().iter().filter(|it| it.contains("gone")).count();
+    assert_eq!(count(&mut t), 2, "the old value is there, so its tombstone stays");
+    t.clean();
+    assert_eq!(count(&mut t), 1);
+}
+
 #[test]
 fn a_truncation_to_a_segment_boundary_keeps_the_producers_of_compacted_batches() {
     let (mut t, large) = (T::new(config()), [0; 250]);

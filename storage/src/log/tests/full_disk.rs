@@ -4,9 +4,9 @@ use protocol_compat::batch::produce::CheckedBatch;
 use protocol_compat::ids::{LeaderEpoch, Offset};
 
 use super::node::{NOW, Node, Stop, UNIQUE, config, files, formatted, partition};
-use super::testkit::{Limits, Spec, batch};
+use super::testkit::{Limits, Spec, batch, marker};
 use crate::disk::sim::{Call, Fault};
-use crate::format::names::LOG_SUFFIX;
+use crate::format::names::{LOG_SUFFIX, SNAPSHOT_SUFFIX};
 use crate::log::{LeaderAppend, LocalRetention, LogConfig};
 
 fn large() -> CheckedBatch {
@@ -83,6 +83,28 @@ fn a_trim_frees_the_active_segment_of_a_full_disk() {
     assert_eq!(node.log.flushed(), Offset(11), "the freed space takes an append");
     let mut node = Node::start(&node.stop(Stop::PowerLoss), config()).expect("no damage");
     assert_eq!(Vec::from_iter(node.batches().expect("read").into_keys()), [Offset(10)]);
+}
+
+#[test]
+fn a_segment_that_goes_unsealed_takes_its_snapshots_along() {
+    let mut node = one_segment();
+    let open = Spec { producer: Some((5, 0, 0)), attributes: 0x10, ..Spec::default() };
+    node.append(batch(open), 0).expect("appended");
+    node.log.request_checkpoint();
+    node.append(marker(5, 0, false, 1000), 0).expect("appended");
+    assert_eq!(files(&node.disk, SNAPSHOT_SUFFIX).len(), 1, "it has the open transaction");
+    node.log.wait_for_space(Limits::new(0));
+    let (call, path_part) = (Call::Write, SNAPSHOT_SUFFIX.to_owned());
+    node.disk.inject(Fault { call, path_part, after: 0, times: u32::MAX, errno: libc::ENOSPC });
+    node.log.advance_log_start(Offset(12));
+    node.log.start_urgent_retention(NOW, || true);
+    node.log.run_blocking().expect("no failure");
+    assert_eq!(segment_bytes(&node), 0);
+    node.disk.heal();
+    node.append(large(), 0).expect("appended");
+    let mut node = Node::start(&node.stop(Stop::Kill), config()).expect("no damage");
+    node.commit().expect("committed");
+    assert_eq!(node.log.last_stable_offset(), Offset(13));
 }
 
 #[test]
