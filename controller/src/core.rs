@@ -653,7 +653,7 @@ impl Core {
     /// Keeps the log moving when nothing happens, as Kafka's observers expect. Where there are none nobody waits for it, and nothing
     /// is synced.
     pub(crate) fn idle_record(&mut self) -> Result<(), ControllerError> {
-        let interval = self.config.max_idle_interval_ms;
+        let interval = self.sessions.full_disks.idle_interval_ms(self.config.max_idle_interval_ms);
         if interval == 0
             || !self.leads()
             || self.clock.now_ms() < self.last_append_ms.saturating_add(interval)
@@ -682,7 +682,8 @@ impl Core {
             return quorum;
         }
         let session = self.with_context(|context, sessions, _| sessions.next_deadline_ms(context));
-        let idle = match self.config.max_idle_interval_ms {
+        let idle = match self.sessions.full_disks.idle_interval_ms(self.config.max_idle_interval_ms)
+        {
             0 => u64::MAX,
             interval => self.last_append_ms.saturating_add(interval),
         };

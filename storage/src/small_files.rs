@@ -81,7 +81,8 @@ impl Syncs {
         tmp.push(TMP_SUFFIX);
         let tmp = Path::new(&tmp);
         let put = async {
-            self.file(create(fs, tmp, bytes)?).await.map_err(discarded_file_error)?;
+            let file = create(fs, tmp, bytes).map_err(discarded_file_error)?;
+            self.file(file).await.map_err(discarded_file_error)?;
             fs.rename(tmp, path)
         };
         put.await.inspect_err(|error| {

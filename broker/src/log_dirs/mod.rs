@@ -176,7 +176,7 @@ impl Directories {
         let mut found = Vec::new();
         let mut unreadable = identity.unreadable.clone();
         let paths = || identity.directories.iter().map(|(path, _)| path.as_path());
-        let volumes = Volumes::new(fs, std::iter::once(&*identity.metadata.0).chain(paths()));
+        let volumes = Volumes::new(fs, &identity.metadata.0, &Vec::from_iter(paths()));
         for (path, id) in &identity.directories {
             let others: Vec<_> = paths().filter(|other| other != path).collect();
             let volume = Arc::clone(volumes.of(path).expect("each directory has a volume"));

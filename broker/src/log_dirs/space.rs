@@ -346,6 +346,16 @@ impl Space {
         self.is_low.load(Ordering::Relaxed)
     }
 
+    /// Waits for a second, and then while producers are refused, up to `seconds` in all.
+    pub(crate) async fn wait_while_low(&self, seconds: u8) {
+        for _ in 0..seconds.max(1) {
+            tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+            if !self.is_low() {
+                break;
+            }
+        }
+    }
+
     /// Whether producers are refused, or soon will be. Space is then freed without delay.
     pub(crate) fn is_tight(&self) -> bool {
         self.is_low() || self.left(Need::Spare) < 0
@@ -362,7 +372,11 @@ impl Space {
 
     /// Whether only metadata and deletions may take what is left.
     pub(crate) fn is_at_last_reserve(&self) -> bool {
-        self.is_low() && lock(&self.books).missing_pieces > PIECES - LAST_PIECES
+        self.is_low() && {
+            let books = lock(&self.books);
+            books.missing_pieces > PIECES - LAST_PIECES
+                && self.room(Need::Essential) < books.piece_bytes
+        }
     }
 
     /// What has run out, while producers are refused.

@@ -28,6 +28,8 @@ use crate::runtime::tasks;
 
 /// The time between two attempts.
 const BACKOFF: Duration = Duration::from_secs(1);
+/// That time while the disk stays full, when thousands of new replicas may wait.
+const FULL_BACKOFF_SECONDS: u8 = 5;
 
 /// The attempts in progress on one core.
 #[derive(Debug, Default)]
@@ -102,9 +104,13 @@ pub(super) async fn run(
 ) {
     let (key, attempts) = ((topic.id, index), &core.partitions.attempts);
     let mut history = History::default();
+    let cause = core.shared.replicas.offline(key).map(|it| it.cause);
     // Such a replica has not failed.
-    let mut is_due =
-        core.shared.replicas.offline(key).is_some_and(|it| it.cause == Cause::Restoring);
+    let mut is_due = cause == Some(Cause::Restoring);
+    if let Some(id) = directory.filter(|_| cause == Some(Cause::NoSpace)) {
+        core.shared.directories.space(id).wait_while_low(FULL_BACKOFF_SECONDS).await;
+        is_due = true;
+    }
     loop {
         if !std::mem::take(&mut is_due) {
             tokio::time::sleep(BACKOFF).await;

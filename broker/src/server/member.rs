@@ -365,15 +365,15 @@ pub async fn run(config: BrokerConfig, stop: impl Future<Output = ()>) -> Result
     introduce(&config, &identity);
     let metrics = Metrics::new(&identity.cluster_id, config.node_id.0).map_err(io::Error::other)?;
     let controller = controller_config(&config, &identity, metrics.quorum.observer());
-    let volumes = Volumes::new(&fs, std::iter::once(&*identity.metadata.0));
+    let volumes = Volumes::new(&fs, &identity.metadata.0, &[]);
     let wait = super::room::Wait::default();
     if !super::room::for_metadata(&volumes, &identity.metadata.0, &wait, stop.as_mut()).await {
         return Ok(());
     }
     let fs = volumes.for_metadata(&fs, &identity.metadata.0);
     let member = join_with(&config, controller.clone(), fs, listeners, &security, |_, _| {})?;
-    volumes.refresh(Some(0));
-    let _monitors = volumes.monitor(Some(0))?;
+    volumes.refresh(None);
+    let _monitors = volumes.monitor(None)?;
     let admin = admin.map(|socket| {
         let routes = controller_http::routes(
             member.active.clone(),

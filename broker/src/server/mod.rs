@@ -564,8 +564,8 @@ async fn close_partition(
     let progress = move || shutdown.wait_for(CLOSE_STEP);
     core.shared.pool.spawn(move || directories.run_queued(directory, queued, progress));
     if let Ok(Err(error)) = closed.await {
-        // A line for each partition of a failed directory would bury the cause.
-        if core.shared.directories.failure(directory).is_none() {
+        // A line for each partition of a failed or full directory would bury the cause.
+        if core.shared.directories.failure(directory).is_none() && !error.is_disk_full() {
             tracing::error!(partition = %name, %error, "failed to close log cleanly");
         }
         core.shared.directory_failed(directory, &error);

@@ -10,6 +10,8 @@ use protocol_compat::ids::{BrokerId, DirectoryId};
 
 use crate::image::topics::is_directory;
 
+const IDLE_MS: u64 = 30_000;
+
 /// A clone is cheap.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FullDisks(Arc<BTreeMap<BrokerId, BTreeSet<DirectoryId>>>);
@@ -21,6 +23,11 @@ impl FullDisks {
         } else if self.has_any(broker) {
             Arc::make_mut(&mut self.0).remove(&broker);
         }
+    }
+
+    /// The time between two idle records, where 0 means none. They would use up a full node's ballast.
+    pub(crate) fn idle_interval_ms(&self, configured: u64) -> u64 {
+        if configured == 0 || self.0.is_empty() { configured } else { configured.max(IDLE_MS) }
     }
 
     pub(super) fn has_any(&self, broker: BrokerId) -> bool {

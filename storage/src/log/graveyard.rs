@@ -16,8 +16,8 @@ use crate::small_files;
 pub(super) struct Graveyard {
     /// To be renamed.
     pub(super) fresh: Vec<Offset>,
-    /// The producer snapshots of those that were never sealed. No snapshot at their end replaces
-    /// these, so a recovery would restore transactions from them whose markers are gone.
+    /// The producer snapshots of those that lack one at their end. A recovery would restore
+    /// transactions from these whose markers are gone.
     pub(super) stale_snapshots: Vec<Offset>,
     /// Being renamed or removed.
     in_job: Vec<Offset>,

@@ -154,9 +154,10 @@ impl RecoveryPoint {
         self.snapshots.range(segment.base..=segment.end).copied().collect()
     }
 
-    /// Forgets the snapshots from a segment's base to just before its end, and returns them.
-    pub(super) fn take_snapshots_in(&mut self, segment: &Segment) -> Vec<Offset> {
-        self.snapshots.extract_if(segment.base..segment.end, |_| true).collect()
+    /// Forgets and returns the snapshots of a segment, unless one at its end supersedes them.
+    pub(super) fn take_unsuperseded(&mut self, segment: &Segment) -> Vec<Offset> {
+        let is_superseded = self.snapshots.contains(&segment.end);
+        self.snapshots.extract_if(segment.base..segment.end, |_| !is_superseded).collect()
     }
 
     /// A segment has left the log, and the snapshot at its base with it.

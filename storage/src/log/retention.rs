@@ -189,10 +189,7 @@ impl Log {
             );
             segment.files.retire();
             self.size_bytes -= u64::from(segment.written);
-            if matches!(segment.index, Index::Memory(_)) {
-                let stale = self.recovery.take_snapshots_in(&segment);
-                self.graveyard.stale_snapshots.extend(stale);
-            }
+            self.graveyard.stale_snapshots.extend(self.recovery.take_unsuperseded(&segment));
             self.recovery.forget_segment(segment.base);
             self.graveyard.fresh.push(segment.base);
         }

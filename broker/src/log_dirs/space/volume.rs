@@ -41,6 +41,8 @@ pub(crate) struct Volume {
     pub(crate) space: Arc<Space>,
     /// The directories in it. The first one has the ballast.
     paths: Vec<PathBuf>,
+    /// Without a log directory it has no producers, and so no mark.
+    has_log_dirs: bool,
     /// The number of open logs.
     pub(crate) logs: AtomicUsize,
     fs: Arc<dyn FileSystem>,
@@ -104,7 +106,7 @@ impl Volume {
         let refused = self.space.refused.swap(0, Ordering::Relaxed);
         let refused = lock(&self.history).recall(refused, monotonic());
         self.space.refused.fetch_max(refused, Ordering::Relaxed);
-        self.space.update(reading, mark, taken_bytes());
+        self.space.update(reading, if self.has_log_dirs { mark } else { Some(0) }, taken_bytes());
 
         let (now, mut history) = (monotonic(), lock(&self.history));
         let files_left = lock(&self.space.books).files_left(Need::Data).unwrap_or(0);
@@ -236,9 +238,9 @@ pub(crate) struct Monitors(#[expect(dead_code, reason = "held for its drop")] Ve
 
 impl Volumes {
     /// Groups directories by their file systems, and changes nothing. Blocks.
-    pub(crate) fn new<'a>(fs: &Arc<dyn FileSystem>, paths: impl Iterator<Item = &'a Path>) -> Self {
+    pub(crate) fn new(fs: &Arc<dyn FileSystem>, metadata_dir: &Path, log_dirs: &[&Path]) -> Self {
         let mut groups: Vec<(_, Vec<PathBuf>)> = Vec::new();
-        for path in paths {
+        for path in std::iter::once(metadata_dir).chain(log_dirs.iter().copied()) {
             // Directories with their own limits may share a device.
             let key = host::device(path).zip(host::measure(path).map(|it| it.bytes.total));
             match groups.iter_mut().find(|(other, _)| key.is_some() && *other == key) {
@@ -253,6 +255,7 @@ impl Volumes {
             space.edit(|books| books.missing_pieces = PIECES - ballast.pieces());
             Arc::new(Volume {
                 space: Arc::new(space),
+                has_log_dirs: paths.iter().any(|it| log_dirs.contains(&it.as_path())),
                 paths,
                 logs: AtomicUsize::new(0),
                 fs: Arc::clone(fs),

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::pin::pin;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -44,6 +45,8 @@ const ADDRESS_CHECK: Duration = Duration::from_secs(1);
 const RETRY: Duration = Duration::from_millis(50);
 /// After records that cannot be taken: they are the same when they come again, unless somebody does something.
 const TROUBLE_RETRY: Duration = Duration::from_secs(1);
+/// A follower on a full disk still learns the leader's log start offset this often.
+const FULL_PAUSE_SECONDS: u8 = 4;
 /// How often a partition that waits for its rate looks whether that is another.
 const RATE_LOOK: Duration = Duration::from_secs(1);
 /// What an answer may have beside its records.
@@ -361,7 +364,12 @@ impl<'a> Fetcher<'a> {
             match outcome {
                 Taken::Heard if !has_room => {
                     partition::progress(self.core, &partition);
-                    self.pause(place, sleep(TROUBLE_RETRY));
+                    // Each further response would carry records only to be discarded.
+                    let (space, seconds) =
+                        (Arc::clone(&partition.space), partition.refused_fetches.get());
+                    self.pause(place, async move {
+                        space.wait_while_low(seconds.min(FULL_PAUSE_SECONDS)).await
+                    });
                 }
                 Taken::Asked => {}
                 Taken::Late => self.feed.session.borrow_mut().touch(place),
