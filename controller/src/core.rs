@@ -554,7 +554,8 @@ impl Core {
             crate::decide::recovery::elect(context, &sessions.reports, id, now)
         });
         self.append(&elected)?;
-        let moved = self.with_context(|context, _, _| elections::leave_full_disks(context, id));
+        let moved =
+            self.with_context(|context, _, now| elections::leave_full_disks(context, id, now));
         if !moved.is_empty() {
             tracing::info!(broker = %id, partitions = moved.len(), "moving leaders off a full disk");
         }

@@ -203,7 +203,7 @@ async fn heartbeat(shared: &Shared, offset: i64, want_shut_down: bool) -> Broker
         log_report::attach(&mut request, &shared.replicas.reports());
     }
     log_report::attach_epochs(&mut request, &shared.replicas.epochs_ahead());
-    log_report::attach_full_directories(&mut request, &shared.directories.lastingly_full());
+    log_report::attach_full_directories(&mut request, &shared.directories.full());
     let image = shared.controller.image();
     if let Some(cordoned) = shared.directories.unreported_cordon(&image, shared.node_id()) {
         protocol_compat::codec::set_cordoned_log_dirs(&mut request, &cordoned);

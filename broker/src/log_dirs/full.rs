@@ -75,8 +75,8 @@ impl Directories {
     }
 
     /// The online directories whose partitions other brokers should lead.
-    pub(crate) fn lastingly_full(&self) -> Vec<DirectoryId> {
-        let full = self.all().filter(|it| !it.is_offline() && it.volume.stays_low());
+    pub(crate) fn full(&self) -> Vec<DirectoryId> {
+        let full = self.all().filter(|it| !it.is_offline() && it.space().is_low());
         full.map(Directory::id).collect()
     }
 

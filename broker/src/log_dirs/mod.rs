@@ -180,13 +180,11 @@ impl Directories {
         for (path, id) in &identity.directories {
             let others: Vec<_> = paths().filter(|other| other != path).collect();
             let volume = Arc::clone(volumes.of(path).expect("each directory has a volume"));
-            let open = || LogDir::open_beside(Arc::clone(fs), path.clone(), *id, &others);
-            let mut opened = open();
-            while matches!(&opened, Err(DirError::Disk(it)) if it.is_disk_full())
-                && volume.release(Urgency::Freeing)
-            {
-                opened = open();
-            }
+            let open = |fs| LogDir::open_beside(fs, path.clone(), *id, &others);
+            let opened = match open(Arc::clone(fs)) {
+                Err(DirError::Disk(it)) if it.is_disk_full() => volume.on_ballast(open),
+                opened => opened,
+            };
             let opened = opened.and_then(|log_dir| Ok((log_dir.partitions()?, log_dir)));
             let (partitions, log_dir) = match opened {
                 Ok(opened) => opened,

@@ -278,7 +278,7 @@ pub(crate) fn heartbeat(
         }
     };
     sessions.reports.replace(broker, log_report::read(request), now_ms);
-    sessions.full_disks.replace(broker.id, log_report::read_full_directories(request));
+    sessions.full_disks.replace(broker.id, log_report::read_full_directories(request), now_ms);
     let lowest = sessions.lowest_active_offset(context);
     let session = sessions.hear(broker, now_ms);
     let next = next_state(context, broker, session, lowest, request);

@@ -90,8 +90,12 @@ pub(crate) fn balance(context: &Context<'_>) -> Vec<MetadataRecord> {
 }
 
 /// Moves the leadership of a broker's partitions on full disks to replicas that have space.
-pub(crate) fn leave_full_disks(context: &Context<'_>, broker: BrokerId) -> Vec<MetadataRecord> {
-    if !context.full_disks.has_any(broker) {
+pub(crate) fn leave_full_disks(
+    context: &Context<'_>,
+    broker: BrokerId,
+    now_ms: u64,
+) -> Vec<MetadataRecord> {
+    if !context.full_disks.stays_full(broker, now_ms) {
         return Vec::new();
     }
     let avoided = &maintenance::brokers(context.image);

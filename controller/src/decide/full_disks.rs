@@ -10,16 +10,30 @@ use protocol_compat::ids::{BrokerId, DirectoryId};
 
 use crate::image::topics::is_directory;
 
+/// A little less than the default interval of heartbeats.
+const HANDOVER_DELAY_MS: u64 = 1_500;
 const IDLE_MS: u64 = 30_000;
 
 /// A clone is cheap.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct FullDisks(Arc<BTreeMap<BrokerId, BTreeSet<DirectoryId>>>);
+pub(crate) struct FullDisks(Arc<BTreeMap<BrokerId, Report>>);
+
+#[derive(Clone, Debug)]
+struct Report {
+    directories: BTreeSet<DirectoryId>,
+    since_ms: u64,
+}
 
 impl FullDisks {
-    pub(super) fn replace(&mut self, broker: BrokerId, full: BTreeSet<DirectoryId>) {
-        if !full.is_empty() {
-            Arc::make_mut(&mut self.0).insert(broker, full);
+    pub(super) fn replace(
+        &mut self,
+        broker: BrokerId,
+        directories: BTreeSet<DirectoryId>,
+        now_ms: u64,
+    ) {
+        if !directories.is_empty() {
+            let since_ms = self.0.get(&broker).map_or(now_ms, |it| it.since_ms);
+            Arc::make_mut(&mut self.0).insert(broker, Report { directories, since_ms });
         } else if self.has_any(broker) {
             Arc::make_mut(&mut self.0).remove(&broker);
         }
@@ -34,10 +48,17 @@ impl FullDisks {
         self.0.contains_key(&broker)
     }
 
+    /// Whether a broker has been full for so long that the others would have reported it too.
+    pub(super) fn stays_full(&self, broker: BrokerId, now_ms: u64) -> bool {
+        self.0.get(&broker).is_some_and(|it| now_ms >= it.since_ms + HANDOVER_DELAY_MS)
+    }
+
     /// A replica without an assigned directory may be in any of its broker's.
     pub(super) fn holds(&self, broker: BrokerId, directory: Option<DirectoryId>) -> bool {
         let directory = directory.filter(|id| is_directory(*id));
-        self.0.get(&broker).is_some_and(|full| directory.is_none_or(|id| full.contains(&id)))
+        self.0
+            .get(&broker)
+            .is_some_and(|full| directory.is_none_or(|id| full.directories.contains(&id)))
     }
 }
 
@@ -51,11 +72,12 @@ mod tests {
     fn report(bed: &mut Bed, broker: i32, is_full: bool) -> [Option<i32>; 3] {
         bed.decide(|_, sessions, _| {
             let full = is_full.then(|| directory(broker));
-            sessions.full_disks.replace(BrokerId(broker), full.into_iter().collect());
+            sessions.full_disks.replace(BrokerId(broker), full.into_iter().collect(), 0);
             Decision { records: Vec::new(), response: () }
         });
         bed.decide(|context, _, _| {
-            let records = elections::leave_full_disks(context, BrokerId(broker));
+            assert_eq!(elections::leave_full_disks(context, BrokerId(broker), 1_000), []);
+            let records = elections::leave_full_disks(context, BrokerId(broker), 2_000);
             Decision { records, response: () }
         });
         bed.decide(|context, _, _| Decision { records: elections::balance(context), response: () });

@@ -43,7 +43,7 @@ pub use lent::FilePermits;
 pub use open_files::OpenFiles;
 pub use overlay::parts;
 pub use probe::{EngineReport, EngineSetting, open_engine};
-pub use relief::with_relief;
+pub use relief::{with_relief, with_relief_until};
 pub(crate) use volume::{DIRTY_KIB_PER_JOB, Volume};
 
 /// An open file. Positioned reads and writes only; there is no cursor.

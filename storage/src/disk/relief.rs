@@ -5,10 +5,12 @@ use std::io;
 use std::os::fd::BorrowedFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use protocol_compat::ids::Timestamp;
 
+use super::volume::Volume;
 use super::{DirEntry, File, FileRef, FileSystem, OpenFiles, OpenMode, forward};
 use crate::failure::is_disk_full;
 
@@ -20,7 +22,18 @@ pub fn with_relief(
     fs: Arc<dyn FileSystem>,
     relieve: impl Fn(&Path) -> bool + Send + Sync + 'static,
 ) -> Arc<dyn FileSystem> {
-    Arc::new(Relieved { fs, relieve: Arc::new(relieve) })
+    with_relief_until(fs, Arc::default(), relieve)
+}
+
+/// As [`with_relief`]. Once `has_ended` is set, every call goes straight to `fs`.
+pub fn with_relief_until(
+    fs: Arc<dyn FileSystem>,
+    has_ended: Arc<AtomicBool>,
+    relieve: impl Fn(&Path) -> bool + Send + Sync + 'static,
+) -> Arc<dyn FileSystem> {
+    let ended = Arc::clone(&has_ended);
+    let relieve = Arc::new(move |path: &Path| !ended.load(Ordering::Relaxed) && relieve(path));
+    Arc::new(Relieved { fs, relieve, has_ended })
 }
 
 fn retry<T>(relieve: &Relieve, path: &Path, call: impl Fn() -> io::Result<T>) -> io::Result<T> {
@@ -35,6 +48,7 @@ fn retry<T>(relieve: &Relieve, path: &Path, call: impl Fn() -> io::Result<T>) ->
 struct Relieved {
     fs: Arc<dyn FileSystem>,
     relieve: Relieve,
+    has_ended: Arc<AtomicBool>,
 }
 
 impl fmt::Debug for Relieved {
@@ -46,6 +60,9 @@ impl fmt::Debug for Relieved {
 impl FileSystem for Relieved {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<FileRef> {
         let file = retry(&self.relieve, path, || self.fs.open(path, mode))?;
+        if self.has_ended.load(Ordering::Relaxed) {
+            return Ok(file);
+        }
         Ok(Arc::new(RelievedFile { file, path: path.to_owned(), relieve: self.relieve.clone() }))
     }
 
@@ -63,6 +80,8 @@ impl FileSystem for Relieved {
 
     forward! { fs:
         fn open_uncached(path: &Path) -> io::Result<FileRef>;
+        fn open_synchronous(path: &Path) -> io::Result<FileRef>;
+        fn open_volume(path: &Path, jobs: usize) -> Option<Box<dyn Volume>>;
         fn open_files() -> Option<&Arc<OpenFiles>>;
         fn list(dir: &Path) -> io::Result<Vec<DirEntry>>;
         fn exists(path: &Path) -> io::Result<bool>;

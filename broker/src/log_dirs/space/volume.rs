@@ -3,12 +3,12 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use storage::ballast::{Ballast, PIECES};
-use storage::disk::{FileSystem, with_relief};
+use storage::disk::{FileSystem, with_relief, with_relief_until};
 
 use super::books::piece_bytes;
 use super::forecast::{Estimate, Forecast};
@@ -27,8 +27,6 @@ const WRITE_DELAY: Duration = Duration::from_millis(50);
 const RELEASE_INTERVAL: Duration = Duration::from_millis(700);
 /// The disk counts as full until no write has failed for this long.
 const QUIET: Duration = Duration::from_millis(1500);
-/// A leader whose disk is full for a shorter time keeps its partitions.
-const HANDOVER_DELAY: Duration = Duration::from_secs(2);
 /// A refused append keeps the disk low for this long, unless it fits, so that leaders do not move
 /// back and forth between a client's retries.
 const REFUSAL_MEMORY: Duration = Duration::from_secs(60);
@@ -53,7 +51,7 @@ pub(crate) struct Volume {
 
 #[derive(Debug, Default)]
 struct History {
-    low_since: Option<Instant>,
+    is_low: bool,
     released: Option<Instant>,
     /// The ledger's count of failed writes, and when it last rose.
     failures: (u64, Option<Instant>),
@@ -78,11 +76,6 @@ impl History {
 impl Volume {
     pub(crate) fn path(&self) -> &Path {
         &self.paths[0]
-    }
-
-    /// Whether leaders should hand their partitions to other replicas.
-    pub(crate) fn stays_low(&self) -> bool {
-        lock(&self.history).low_since.is_some_and(|since| monotonic() - since >= HANDOVER_DELAY)
     }
 
     /// What will run out first, and when. `None` unless the file system is filling.
@@ -114,9 +107,9 @@ impl Volume {
         history.bytes.add(now, left, reading.bytes.total);
         reading.files.inspect(|files| history.files.add(now, files_left, files.total));
         let (path, usable_bytes) = (self.path().display(), reading.bytes.usable);
-        match (self.space.shortage(), history.low_since) {
-            (Some(shortage), None) => {
-                history.low_since = Some(now);
+        match (self.space.shortage(), history.is_low) {
+            (Some(shortage), false) => {
+                history.is_low = true;
                 let cause = match shortage {
                     Shortage::Bytes => "too little space is free (kelda.low.space.bytes)",
                     Shortage::Inodes => "too few inodes are free",
@@ -128,8 +121,8 @@ impl Volume {
                     "low disk space: {cause}; rejecting Produce requests and pausing replication"
                 );
             }
-            (None, Some(_)) => {
-                history.low_since = None;
+            (None, true) => {
+                history.is_low = false;
                 tracing::info!(%path, usable_bytes, "disk space recovered: accepting Produce requests");
             }
             _ => {}
@@ -151,6 +144,20 @@ impl Volume {
         self.space.edit(|books| books.missing_pieces = PIECES - left);
         tracing::warn!(path = %self.path().display(), pieces_left = left, "the disk is full: releasing a piece of the ballast");
         ballast.release_piece()
+    }
+
+    /// Runs `work`, whose writes release pieces as they need them and then retry at once, before
+    /// another program can take the space.
+    pub(crate) fn on_ballast<T>(
+        self: &Arc<Self>,
+        work: impl FnOnce(Arc<dyn FileSystem>) -> T,
+    ) -> T {
+        let (volume, has_ended) = (Arc::downgrade(self), Arc::new(AtomicBool::new(false)));
+        let relieve =
+            move |_: &Path| volume.upgrade().is_some_and(|it| it.release(Urgency::Freeing));
+        let result = work(with_relief_until(Arc::clone(&self.fs), Arc::clone(&has_ended), relieve));
+        has_ended.store(true, Ordering::Relaxed);
+        result
     }
 
     /// Releases a piece for the work that has asked for one, unless the disk has visible room.
