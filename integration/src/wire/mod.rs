@@ -9,5 +9,6 @@ pub mod transactions;
 
 pub use client::{Client, frame};
 pub use topics::{
-    await_leaders, create_named, create_topic, create_topic_with, set_topic_config, unique,
+    await_leaders, create_named, create_topic, create_topic_with, set_topic_config,
+    try_set_topic_config, unique,
 };

@@ -91,12 +91,25 @@ pub fn await_leaders(client: &mut Client, name: &str, partitions: i32) {
 /// # Panics
 /// When it is refused.
 pub fn set_topic_config(client: &mut Client, topic: &str, name: &str, value: &str) {
+    let code = try_set_topic_config(client, topic, name, value).expect("a response");
+    assert_eq!(code, 0, "{name}={value} of {topic}");
+}
+
+/// Returns the error code.
+///
+/// # Errors
+/// The connection fails.
+pub fn try_set_topic_config(
+    client: &mut Client,
+    topic: &str,
+    name: &str,
+    value: &str,
+) -> anyhow::Result<i16> {
     let change = AlterableConfig::default().with_name(text(name)).with_value(Some(text(value)));
     let resource = AlterConfigsResource::default()
         .with_resource_type(2)
         .with_resource_name(text(topic))
         .with_configs(vec![change]);
     let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
-    let answer = client.call(1, &request);
-    assert_eq!(answer.responses[0].error_code, 0, "{answer:?}");
+    Ok(client.try_call(1, &request)?.responses[0].error_code)
 }

@@ -6,7 +6,7 @@ use anyhow::Result;
 use integration::harness::{FileSystem, LoopDisk, build_kelda};
 use integration::wire::requests::produce_request;
 use integration::wire::router::Router;
-use integration::wire::set_topic_config;
+use integration::wire::{set_topic_config, try_set_topic_config};
 
 use super::support::{
     ALL, await_removal, batch, execute, find, lead, metadata_files, start, unstarted, until,
@@ -94,14 +94,20 @@ fn first_appends_to_many_partitions_stop_at_the_low_space_mark() -> Result<()> {
 #[test]
 fn a_broker_with_a_full_metadata_disk_gives_up_leadership_until_it_has_space() -> Result<()> {
     let Some(disk) = LoopDisk::of(FileSystem::Tmpfs, 16) else { return Ok(()) };
-    // Idle records use up the last page of the segment.
-    let mut cluster = unstarted(3, &[("metadata.max.idle.interval.ms", "20")]);
+    let mut cluster = unstarted(3, &[]);
     cluster.node(3).set("metadata.log.dir", &disk.path().join("metadata").to_string_lossy());
     cluster.start_all();
     cluster.router().create("t", &[&[3, 1, 2]], &[])?;
     let mut written = write(&lead(&mut cluster, 3)?, "t", 0, "before", 2)?;
 
+    // These changes exceed the preallocated space and the ballast.
     disk.fill();
+    let mut admin = cluster.node(1).connect();
+    for index in 0..40 {
+        let replicas = vec![format!("{index}:1"); 6000].join(",");
+        let (name, value) = ("leader.replication.throttled.replicas", replicas.as_str());
+        until("a change", || Ok(try_set_topic_config(&mut admin, "t", name, value)? == 0))?;
+    }
     cluster.node(3).await_logged("broker stalled: the metadata log made no progress");
     let router = Router::new(vec![cluster.node(1).address()]);
     until("another broker leads", || {
@@ -150,7 +156,6 @@ fn a_trim_frees_a_full_disk_while_topics_expire_and_are_deleted() -> Result<()> 
     })?;
     set_topic_config(&mut cluster.node(1).connect(), "expiring", "retention.ms", "1");
     kelda("topic delete deleted")?;
-    cluster.node(1).await_logged("no disk space for a checkpoint");
     kelda("topic trim t --before-offset 7 --execute")?;
     assert_eq!(router.leader("t", 0)?.try_offset("t", 0, -2)?, 7);
     until("the record expires", || {
@@ -167,7 +172,7 @@ fn a_trim_frees_a_full_disk_while_topics_expire_and_are_deleted() -> Result<()> 
 }
 
 #[test]
-fn a_follower_that_cannot_store_a_trim_keeps_replicating_its_other_directory() -> Result<()> {
+fn a_follower_with_a_full_directory_stores_a_trim_and_replicates_its_other_one() -> Result<()> {
     let Some(disk) = LoopDisk::of(FileSystem::Tmpfs, 32) else { return Ok(()) };
     let mut cluster = unstarted(3, &[("kelda.journal.bytes", "0"), ("kelda.cores", "1")]);
     let (healthy, full) = (cluster.node(3).data(), disk.path().join("data"));
@@ -187,10 +192,8 @@ fn a_follower_that_cannot_store_a_trim_keeps_replicating_its_other_directory() -
     let mut trim = Command::new(build_kelda());
     trim.args(["topic", "trim", "t", "--all", "--execute", "--timeout", "3"]);
     trim.args(["-p", &trimmed.to_string(), "-b", &cluster.node(1).address()]);
-    assert_eq!(trim.output()?.status.code(), Some(5));
-    write(&router, "t", 1 - trimmed, "during", 3)?;
-    disk.make_room();
-    until("the trim succeeds", || Ok(trim.output()?.status.success()))
+    until("the trim succeeds", || Ok(trim.output()?.status.success()))?;
+    write(&router, "t", 1 - trimmed, "during", 3).map(drop)
 }
 
 #[test]

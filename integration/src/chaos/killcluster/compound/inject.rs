@@ -35,12 +35,6 @@ impl Faults {
         if let Some((loss, node)) = plan.loss {
             self.lose(loss, node, random)?;
         }
-        // A node whose only disk is full may exit. Its supervisor restarts it.
-        let full = plan.conditions.iter().find(|(kind, _)| *kind == Condition::Enospc);
-        if let Some((_, node)) = full.filter(|(_, node)| !plan.down.contains(node)) {
-            self.cluster.nodes[*node].end_anyhow();
-            self.cluster.nodes[*node].spawn();
-        }
         for index in &plan.down {
             if plan.awaits_majority && plan.down.last() == Some(index) {
                 self.heal_network();
@@ -85,10 +79,8 @@ impl Faults {
     fn take_down(&mut self, plan: &Plan, overlap: Duration) -> Result<()> {
         let nodes = &mut self.cluster.nodes;
         for (index, node) in nodes.iter_mut().enumerate() {
-            if !node.is_running() {
-                let is_full = plan.conditions.contains(&(Condition::Enospc, index));
-                ensure!(is_full, "node {} exited", index + 1);
-            } else if plan.down.contains(&index) {
+            ensure!(node.is_running(), "node {} exited", index + 1);
+            if plan.down.contains(&index) {
                 node.freeze();
             }
         }
