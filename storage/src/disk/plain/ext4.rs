@@ -30,7 +30,7 @@ pub(in crate::disk) const ABSENT_ATTRIBUTE: &CStr = c"user.kelda.absent";
 /// # Errors
 /// The journal has aborted, so that success may be false.
 pub(in crate::disk) fn check_file(file: BorrowedFd<'_>) -> io::Result<()> {
-    if !may_be_ext4(file) {
+    if !may_have_journal(file) {
         return Ok(());
     }
     match directory_of(file).map(|dir| rustix::fs::removexattr(dir, ABSENT_ATTRIBUTE)) {
@@ -42,7 +42,7 @@ pub(in crate::disk) fn check_file(file: BorrowedFd<'_>) -> io::Result<()> {
 
 /// As [`check_file`], after the sync of a directory.
 pub(super) fn check_directory(dir: BorrowedFd<'_>) -> io::Result<()> {
-    if may_be_ext4(dir) { check_inode(dir) } else { Ok(()) }
+    if may_have_journal(dir) { check_inode(dir) } else { Ok(()) }
 }
 
 fn check_inode(inode: BorrowedFd<'_>) -> io::Result<()> {
@@ -58,25 +58,37 @@ fn check_inode(inode: BorrowedFd<'_>) -> io::Result<()> {
     }
 }
 
-/// Whether the file is on ext4, or on overlayfs, which does not tell what is below it.
-pub(in crate::disk) fn may_be_ext4(file: BorrowedFd<'_>) -> bool {
+/// Whether the file is on ext4 with a journal, or on overlayfs, which hides what is below it.
+pub(in crate::disk) fn may_have_journal(file: BorrowedFd<'_>) -> bool {
     thread_local! {
         /// The answer for each device, because `statfs` blocks on some file systems.
         static DEVICES: RefCell<Vec<((u32, u32), bool)>> = const { RefCell::new(Vec::new()) };
     }
-    let ask = || {
+    let ask = |device: Option<(u32, u32)>| {
         let kind = rustix::fs::fstatfs(file).ok()?.f_type;
-        Some(kind == libc::EXT4_SUPER_MAGIC || kind == libc::OVERLAYFS_SUPER_MAGIC)
+        let is_ext4 = kind == libc::EXT4_SUPER_MAGIC;
+        Some(kind == libc::OVERLAYFS_SUPER_MAGIC || is_ext4 && !device.is_some_and(lacks_journal))
     };
     let flags = AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC;
     let Ok(stat) = rustix::fs::statx(file, c"", flags, StatxFlags::empty()) else {
-        return ask().unwrap_or(true);
+        return ask(None).unwrap_or(true);
     };
     let device = (stat.stx_dev_major, stat.stx_dev_minor);
     DEVICES.with_borrow_mut(|devices| {
         let known = devices.iter().find(|(known, _)| *known == device).map(|(_, answer)| *answer);
-        known.or_else(|| ask().inspect(|answer| devices.push((device, *answer)))).unwrap_or(true)
+        let learn = || ask(Some(device)).inspect(|answer| devices.push((device, *answer)));
+        known.or_else(learn).unwrap_or(true)
     })
+}
+
+/// Whether `/sys` says that the ext4 on this device has no journal.
+fn lacks_journal((major, minor): (u32, u32)) -> bool {
+    let task = || {
+        let device = std::fs::read_link(format!("/sys/dev/block/{major}:{minor}")).ok()?;
+        let path = Path::new("/sys/fs/ext4").join(device.file_name()?).join("journal_task");
+        std::fs::read_to_string(path).ok()
+    };
+    task().is_some_and(|task| task.trim() == "<none>")
 }
 
 /// The directory that holds the file now, also after a rename. Does not block.

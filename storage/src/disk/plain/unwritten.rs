@@ -7,7 +7,6 @@
 use std::fs::File;
 use std::io;
 use std::ops::Range;
-use std::os::fd::AsFd;
 use std::os::unix::fs::FileExt;
 
 use rustix::ioctl::{Opcode, Updater, ioctl, opcode};
@@ -41,7 +40,10 @@ pub(super) fn read_at(file: &File, buf: &mut [u8], pos: u64) -> io::Result<usize
         Err(error) if error.raw_os_error() == Some(libc::EIO) => error,
         result => return result,
     };
-    if !super::ext4::may_be_ext4(file.as_fd()) {
+    let is_affected = |stat: rustix::fs::StatFs| {
+        stat.f_type == libc::EXT4_SUPER_MAGIC || stat.f_type == libc::OVERLAYFS_SUPER_MAGIC
+    };
+    if !rustix::fs::fstatfs(file).is_ok_and(is_affected) {
         return Err(error);
     }
     let end = file.metadata()?.len().min(pos + buf.len() as u64);

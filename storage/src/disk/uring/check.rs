@@ -34,7 +34,7 @@ impl Check {
     /// The operation has succeeded. [`Step::Again`] asks for the submission of [`Self::entry`].
     pub(super) fn begin(&mut self, file: &dyn File, is_write: bool, can_submit: bool) -> Step {
         let is_overwrite = is_write && plain(file).is_some_and(|file| !file.needs_check());
-        let Some(fd) = file.fd().filter(|fd| !is_overwrite && ext4::may_be_ext4(*fd)) else {
+        let Some(fd) = file.fd().filter(|fd| !is_overwrite && ext4::may_have_journal(*fd)) else {
             return self.end(file, Ok(()));
         };
         // The check can wait for a commit of the file system, so a worker of the kernel runs it.
