@@ -5,7 +5,7 @@
 
 use std::ffi::CString;
 use std::fs::File;
-use std::io::{self, IoSlice, Read, Write};
+use std::io::{self, Read, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
@@ -91,9 +91,9 @@ fn serve(mut connection: &File, device: &Device) {
             Err(errno) => (-errno, Vec::new()),
         };
         let size = u32::try_from(16 + body.len()).expect("at most one read");
-        let header = [&size.to_ne_bytes(), &error.to_ne_bytes(), id].concat();
+        let response = [&size.to_ne_bytes(), &error.to_ne_bytes(), id, &body].concat();
         // This fails if the request was aborted meanwhile.
-        connection.write_vectored(&[IoSlice::new(&header), IoSlice::new(&body)]).ok();
+        connection.write_all(&response).ok();
     }
 }
 
