@@ -20,7 +20,7 @@ pub(super) const LARGE_RECORD_BYTES: usize = 128 << 10;
 /// reserve that the cause can use.
 const BULK_RECORDS: usize = 96;
 /// What a foreign file leaves above the low-space mark, so that a debug build fills the disk soon.
-const HEADROOM_BYTES: u64 = 3 << 20;
+const HEADROOM_BYTES: u64 = 2 << 20;
 const HEADROOM_INODES: u64 = 300;
 /// More than the largest write of any cause, which is a Fetch response.
 const GAP_BYTES: u64 = 3 << 19;
@@ -91,12 +91,14 @@ impl Filling {
         self.cause.is_foreign() || self.flood().is_none_or(|it| it.has_failed_for(REJECTED_FOR))
     }
 
-    /// Lets the program fill the disks again if a broker has freed more than the mark, as a start
-    /// does with its journal.
+    /// Takes back space that a broker has freed, as a start does with its journal. A flood would
+    /// need long for that, and the program that fills a disk once would never take it.
     pub(super) fn refill(&self, nodes: &SmallCluster) -> Result<()> {
-        for volume in volumes(nodes, self.cause).iter().filter(|_| self.cause == Cause::Program) {
-            if volume.free_bytes()? >= volume.mark_bytes()? {
+        for volume in volumes(nodes, self.cause) {
+            if self.cause == Cause::Program && volume.free_bytes()? >= volume.mark_bytes()? {
                 volume.leave_bytes(0)?;
+            } else if !self.cause.is_foreign() && self.cause != Cause::OwnFiles {
+                volume.leave_bytes(volume.mark_bytes()? + HEADROOM_BYTES)?;
             }
         }
         Ok(())

@@ -7,10 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
+use tempfile::TempDir;
 
 use super::Producer;
 use super::background::is_storage_error;
-use crate::harness::{Cluster, FileSystem, Volume, build_kelda, is_retriable, run, wait_for};
+use crate::harness::{Cluster, FileSystem, Volume, build_kelda, http, is_retriable, run, wait_for};
 use crate::wire::router::Router;
 
 /// How soon after space returns a producer must succeed.
@@ -212,13 +213,35 @@ impl SmallCluster {
         .with_context(|| format!("starting the nodes {ids:?}"))
     }
 
-    /// The free space of each node, and where a copy of the brokers' logs is.
+    /// The free space of each node, and where the brokers' logs and state were saved.
     pub(super) fn evidence(&self) -> String {
         let free = |volume: &Arc<Volume>| {
             let (bytes, inodes) = (volume.free_bytes(), volume.free_inodes());
             format!("{} KiB and {} inodes", bytes.unwrap_or(0) >> 10, inodes.unwrap_or(0))
         };
         let free = Vec::from_iter(self.volumes.iter().map(free)).join(", ");
-        format!("{free} free; {}", self.cluster.save_logs())
+        match self.save_state() {
+            Ok(directory) => format!("{free} free; broker logs in {}", directory.display()),
+            Err(error) => format!("{free} free; broker logs not saved: {error:#}"),
+        }
+    }
+
+    /// Saves what a diagnosis needs to a directory that outlives the volumes.
+    fn save_state(&self) -> Result<PathBuf> {
+        let directory = TempDir::with_prefix("kelda-logs-")?.keep();
+        let save = |name: String, text: Result<String>| {
+            fs::write(directory.join(name), text.unwrap_or_else(|error| format!("{error:#}")))
+        };
+        for (id, node) in (1..).zip(&self.cluster.nodes) {
+            save(format!("node-{id}.log"), Ok(node.log()))?;
+            let metrics = http::get(self.cluster.pages(id), "/metrics");
+            save(format!("node-{id}.metrics"), metrics.map(|page| page.body).map_err(Into::into))?;
+            let files = run(Command::new("ls").arg("-AlsR").arg(self.log_directory(id)), LIMIT);
+            save(format!("node-{id}.files"), files)?;
+        }
+        for (name, line) in [("status", "cluster status"), ("transactions", "txn list")] {
+            save(name.to_owned(), self.kelda(&format!("{line} --timeout 5")))?;
+        }
+        Ok(directory)
     }
 }
