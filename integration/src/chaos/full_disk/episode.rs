@@ -115,10 +115,10 @@ impl Episode<'_> {
         let mut near_since = None;
         let mut attempt = || {
             self.check(filling)?;
+            filling.refill(self.nodes)?;
             if is_rejected(&self.load) {
                 return Ok(filling.is_complete());
             }
-            filling.refill(self.nodes)?;
             let near = filling.nearly_full(self.nodes)?;
             near_since = (!near.is_empty()).then(|| near_since.unwrap_or_else(Instant::now));
             if near_since.is_some_and(|since| since.elapsed() > STUCK_FOR) {
