@@ -9,13 +9,13 @@ fn run(name: &str) -> Result<()> {
 }
 
 #[test]
-fn a_node_survives_commits_that_fill_xfs() -> Result<()> {
-    run("xfs/1-node/commits")
+fn a_node_survives_commits_that_fill_its_disk() -> Result<()> {
+    run("ext4/1-node/commits")
 }
 
 #[test]
 fn a_node_survives_a_program_that_takes_every_free_byte() -> Result<()> {
-    run("ext4/1-node/greedy-program")
+    run("xfs/1-node/greedy-program")
 }
 
 #[test]
