@@ -18,6 +18,8 @@ use super::{Figures, Producer, RESUME_LIMIT, SmallCluster};
 use crate::harness::wait_for;
 use crate::wire::router::Router;
 
+/// A debug build on a busy machine fills a disk slowly.
+const FILL_LIMIT: Duration = Duration::from_secs(180);
 /// How long the disks stay full before the checks, so that the brokers' periodic writes meet them.
 const FULL_FOR: Duration = Duration::from_secs(3);
 /// How long the cause may stay just above the low-space mark before a foreign file takes the rest.
@@ -126,7 +128,8 @@ impl Episode<'_> {
             }
             self.feed.as_mut().map_or(Ok(()), Feed::add).map(|()| false)
         };
-        let ended = wait_for(LIMIT, || attempt().map(|is_full| is_full.then_some(())).transpose());
+        let ended =
+            wait_for(FILL_LIMIT, || attempt().map(|is_full| is_full.then_some(())).transpose());
         ended.unwrap_or_else(|| {
             let clients = self.load.local.iter().chain(filling.flood());
             bail!(

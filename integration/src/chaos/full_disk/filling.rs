@@ -21,6 +21,7 @@ pub(super) const LARGE_RECORD_BYTES: usize = 128 << 10;
 const BULK_RECORDS: usize = 96;
 /// What a foreign file leaves above the low-space mark, so that a debug build fills the disk soon.
 const HEADROOM_BYTES: u64 = 2 << 20;
+const COORDINATOR_HEADROOM_BYTES: u64 = 512 << 10;
 const HEADROOM_INODES: u64 = 300;
 /// More than the largest write of any cause, which is a Fetch response.
 const GAP_BYTES: u64 = 3 << 19;
@@ -95,10 +96,19 @@ impl Filling {
     /// need long for that, and the program that fills a disk once would never take it.
     pub(super) fn refill(&self, nodes: &SmallCluster) -> Result<()> {
         for volume in volumes(nodes, self.cause) {
-            if self.cause == Cause::Program && volume.free_bytes()? >= volume.mark_bytes()? {
-                volume.leave_bytes(0)?;
-            } else if !self.cause.is_foreign() && self.cause != Cause::OwnFiles {
-                volume.leave_bytes(volume.mark_bytes()? + HEADROOM_BYTES)?;
+            let (free, mark) = (volume.free_bytes()?, volume.mark_bytes()?);
+            match self.cause {
+                Cause::Program if free >= mark => volume.leave_bytes(0)?,
+                // Coordinators accept these floods for another quarter of the mark.
+                Cause::Commits | Cause::Transactions if free < mark => {
+                    volume.leave_bytes(mark - mark / 4 + COORDINATOR_HEADROOM_BYTES)?;
+                }
+                Cause::Program | Cause::GreedyProgram | Cause::OwnFiles | Cause::ForeignFiles => {}
+                Cause::Producers
+                | Cause::Commits
+                | Cause::Transactions
+                | Cause::Replication
+                | Cause::Mirror => volume.leave_bytes(mark + HEADROOM_BYTES)?,
             }
         }
         Ok(())
