@@ -16,7 +16,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use rustix::fs::{Advice, CWD, RenameFlags};
 use rustix::io::Errno;
-use storage::disk::bulk;
+use storage::disk::{FileSystem, PlainFs, bulk};
 
 use crate::backend::{all_pages, checked_length};
 use crate::pacer::Pacer;
@@ -394,8 +394,9 @@ fn parents(key: &str) -> impl DoubleEndedIterator<Item = &str> {
     key.rmatch_indices('/').map(|(at, _)| &key[..at])
 }
 
+/// Also fails if ext4 has aborted its journal, and so has not kept an earlier sync.
 fn sync(directory: &Path) -> io::Result<()> {
-    File::open(directory)?.sync_all()
+    PlainFs.sync_dir(directory)
 }
 
 fn object(key: String, metadata: &Metadata) -> Object {

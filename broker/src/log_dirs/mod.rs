@@ -31,7 +31,7 @@ use tokio::sync::Notify;
 use uuid::Uuid;
 
 use self::space::volume::{Volume, Volumes};
-use self::space::{Cost, Space, Urgency};
+use self::space::{Cost, Space};
 use crate::core::Core;
 use crate::runtime::background::Background;
 use crate::runtime::host::sync_group_min;
