@@ -556,9 +556,6 @@ impl Core {
         self.append(&elected)?;
         let moved =
             self.with_context(|context, _, now| elections::leave_full_disks(context, id, now));
-        if !moved.is_empty() {
-            tracing::info!(broker = %id, partitions = moved.len(), "moving leaders off a full disk");
-        }
         self.append(&moved)?;
         // A slow disk holds the answer back, and the broker sends no more until it has it.
         if self.decided > self.node.high_watermark() {

@@ -23,7 +23,6 @@ use crate::kraft::assignments::Assignments;
 use crate::log_dirs::Directories;
 use crate::log_dirs::space::Urgency;
 use crate::maintenance::cleaner::Cleaner;
-use crate::maintenance::reclaim::Usage;
 use crate::metrics::history::History;
 use crate::mirror::Sources;
 use crate::net::OpenSockets;
@@ -146,7 +145,6 @@ pub struct Shared {
     pub config: Arc<BrokerConfig>,
     /// Id of the cluster.
     pub cluster_id: Arc<str>,
-    pub(crate) disk_usage: Usage,
     /// Who owns what.
     pub placement: Placement,
     /// The cores' mailboxes.
@@ -265,7 +263,6 @@ impl Shared {
             schemas: None,
             sources: Sources::default(),
             unsynced_topics,
-            disk_usage: Usage::default(),
             cluster_id: parts.cluster_id,
             placement: Placement::new(cores),
             owners: Owners::new(Placement::new(cores)),

@@ -30,7 +30,7 @@ pub(super) fn findings(shared: &Shared) -> impl Iterator<Item = Finding> {
                 (Condition::DiskFilling, format!("will be out of {name} in {time}: {}", free(what)))
             }
         };
-        let largest = shared.disk_usage.largest(volume, TOPICS_MAX).into_iter();
+        let largest = volume.usage.largest(TOPICS_MAX).into_iter();
         let largest =
             Vec::from_iter(largest.map(|(topic, it)| format!("{topic} ({})", readable_bytes(it))));
         let topics = match largest.is_empty() {

@@ -6,6 +6,7 @@
 
 mod books;
 mod forecast;
+pub(crate) mod usage;
 pub(crate) mod volume;
 
 #[doc(hidden)]

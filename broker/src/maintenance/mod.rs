@@ -2,5 +2,4 @@
 
 pub(crate) mod checkpoints;
 pub mod cleaner;
-pub(crate) mod pressure;
 pub(crate) mod reclaim;

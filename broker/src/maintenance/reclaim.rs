@@ -1,48 +1,25 @@
 //! Frees space on a disk that is nearly full, without waiting for the intervals and delays that
 //! suit other times. It deletes only what retention, compaction or the object store make needless.
 
-use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::rc::Rc;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kelda_config::topic::is_retention_paused;
 
 use crate::core::Core;
+use crate::log_dirs::space::usage::TopicSizes;
 use crate::log_dirs::space::volume::Volume;
 use crate::partition::place::truncate_as_leader;
 use crate::partition::{Partition, mirrored};
 use crate::runtime::clock::monotonic;
-use crate::runtime::placement::CoreId;
-use crate::runtime::{lock, tasks};
+use crate::runtime::tasks;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The passes get at most a tenth of a core.
 const REST_FACTOR: u32 = 9;
 /// The partitions that a pass visits before the core serves requests again.
 const STEP_PARTITIONS: usize = 256;
-
-type TopicSizes = BTreeMap<Arc<str>, u64>;
-
-/// The bytes of each topic on the disks that need attention, as each core last counted them.
-#[derive(Debug, Default)]
-pub(crate) struct Usage(Mutex<BTreeMap<(PathBuf, CoreId), TopicSizes>>);
-
-impl Usage {
-    /// The largest topics of a file system with their sizes, the largest first.
-    pub(crate) fn largest(&self, volume: &Volume, count: usize) -> Vec<(Arc<str>, u64)> {
-        let (mut sizes, all) = (TopicSizes::new(), lock(&self.0));
-        let here = all.iter().filter(|((path, _), _)| path == volume.path());
-        for (topic, bytes) in here.flat_map(|(_, sizes)| sizes).filter(|(_, bytes)| **bytes > 0) {
-            *sizes.entry(Arc::clone(topic)).or_default() += bytes;
-        }
-        let mut sizes = Vec::from_iter(sizes);
-        sizes.sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));
-        sizes.truncate(count);
-        sizes
-    }
-}
 
 /// Runs on each core until the broker stops.
 pub(crate) async fn run(core: Rc<Core>) {
@@ -51,15 +28,10 @@ pub(crate) async fn run(core: Rc<Core>) {
         tasks::pause(pause).await;
         let begin = monotonic();
         for volume in core.shared.directories.volumes.all() {
-            let key = (volume.path().to_owned(), core.id);
             let is_due = (volume.space.is_tight() || volume.needs_attention())
                 && core.shared.state.has_recovered();
-            let sizes = if is_due { Some(pass(&core, volume).await) } else { None };
-            let mut usage = lock(&core.shared.disk_usage.0);
-            match sizes {
-                Some(sizes) => usage.insert(key, sizes),
-                None => usage.remove(&key),
-            };
+            let sizes = if is_due { pass(&core, volume).await } else { TopicSizes::new() };
+            volume.usage.replace(core.id, sizes);
         }
         pause = INTERVAL.max((monotonic() - begin) * REST_FACTOR);
     }

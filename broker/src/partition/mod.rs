@@ -22,6 +22,7 @@ pub(crate) mod outcome;
 pub(crate) mod own_syncs;
 pub mod place;
 pub(crate) mod prefetch;
+pub(crate) mod pressure;
 pub(crate) mod read_error;
 pub(crate) mod reader;
 pub(crate) mod refused;
@@ -66,7 +67,6 @@ use crate::core::events::PartitionEvent;
 use crate::health::stall::Activity;
 use crate::health::watchdog::DiskActivity;
 use crate::log_dirs::space::{NewFiles, Space};
-use crate::maintenance::pressure::Pressure;
 use crate::net::peer::PeerPartition;
 use crate::net::pending_produce::ProduceError;
 use crate::replica::isr::Isr;
@@ -195,7 +195,7 @@ pub struct Partition {
     pub(crate) refused_fetches: Cell<u8>,
     /// See [`Partition::remote_size_bytes`].
     pub(crate) remote_size: Cell<u64>,
-    pub(crate) cleaner_pressure: Cell<Pressure>,
+    pub(crate) cleaner_pressure: Cell<pressure::Pressure>,
 }
 
 /// How long after a leader began requests wait for it to know its high watermark: not each anew, whatever a disk does.

@@ -111,7 +111,11 @@ pub(crate) fn leave_full_disks(
         let led = topic.partitions().filter(|(_, partition)| has_successor(partition));
         led.filter_map(|(index, _)| change_of(context, topic, index, Election::Preferred, avoided))
     });
-    moved.take(BALANCED_MAX).collect()
+    let moved = Vec::from_iter(moved.take(BALANCED_MAX));
+    if !moved.is_empty() {
+        tracing::info!(%broker, partitions = moved.len(), "moving leaders off a full disk");
+    }
+    moved
 }
 
 /// Whether partitions may be led now by replicas that lack records.

@@ -152,8 +152,7 @@ impl TwoDisks {
         self.broker.start_again();
         let mut client = self.broker.connect();
         assert_eq!(self.values(&mut client, self.good), ["good"]);
-        // Recovery frees the space of the failed write, so a small record may fit a full disk.
-        assert_ne!(self.produce(&mut client, self.bad, &"refused".repeat(140_000)), 0);
+        assert_ne!(self.produce(&mut client, self.bad, "refused"), 0);
         self.broker.stop_degraded();
         mend(&self.disk);
         self.broker.start_again();
@@ -206,7 +205,7 @@ fn a_disk_that_fails_goes_offline_alone_without_the_ring() {
 }
 
 #[test]
-fn a_full_disk_goes_offline_alone_and_keeps_what_was_acknowledged() {
+fn a_full_disk_without_a_mark_stays_online_and_keeps_what_was_acknowledged() {
     if Kind::selected() == Kind::Kafka {
         return skip("does not apply to Apache Kafka");
     }
@@ -216,7 +215,13 @@ fn a_full_disk_goes_offline_alone_and_keeps_what_was_acknowledged() {
     let mut client = two.broker.connect();
     let acked = two.until_refused(&mut client, |n| format!("{n}-{}", "x".repeat(500_000)));
     assert!(acked.len() > 10, "{} fit", acked.len());
-    two.fails_alone(&acked, |_| fs::remove_file(&ballast).expect("it is there"));
+    assert_eq!(two.values(&mut client, two.bad)[..acked.len()], acked);
+    assert_eq!(two.produce(&mut client, two.good, "good"), 0);
+    fs::remove_file(&ballast).expect("it is there");
+    let written =
+        wait_for(LIMIT, || (two.produce(&mut client, two.bad, "again") == 0).then_some(()));
+    assert!(written.is_some(), "{}", two.broker.log_tail());
+    assert!(!two.broker.has_logged("a log directory failed"));
 }
 
 #[test]

@@ -8,6 +8,7 @@ use integration::harness::{Broker, Kind, free_port_pair, skip, wait_for};
 use integration::scrape::Scrape;
 use integration::wire::batch::Batch;
 use integration::wire::requests::{fetch_request, produce_request, topic_name};
+use integration::wire::router::create_request;
 use integration::wire::{Client, create_topic, create_topic_with, unique};
 use kafka_protocol::messages::create_topics_request::CreatableTopic;
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
@@ -405,9 +406,15 @@ fn producers_are_refused_while_little_space_is_left_and_all_else_goes_on() {
     broker.await_logged("low disk space");
     let mut other = broker.connect();
     assert_eq!(other.fetch(&topic, 0, 0).error_code, 0);
-    let made = create_topic(&mut other, "space-made", 1);
-    assert_eq!(other.produce(&made, 0, Batch::value("x").bytes()).error_code, 56);
+    let made = unique("space-made");
+    assert_eq!(other.call(7, &create_request(&made, &[&[1]], &[])).topics[0].error_code, 0);
+    let mut until_made = |due: i16| {
+        let mut produce = || other.produce(&made, 0, Batch::value("x").bytes()).error_code == due;
+        assert!(wait_for(LIMIT, || produce().then_some(())).is_some(), "{due}");
+    };
+    until_made(56);
 
     std::fs::remove_file(file).expect("it is there");
     until(0);
+    until_made(0);
 }

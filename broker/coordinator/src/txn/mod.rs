@@ -4,6 +4,7 @@
 //! decided by a record; its markers are written once that is committed, again and again until every partition has one, also
 //! after a restart. A request that comes while they are written waits here, where Apache Kafka has the client ask again.
 
+mod markers;
 pub(crate) mod records;
 mod retired;
 pub mod transaction;
@@ -19,6 +20,7 @@ use protocol_compat::ids::{LeaderEpoch, PartitionIndex, ProducerEpoch, ProducerI
 use storage::format::loss_record;
 
 use super::shard::{CoordinatorRecord, Effects, Now, ReplayContext, ReplayError, Shard, Token};
+pub use markers::Markers;
 use retired::Retired;
 use transaction::{Beginner, End, Partitions, Producer, State, Transaction};
 
@@ -157,51 +159,6 @@ impl TxnView {
         self.states.iter_mut().zip(other.states).for_each(|(ours, theirs)| *ours += theirs);
         self.oldest = self.oldest.into_iter().chain(other.oldest).min();
         self.markers_again += other.markers_again;
-    }
-}
-
-/// Markers to be written: how a producer's transaction ended, told to each partition in it.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Markers {
-    /// The transactional id.
-    pub id: Arc<str>,
-    /// Whom they name.
-    pub producer: Producer,
-    /// Whether what it wrote counts.
-    pub commit: bool,
-    /// `transaction.version` that the client speaks.
-    pub client_version: i16,
-    /// Where to; those that have one are taken out.
-    pub partitions: Partitions,
-}
-
-impl Markers {
-    /// Those of a transaction that is decided.
-    fn of(id: &Arc<str>, transaction: &Transaction) -> Self {
-        Self {
-            id: Arc::clone(id),
-            producer: transaction.producer,
-            commit: transaction.state == State::PrepareCommit,
-            client_version: transaction.client_version,
-            partitions: transaction.partitions.clone(),
-        }
-    }
-
-    /// What became of the marker for one partition.
-    pub fn told(&mut self, topic: &Arc<str>, partition: PartitionIndex, code: ErrorCode) {
-        let is_done = match code {
-            // The partition is gone, or has heard of a later epoch of the producer: it needs none.
-            ErrorCode::None
-            | ErrorCode::UnknownTopicOrPartition
-            | ErrorCode::InvalidProducerEpoch => true,
-            _ => false,
-        };
-        if let Some(partitions) = self.partitions.get_mut(topic).filter(|_| is_done) {
-            partitions.remove(&partition);
-            if partitions.is_empty() {
-                self.partitions.remove(topic);
-            }
-        }
     }
 }
 

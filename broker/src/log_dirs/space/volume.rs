@@ -12,6 +12,7 @@ use storage::disk::{FileSystem, with_relief, with_relief_until};
 
 use super::books::piece_bytes;
 use super::forecast::{Estimate, Forecast};
+use super::usage::Usage;
 use super::{Cost, Need, Shortage, Space, Urgency};
 use crate::runtime::clock::monotonic;
 use crate::runtime::host::{self, EventLoop, Thread};
@@ -43,6 +44,7 @@ pub(crate) struct Volume {
     has_log_dirs: bool,
     /// The number of open logs.
     pub(crate) logs: AtomicUsize,
+    pub(crate) usage: Usage,
     fs: Arc<dyn FileSystem>,
     ballast: Mutex<Ballast>,
     /// Never held during IO.
@@ -265,6 +267,7 @@ impl Volumes {
                 has_log_dirs: paths.iter().any(|it| log_dirs.contains(&it.as_path())),
                 paths,
                 logs: AtomicUsize::new(0),
+                usage: Usage::default(),
                 fs: Arc::clone(fs),
                 ballast: Mutex::new(ballast),
                 history: Mutex::default(),

@@ -114,8 +114,11 @@ pub(super) fn cases() -> Vec<Case> {
         })
         .given("kelda.scrub.interval.ms=10"),
         case("kelda.low.space.bytes=1000000000000000000", |rig| {
-            rejected(rig.produce(vec![record(1)]), KafkaStorageError)
-        }),
+            // The start waits for a log that this mark keeps from being created.
+            rig.start_without_waiting()?;
+            until(|| rejected(rig.produce(vec![record(1)]), KafkaStorageError).is_ok())
+        })
+        .unstarted(),
     ]
 }
 

@@ -87,6 +87,12 @@ impl Rig {
 
     /// Starts the nodes, sets the dynamic configs, and creates `t` on the last two nodes.
     pub(super) fn start(&mut self) -> Result<()> {
+        let mut leader = self.start_without_waiting()?;
+        until(|| leader.try_offset("t", 0, -1).is_ok())
+    }
+
+    /// Returns a client of the topic's leader, which may not serve it yet.
+    pub(super) fn start_without_waiting(&mut self) -> Result<Client> {
         self.cluster.nodes.iter_mut().for_each(Broker::start_again);
         let mut configs = Vec::new();
         for Setting { scope, name, value } in &self.applied {
@@ -103,8 +109,7 @@ impl Rig {
         let last = i32::try_from(self.cluster.nodes.len())?;
         let replicas: Vec<_> = ((last - 1).max(1)..=last).collect();
         equal(self.call(7, &create_request("t", &[&replicas], &configs)).topics[0].error_code, 0)?;
-        let mut leader = self.cluster.node(replicas[0]).connect();
-        until(|| leader.try_offset("t", 0, -1).is_ok())
+        Ok(self.cluster.node(replicas[0]).connect())
     }
 
     pub(super) fn node(&self) -> &Broker {

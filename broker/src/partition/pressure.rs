@@ -16,21 +16,21 @@ const FIRST_RATIO: f64 = 0.02;
 pub(crate) struct Pressure {
     rests_until: Option<Instant>,
     ratio_min: f64,
-    pub(super) lacked_room: bool,
+    pub(crate) lacked_room: bool,
 }
 
 impl Pressure {
     /// Whether a log should be cleaned for its space, before its own dirty ratio is reached.
-    pub(super) fn frees_space(self, cleanable: Cleanable) -> bool {
+    pub(crate) fn frees_space(self, cleanable: Cleanable) -> bool {
         cleanable.dirty_bytes > 0 && cleanable.dirty_ratio >= self.ratio_min
     }
 
-    pub(super) fn is_resting(self, now: Instant) -> bool {
+    pub(crate) fn is_resting(self, now: Instant) -> bool {
         self.rests_until.is_some_and(|until| now < until)
     }
 
     /// After a cleaning that has ended `now`. `is_low` tells whether the disk rejects producers.
-    pub(super) fn after(
+    pub(crate) fn after(
         self,
         outcome: &CleaningOutcome,
         is_low: bool,
