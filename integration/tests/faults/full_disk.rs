@@ -14,8 +14,8 @@ fn a_node_survives_commits_that_fill_its_disk() -> Result<()> {
 }
 
 #[test]
-fn a_node_survives_a_program_that_takes_every_free_byte() -> Result<()> {
-    run("xfs/1-node/greedy-program")
+fn a_node_survives_a_program_that_fills_xfs() -> Result<()> {
+    run("xfs/1-node/program")
 }
 
 #[test]
