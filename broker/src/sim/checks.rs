@@ -110,7 +110,12 @@ pub(super) fn log_directories(process: &Process) -> bool {
         let directories = &core.shared.directories;
         !directories.unreadable().is_empty() || directories.all().any(Directory::is_offline)
     });
-    let is_explained = !has_failed || process.exposure.io_errors.get();
+    // A stop gives up the writes that still wait for space, and leaves them to the journal.
+    let has_given_up = process.cores.borrow().first().is_some_and(|core| {
+        let mut failures = core.shared.directories.all().filter_map(|it| it.log_dir.failure());
+        core.shared.is_stopping() && failures.all(|it| it.is_disk_full())
+    });
+    let is_explained = !has_failed || has_given_up || process.exposure.io_errors.get();
     assert!(is_explained, "unexplained directory failure on node {}", process.machine.id);
     has_failed
 }

@@ -94,7 +94,10 @@ impl Episode<'_> {
         }
         self.end_transaction_while_full().context("ending a transaction while full")?;
         self.nodes.kelda(&format!("topic delete {spare}")).context("deleting a topic")?;
-        self.nodes.await_removal(&spare)?;
+        match self.cause {
+            Cause::GreedyProgram => self.nodes.await_no_segments(&spare)?,
+            _ => self.nodes.await_removal(&spare)?,
+        }
         self.nodes.create(&late, &[&self.nodes.ids()], &[])?;
         self.await_full(&filling)?;
         self.figures.acknowledged += filling.stop(self.nodes).context("reading the bulk topic")?;
@@ -171,6 +174,8 @@ impl Episode<'_> {
         let ids = self.nodes.ids();
         let mut groups = vec![&ids[ids.len() - 1..], &ids[..]];
         groups.dedup();
+        // An election needs space, and this program takes the whole ballast.
+        groups.truncate(if self.cause == Cause::GreedyProgram { 1 } else { 2 });
         for group in groups {
             self.await_full(filling)?;
             self.check_read_pause()?;

@@ -199,6 +199,25 @@ impl SmallCluster {
         })
     }
 
+    /// Waits until no node has a segment of this topic. Its directories may stay.
+    pub(super) fn await_no_segments(&mut self, topic: &str) -> Result<()> {
+        let prefix = format!("{topic}-");
+        self.observe(RESUME_LIMIT, |this| {
+            for id in this.ids() {
+                for entry in fs::read_dir(this.log_directory(id))? {
+                    let entry = entry?;
+                    if entry.file_name().to_string_lossy().starts_with(&prefix) {
+                        let mut names =
+                            fs::read_dir(entry.path())?.flatten().map(|it| it.file_name());
+                        let has_segment = names.any(|it| it.to_string_lossy().contains(".log"));
+                        ensure!(!has_segment, "node {id} still has a segment of {topic}");
+                    }
+                }
+            }
+            Ok(())
+        })
+    }
+
     /// Starts nodes that are down, and waits until they serve.
     pub fn start_nodes(&mut self, ids: &[i32]) -> Result<()> {
         ids.iter().for_each(|id| self.cluster.node(*id).spawn());

@@ -89,8 +89,12 @@ fn a_full_disk_loses_nothing_and_all_work_resumes_with_space() {
 fn the_ballast_of_a_journal_covers_its_replay_on_a_full_disk() {
     let mut world = World::new(1, 1 << 20);
     let mut process = world.start(1, 1 << 20).expect("started");
-    process.commit(200);
-    world.disk = world.disk.power_loss(PowerLoss::DropUnsynced);
+    process.commit(3);
+    process.world.disk.open_files().expect("a cache").shrink_to(0);
+    process.world.deferred_percent = 100;
+    process.commit(197);
+    assert!(batches_in_segment(&process) < 100, "only the journal has the others");
+    world.disk = world.disk.kill();
     let used = world.disk.used_bytes();
     world.disk.set_capacity(Some(used));
     let process = world.start(1, 0).expect("started without free space");
