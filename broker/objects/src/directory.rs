@@ -16,7 +16,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use rustix::fs::{Advice, CWD, RenameFlags};
 use rustix::io::Errno;
-use storage::disk::{FileSystem, PlainFs, bulk};
+use storage::disk::plain::PlainFs;
+use storage::disk::{FileSystem, bulk};
 
 use crate::backend::{all_pages, checked_length};
 use crate::pacer::Pacer;

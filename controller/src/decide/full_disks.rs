@@ -88,7 +88,8 @@ mod tests {
     fn a_full_broker_leads_only_where_no_replica_in_the_isr_has_space() {
         let mut bed = Bed::new();
         bed.brokers(&[1, 2, 3]);
-        bed.assigned("t", &[&[1, 2, 3], &[1, 2, 3], &[1]]);
+        bed.assigned("t", &[&[1, 2, 3][..]; 3]);
+        bed.set_isr("t", 2, &[1]);
         bed.set_isr("t", 1, &[1, 2]);
         assert_eq!(report(&mut bed, 2, true), [Some(1); 3]);
         assert_eq!(report(&mut bed, 1, true), [Some(3), Some(1), Some(1)]);
