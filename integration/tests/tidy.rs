@@ -99,7 +99,7 @@ const ROOTS: [&str; 5] = ["core", "lib", "main", "memory", "compat"];
 /// The same order for `storage` and `controller`, and the imports against it that remain.
 const STORAGE: [&str; 2] = [
     "copy dirs journal log set_aside checkpointer unsynced_topics durable_offsets ballast small_files syncs unreadable \
-        failure disk format mutation prefetch",
+        disk failure format mutation prefetch",
     "journal>dirs set_aside>dirs set_aside>log",
 ];
 const CONTROLLER: [&str; 2] = [

@@ -142,8 +142,11 @@ pub(crate) async fn run_until(
     stopping: impl Fn(),
 ) -> Result<(), ServerError> {
     let started = monotonic();
+    let is_stopping = std::sync::atomic::AtomicBool::new(false);
+    let was_stopped = || is_stopping.load(std::sync::atomic::Ordering::Relaxed);
     let mut stop = std::pin::pin!(async {
         stop.await;
+        is_stopping.store(true, std::sync::atomic::Ordering::Relaxed);
         stopping();
     });
     let Some(config) = discover::complete(config, &*host::file_system(), &mut stop).await? else {
@@ -156,9 +159,23 @@ pub(crate) async fn run_until(
                 addresses_file::SETTING
             );
         }
-        return member::run(config, stop).await;
+        while let Err(error) = member::run(config.clone(), stop.as_mut()).await {
+            if !room::back_off(error, was_stopped(), stop.as_mut()).await? {
+                break;
+            }
+        }
+        return Ok(());
     }
-    let Some(server) = room::start(config, stop.as_mut()).await? else { return Ok(()) };
+    let server = loop {
+        let error = match Server::start(config.clone(), stop.as_mut()).await {
+            Ok(Some(server)) => break server,
+            Ok(None) => return Ok(()),
+            Err(error) => error,
+        };
+        if !room::back_off(error, was_stopped(), stop.as_mut()).await? {
+            return Ok(());
+        }
+    };
     for (name, address) in server.listening() {
         tracing::info!(listener = %name, %address, "listening");
     }

@@ -1,18 +1,19 @@
 //! A start on a disk that is so full that the ballast does not suffice waits for space.
 
+use std::io::ErrorKind;
 use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use controller::ControllerError;
 use controller::bootstrap::NodeIdentity;
 use kelda_client::admin::{Condition, Finding};
-use kelda_config::BrokerConfig;
 use storage::dirs::DirError;
 use storage::disk::FileSystem;
 
-use super::{Server, ServerError};
+use super::ServerError;
 use crate::health::readiness;
 use crate::log_dirs::Directories;
 use crate::log_dirs::space::volume::Volumes;
@@ -61,22 +62,29 @@ async fn until_room<T>(
     None
 }
 
-/// Starts a broker, again and again while a full disk keeps it from sorting out its partitions.
-pub(super) async fn start(
-    config: BrokerConfig,
-    mut stop: Pin<&mut impl Future<Output = ()>>,
-) -> Result<Option<Server>, ServerError> {
-    loop {
-        match Server::start(config.clone(), stop.as_mut()).await {
-            Err(ServerError::Directories(DirError::Disk(error))) if error.is_disk_full() => {
-                warn(&error.to_string());
-            }
-            started => return started,
+/// Waits for the next attempt after a start has failed. Returns false if `stop` comes first.
+///
+/// # Errors
+/// `error`, unless its cause is a full disk and the node has not been told to stop.
+pub(super) async fn back_off(
+    error: ServerError,
+    is_stopping: bool,
+    stop: Pin<&mut impl Future<Output = ()>>,
+) -> Result<bool, ServerError> {
+    let is_full = match &error {
+        ServerError::Directories(DirError::Disk(error)) => error.is_disk_full(),
+        ServerError::Controller(ControllerError::Io { source, .. }) => {
+            matches!(source.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
         }
-        tokio::select! {
-            () = &mut stop => return Ok(None),
-            () = tokio::time::sleep(START_BACKOFF) => {}
-        }
+        _ => false,
+    };
+    if !is_full || is_stopping {
+        return Err(error);
+    }
+    warn(&error.to_string());
+    tokio::select! {
+        () = stop => Ok(false),
+        () = tokio::time::sleep(START_BACKOFF) => Ok(true),
     }
 }
 

@@ -115,8 +115,9 @@ pub(super) fn cases() -> Vec<Case> {
         .given("kelda.scrub.interval.ms=10"),
         case("kelda.low.space.bytes=1000000000000000000", |rig| {
             // The start waits for a log that this mark keeps from being created.
-            rig.start_without_waiting()?;
-            until(|| rejected(rig.produce(vec![record(1)]), KafkaStorageError).is_ok())
+            let mut leader = rig.start_without_waiting()?;
+            until(|| leader.list_offset(7, "t", 0, -1).error_code == KafkaStorageError.code())?;
+            rejected(rig.produce(vec![record(1)]), KafkaStorageError)
         })
         .unstarted(),
     ]
