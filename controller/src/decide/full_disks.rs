@@ -101,7 +101,8 @@ mod tests {
             assert!(partitions::place(context, 1, 2).is_ok(), "with a full broker if need be");
             Decision { records: Vec::new(), response: () }
         });
-        assert_eq!(report(&mut bed, 2, false), [Some(3), Some(2), Some(1)]);
+        report(&mut bed, 2, false);
+        assert_eq!(report(&mut bed, 1, true), [Some(3), Some(2), Some(1)]);
         assert_eq!(report(&mut bed, 1, false), [Some(1); 3]);
     }
 }

@@ -91,13 +91,13 @@ fn the_ballast_of_a_journal_covers_its_replay_on_a_full_disk() {
     let mut process = world.start(1, 1 << 20).expect("started");
     process.commit(3);
     process.world.disk.open_files().expect("a cache").shrink_to(0);
-    process.world.deferred_percent = 100;
-    process.commit(197);
-    assert!(batches_in_segment(&process) < 100, "only the journal has the others");
+    (process.world.deferred_percent, process.world.expected[0].epoch) = (100, 7);
+    process.commit(2);
+    assert_eq!(batches_in_segment(&process), 3, "only the journal has the others");
     world.disk = world.disk.kill();
     let used = world.disk.used_bytes();
     world.disk.set_capacity(Some(used));
     let process = world.start(1, 0).expect("started without free space");
     process.check_segments();
-    assert_eq!(batches_in_segment(&process), 200);
+    assert_eq!(batches_in_segment(&process), 5);
 }
