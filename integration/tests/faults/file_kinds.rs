@@ -19,6 +19,7 @@ pub(crate) enum Role {
 
 /// The matrix crashes idle nodes and keeps their page cache, so no record depends on the journal.
 const JOURNAL: &str = ".kelda_journal";
+const BALLAST: &str = ".kelda_ballast";
 
 /// Files that are named after an offset, by extension, and all others by name.
 const ROLES: &[(&str, Role)] = &[
@@ -41,6 +42,7 @@ const ROLES: &[(&str, Role)] = &[
     (".kelda_checkpoint", Role::Derived),
     (".kelda_durable_offsets", Role::Derived),
     (JOURNAL, Role::Derived),
+    (BALLAST, Role::Derived),
     (".kelda_manifest.deleted", Role::Derived),
     (".kelda_probe", Role::Derived),
     (".kelda_set_aside.deleted", Role::Derived),
@@ -88,8 +90,8 @@ pub(crate) fn classify(data: &Path) -> Result<BTreeMap<(String, Role), Vec<PathB
                 .rfind(|it| it.parent() == file.parent() && it.extension() == file.extension());
             let age = if newest == Some(file) { "newest" } else { "older" };
             (extension, relative.with_file_name(format!("{age}.{extension}")))
-        } else if name(file).starts_with(JOURNAL) {
-            (JOURNAL, JOURNAL.into())
+        } else if let Some(it) = [JOURNAL, BALLAST].iter().find(|it| name(file).starts_with(*it)) {
+            (*it, it.into())
         } else {
             (name(file), relative.to_owned())
         };
