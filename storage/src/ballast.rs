@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::disk::{FileSystem, OpenMode};
+use crate::disk::{FileRef, FileSystem, OpenMode};
 use crate::failure::is_disk_full;
 use crate::format::names::BALLAST_PREFIX;
 use crate::small_files::if_present;
@@ -71,7 +71,7 @@ impl Ballast {
     pub fn restore_piece(&mut self, piece_bytes: u64) -> io::Result<()> {
         let Some(at) = self.incomplete(piece_bytes) else { return Ok(()) };
         let path = piece_path(&self.dir, at);
-        hold(&*self.fs, &path, piece_bytes).inspect_err(|_| {
+        hold(&*self.fs, &path, piece_bytes).map(drop).inspect_err(|_| {
             if self.pieces[at] == Piece::Missing {
                 release(&*self.fs, &path);
             }
@@ -93,7 +93,7 @@ impl Ballast {
     /// Whether the file system or a quota refuses a new file of `bytes`. The file is removed again.
     pub fn lacks_space(&mut self, bytes: u64) -> bool {
         let path = piece_path(&self.dir, PIECES);
-        let held = hold(&*self.fs, &path, bytes);
+        let held = hold(&*self.fs, &path, bytes).map(drop);
         release(&*self.fs, &path);
         held.is_err_and(|error| is_disk_full(&error))
     }
@@ -118,7 +118,7 @@ pub(crate) fn release_journals(fs: &dyn FileSystem, dir: &Path) {
 }
 
 /// Makes a file hold at least `bytes`. A file system that cannot preallocate gets zeros.
-pub(crate) fn hold(fs: &dyn FileSystem, path: &Path, bytes: u64) -> io::Result<()> {
+pub(crate) fn hold(fs: &dyn FileSystem, path: &Path, bytes: u64) -> io::Result<FileRef> {
     const STEP_BYTES: usize = 64 << 10;
     let file = fs.open(path, OpenMode::Create)?;
     match file.reserve(0, bytes.max(1)) {
@@ -128,7 +128,8 @@ pub(crate) fn hold(fs: &dyn FileSystem, path: &Path, bytes: u64) -> io::Result<(
             steps.try_for_each(|position| file.write_all_at(&zeros, position))
         }
         reserved => reserved,
-    }
+    }?;
+    Ok(file)
 }
 
 /// Truncates the file first, because XFS frees the blocks of a removed file only later.

@@ -246,7 +246,8 @@ impl GrowJob {
         if fs.free_bytes(path.parent().unwrap_or(&path))? < free_bytes_needed(end) {
             return Ok(None);
         }
-        ballast::hold(&*fs, &ballast, end)?;
+        // A replay after a power loss needs this space too.
+        ballast::hold(&*fs, &ballast, end)?.sync_data()?;
         let file = file.map_or_else(|| fs.open_synchronous(&path), Ok)?;
         let is_reserved = file.reserve(start, end - start).is_ok();
         file.set_len(end)?;

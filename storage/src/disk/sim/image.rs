@@ -32,6 +32,8 @@ pub(super) struct FileImage {
     last_write: (usize, usize),
     /// Bytes that [`reserve`](crate::disk::File::reserve) set aside, from the start of the file.
     pub(super) reserved: u64,
+    /// The reserved bytes at the last sync.
+    durably_reserved: u64,
     /// Names of this file in the live directories.
     pub(super) links: u32,
     /// Open handles.
@@ -117,7 +119,7 @@ impl FileImage {
             // One that began later has made all of it durable.
             return;
         }
-        self.syncs.1 = point.number;
+        (self.syncs.1, self.durably_reserved) = (point.number, self.reserved);
         self.durable.resize(point.len, 0);
         for (sector, content) in point.sectors {
             if self.stuck.get(&sector).is_none_or(|failed| point.number < *failed) {
@@ -198,7 +200,9 @@ impl FileImage {
     /// The file, with one name, after a power loss.
     pub(super) fn survivor(&self, style: PowerLoss, rng: &mut Rng) -> Self {
         let live = self.surviving_bytes(style, rng);
-        Self { durable: live.clone(), live, links: 1, bad: self.bad.clone(), ..Self::default() }
+        let (bad, reserved) = (self.bad.clone(), self.durably_reserved);
+        let image = Self { reserved, durably_reserved: reserved, ..Self::default() };
+        Self { durable: live.clone(), live, links: 1, bad, ..image }
     }
 
     fn surviving_bytes(&self, style: PowerLoss, rng: &mut Rng) -> Vec<u8> {

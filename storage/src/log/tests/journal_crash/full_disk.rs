@@ -95,9 +95,20 @@ fn the_ballast_of_a_journal_covers_its_replay_on_a_full_disk() {
     process.commit(2);
     assert_eq!(batches_in_segment(&process), 3, "only the journal has the others");
     world.disk = world.disk.kill();
-    let used = world.disk.used_bytes();
-    world.disk.set_capacity(Some(used));
+    assert_eq!(batches_after_a_start_without_space(&mut world), 5);
+}
+
+#[test]
+fn the_ballast_of_a_journal_survives_a_power_loss() {
+    let mut world = World::new(1, 1 << 20);
+    world.start(1, 1 << 20).expect("started").commit(200);
+    world.disk = world.disk.power_loss(PowerLoss::DropUnsynced);
+    assert_eq!(batches_after_a_start_without_space(&mut world), 200);
+}
+
+fn batches_after_a_start_without_space(world: &mut World) -> usize {
+    world.disk.set_capacity(Some(world.disk.used_bytes()));
     let process = world.start(1, 0).expect("started without free space");
     process.check_segments();
-    assert_eq!(batches_in_segment(&process), 5);
+    batches_in_segment(&process)
 }
