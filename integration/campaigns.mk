@@ -88,7 +88,7 @@ $(BUILD_DIR)/released/%/kelda:
 sim: sim-storage sim-groups sim-quorum sim-scripts sim-brokers sim-tiered sim-backup sim-registry sim-mirror sim-isolation sim-space sim-tasks sim-replay ## Run every simulation [SEEDS]
 
 sim-storage: ## Simulate crashes of logs, journals and log directories [SEEDS]
-	KELDA_SEEDS=$(SEEDS) $(SIM_TESTS) power_loss journal_crash directory_crash compaction_model copy_model
+	KELDA_SEEDS=$(SEEDS) $(SIM_TESTS) power_loss journal_crash directory_crash compaction_model copy_model patch_model
 
 sim-groups: ## Simulate the coordinators of groups and transactions [SEEDS]
 	KELDA_SEEDS=$(SEEDS) $(SIM_TESTS) classic_histories consumer_histories streams_histories transactions_are_atomic

@@ -10,19 +10,19 @@
 //! Once a call of the disk failed in a directory it is offline: [`LogDir::fail`] notes the first failure, nothing is retried.
 
 mod offline;
+mod open_log;
 mod queue;
 mod removal;
 mod repair;
+mod scrub_position;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 
-use protocol_compat::ids::{
-    DirectoryId, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, Uuid,
-};
+use protocol_compat::ids::{DirectoryId, PartitionIndex, TopicId, TopicPartition, Uuid};
 
 use self::queue::Queue;
 pub use self::queue::{CloseBudget, QueuedJob};
@@ -31,17 +31,14 @@ use crate::checkpointer::{Checkpoints, LogPositions};
 use crate::disk::{FileSystem, OpenMode};
 use crate::durable_offsets::lock;
 use crate::failure::failed;
+use crate::format::clean_shutdown;
 use crate::format::meta_properties::MetaProperties;
 use crate::format::names::{self, PartitionDirKind, PartitionDirName};
-use crate::format::{clean_shutdown, partition_metadata};
 use crate::journal::{self, replay};
-use crate::log::evidence::{self, Evidence};
+use crate::log::evidence;
 use crate::log::tracker::{Home, Tracker};
-use crate::log::{
-    Damage, DirectoryFailed, Log, LogConfig, LogError, LogJob, LogJobDone, OpenArgs, RecoveryReport,
-};
+use crate::log::{Damage, DirectoryFailed, Log, LogConfig, LogJob, LogJobDone};
 use crate::mutation::Safeguard;
-use crate::set_aside::Reason;
 use crate::small_files;
 
 pub use self::repair::DamagedLog;
@@ -108,6 +105,7 @@ pub struct LogDir {
     previous_broker_epoch: Option<i64>,
     checkpoints: Arc<Checkpoints>,
     set_aside: Arc<AtomicU64>,
+    is_interrupted: AtomicBool,
     state: Mutex<State>,
     queue: Queue<Self>,
     failure: OnceLock<DirectoryFailed>,
@@ -277,6 +275,7 @@ impl LogDir {
             previous_broker_epoch,
             checkpoints,
             set_aside: Arc::default(),
+            is_interrupted: AtomicBool::default(),
             state: Mutex::new(State { unrecovered, ..State::default() }),
             failure: OnceLock::new(),
             lock: Mutex::new(Some(lock)),
@@ -328,6 +327,12 @@ impl LogDir {
         if let Err(error) = write() {
             tracing::debug!(path = %path.display(), %error, "failed to write the page cache marker");
         }
+    }
+
+    /// Makes every running and later opening of a log fail soon: see
+    /// [`DirectoryFailed::is_interrupted`]. The next start recovers these logs. Never blocks.
+    pub fn interrupt_recovery(&self) {
+        self.is_interrupted.store(true, Ordering::Relaxed);
     }
 
     /// Whether everything that the previous process wrote is still readable, synced or not.
@@ -446,147 +451,6 @@ impl LogDir {
         let path = self.partition_path(&partition.topic, partition.partition);
         let is_there = self.fs.exists(&path).unwrap_or(false);
         is_there && self.topic_id(&path).is_ok_and(|id| id.is_none_or(|id| id == topic_id))
-    }
-
-    /// Opens the log of a partition, making it, with its topic id, when there is none; recovers it when it was not closed
-    /// before. Its positions of the last checkpoint are in [`Checkpoints::get`]; the high watermark is set from there.
-    ///
-    /// What an earlier topic of the name left there is set aside, by the name `unique`.
-    ///
-    /// # Errors
-    /// As for [`Log::open`].
-    pub fn open_log(
-        &self,
-        partition: &TopicPartition,
-        topic_id: TopicId,
-        config: LogConfig,
-        unique: Uuid,
-        now: Timestamp,
-    ) -> Result<(Log, RecoveryReport), LogError> {
-        self.open_any_log(partition, topic_id, config, (unique, now), false)
-    }
-
-    /// As [`LogDir::open_log`] for a topic with `remote.storage.enable`. If Kafka wrote the log last,
-    /// its checkpointed log start counts also where that lies below the first segment.
-    ///
-    /// # Errors
-    /// As for [`Log::open`].
-    pub fn open_tiered_log(
-        &self,
-        partition: &TopicPartition,
-        topic_id: TopicId,
-        config: LogConfig,
-        unique: Uuid,
-        now: Timestamp,
-    ) -> Result<(Log, RecoveryReport), LogError> {
-        self.open_any_log(partition, topic_id, config, (unique, now), true)
-    }
-
-    fn open_any_log(
-        &self,
-        partition: &TopicPartition,
-        topic_id: TopicId,
-        config: LogConfig,
-        (unique, now): (Uuid, Timestamp),
-        is_tiered: bool,
-    ) -> Result<(Log, RecoveryReport), LogError> {
-        let dir = self.partition_path(&partition.topic, partition.partition);
-        let mut evidence = self.evidence(partition, topic_id, unique)?;
-        if is_tiered {
-            evidence.expect_remote_part();
-        }
-        let recorded = self.checkpoints.durable().get(partition);
-        let (offsets, has_manifest) = (evidence.offsets, evidence.manifest.is_some());
-        let clean_shutdown = {
-            let mut state = self.state();
-            let is_new = state.open.insert(partition.clone());
-            let was_closed = state.closed.remove(partition);
-            is_new && (self.was_clean || was_closed)
-        };
-        let args = OpenArgs {
-            recovery_point: evidence.recovery_point(),
-            log_start: offsets.log_start,
-            clean_shutdown,
-            // The page cache marker does not vouch for a log that failed to open.
-            in_cache: self.in_cache && evidence.suspect.is_none(),
-            now,
-        };
-        if let Some(manifest) = &evidence.manifest {
-            evidence::sync_generation(&*self.fs, &dir, manifest.generation, recorded)?;
-        }
-        let tracker =
-            Tracker::new(self.home(partition, &dir, &config, unique), topic_id, &evidence);
-        let opened =
-            Log::open_with(self.fs.clone(), dir, config, args, evidence, Some(tracker.clone()));
-        if let Err(LogError::Directory(failure)) = &opened
-            && let Some(damage) = failure.damage()
-        {
-            if recorded.is_none() {
-                // Records the topic id, so that a later topic of this name starts afresh.
-                tracker.register();
-            }
-            if let Err(error) = self.mark_damaged(partition, damage) {
-                tracing::warn!(%partition, %error, "failed to record log damage");
-            }
-        }
-        let (mut log, report) = opened?;
-        let identity = evidence::read(&*self.fs, &log.dir().join(names::PARTITION_METADATA))?;
-        if identity.is_none_or(|bytes| partition_metadata::parse(&bytes) != Ok(topic_id)) {
-            log.set_identity(partition_metadata::encode(topic_id).into_bytes());
-        }
-        log.advance_high_watermark(offsets.high_watermark);
-        if let Some(own) = recorded.map(|recorded| recorded.offsets)
-            && !has_manifest
-            && own.flushed.max(own.high_watermark) == log.written()
-            && own.log_start > log.first_segment_offset()
-            // Local retention records the base of a segment, which is not the log start.
-            && !(is_tiered && log.local_segments().any(|(it, ..)| it.start == own.log_start))
-            && !Safeguard::CheckpointOrder.is_disabled()
-        {
-            // The manifest is lost, but the log is as Kelda left it.
-            log.advance_high_watermark(own.log_start);
-            log.advance_log_start(own.log_start);
-        }
-        if offsets.first_dirty > Offset(0) {
-            log.set_first_dirty_offset(offsets.first_dirty.min(log.written()));
-        }
-        tracker.register();
-        self.checkpoints.note(partition.clone(), log.positions());
-        self.state().trackers.insert(partition.clone(), Arc::downgrade(&tracker));
-        self.needs_no_recovery(partition);
-        Ok((log, report))
-    }
-
-    /// What a log must contain, once the traces of an earlier topic of its name are out of the way.
-    fn evidence(
-        &self,
-        partition: &TopicPartition,
-        topic_id: TopicId,
-        unique: Uuid,
-    ) -> Result<Evidence, DirectoryFailed> {
-        self.detach(partition);
-        let dir = self.partition_path(&partition.topic, partition.partition);
-        let mut found = self.topic_id(&dir)?;
-        if found.is_some_and(|id| id != topic_id) || self.is_copy(&dir)? {
-            let stray =
-                self.set_aside(std::slice::from_ref(partition), Reason::Misplaced, || unique)?;
-            tracing::warn!(
-                dir = %dir.display(), set_aside = ?stray, topic_id = ?found.take(),
-                "set aside the log of an earlier topic or of another partition"
-            );
-        }
-        let durable = self.checkpoints.durable();
-        if durable.get(partition).is_some_and(|recorded| recorded.topic_id != topic_id) {
-            if found.is_none() {
-                self.checkpoints.lower(partition, Offset(0), Offset(0))?;
-                if evidence::list(&*self.fs, &dir)?.iter().any(|it| it.name == names::DAMAGE_MARKER)
-                {
-                    evidence::remove_marker(&*self.fs, &dir)?;
-                }
-            }
-            durable.forget(partition);
-        }
-        Evidence::gather(&*self.fs, &dir, &self.checkpoints, partition, self.in_cache)
     }
 
     pub(crate) fn home(

@@ -1,7 +1,10 @@
 //! Start, stop and crash of a whole directory.
 
+use protocol_compat::ids::{Offset, Timestamp};
+
 use super::*;
 use crate::disk::sim::{Call, Fault, PowerLoss, SimDisk};
+use crate::log::RecoveryReport;
 use crate::log::{LeaderAppend, LogIo};
 use protocol_compat::batch::produce::CheckedBatch;
 use protocol_compat::batch::{Attributes, BatchHeader, crc32c};

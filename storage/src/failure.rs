@@ -132,6 +132,12 @@ impl DirectoryFailed {
         is_disk_full(&self.cause)
     }
 
+    /// Whether the work was told to stop, which says nothing about the disk.
+    #[must_use]
+    pub fn is_interrupted(&self) -> bool {
+        self.cause.kind() == io::ErrorKind::Interrupted && self.cause.raw_os_error().is_none()
+    }
+
     /// `KAFKA_STORAGE_ERROR`.
     #[must_use]
     pub fn code(&self) -> ErrorCode {

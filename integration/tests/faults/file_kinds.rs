@@ -45,6 +45,7 @@ const ROLES: &[(&str, Role)] = &[
     (BALLAST, Role::Derived),
     (".kelda_manifest.deleted", Role::Derived),
     (".kelda_probe", Role::Derived),
+    (".kelda_scrub", Role::Derived),
     (".kelda_set_aside.deleted", Role::Derived),
     ("kelda-journals", Role::Derived),
     ("kelda-identity", Role::Derived),

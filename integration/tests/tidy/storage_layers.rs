@@ -13,19 +13,19 @@ use super::{has_word, read, repository, tracked};
 /// in that directory that are not listed, which may import each other.
 const LOG_LAYERS: [&str; 7] = [
     // Re-exports, and users of a log that is not open.
-    "mod offline_types patch",
+    "mod offline_types patch/ patch",
     // The methods of `Log`.
     "upload/reader upload lookup scrub beginnings epoch_holders read work writing deferred append \
         full_disk clean/mod retention tiered",
     // `Log`, its jobs, and loading.
-    "log graveyard io truncate recover load",
+    "log graveyard io truncate recover/ recover load/ load",
     // Its parts.
     "side_files recovery_point start_offsets sync_state truncation_state remote_part hints sealed \
         stalls",
     // Work on segments.
     "clean/ jobs reindex segment_reader read_ahead producers error cold",
     // One segment, and the manifest.
-    "segment verify files tracker provenance tail evidence scan",
+    "first_use index_search segment verify files tracker provenance tail evidence scan",
     // Plain data.
     "write/ pieces epochs types config",
 ];

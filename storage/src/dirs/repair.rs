@@ -64,7 +64,7 @@ impl LogDir {
         Patch::new(self.fs.clone(), &dir, &evidence, config.cleanup_policy.compact)
     }
 
-    /// Reads a damaged log up to its first damage.
+    /// Reads the damaged segment of a log up to its first damage.
     ///
     /// # Errors
     /// A failing disk, or `stop` was set.

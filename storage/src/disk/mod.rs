@@ -46,6 +46,8 @@ pub use probe::{EngineReport, EngineSetting, open_engine};
 pub use relief::{with_relief, with_relief_until};
 pub(crate) use volume::{DIRTY_KIB_PER_JOB, Volume};
 
+const SMALL_READ_BYTES: u64 = 16 << 10;
+
 /// An open file. Positioned reads and writes only; there is no cursor.
 pub trait File: Any + Send + Sync + Debug {
     /// Reads at `pos` until `buf` is full or the file ends; the count is short only at the end.
@@ -191,6 +193,13 @@ pub trait FileSystem: Send + Sync + Debug {
     /// What the disk reports.
     fn open_synchronous(&self, path: &Path) -> io::Result<FileRef> {
         Ok(Arc::new(synchronous::Synchronous(self.open(path, OpenMode::Truncate)?)))
+    }
+
+    /// A read of so many bytes costs about as much as a read of one. An index up to this size is
+    /// read whole, and a larger one is searched.
+    #[doc(hidden)]
+    fn small_read_bytes(&self) -> u64 {
+        SMALL_READ_BYTES
     }
 
     /// The cache that bounds the open segment files. Without one they stay open while in use.

@@ -83,6 +83,7 @@ impl FileSystem for Relieved {
         fn open_synchronous(path: &Path) -> io::Result<FileRef>;
         fn open_volume(path: &Path, jobs: usize) -> Option<Box<dyn Volume>>;
         fn open_files() -> Option<&Arc<OpenFiles>>;
+        fn small_read_bytes() -> u64;
         fn list(dir: &Path) -> io::Result<Vec<DirEntry>>;
         fn exists(path: &Path) -> io::Result<bool>;
         fn resolve(path: &Path) -> PathBuf;

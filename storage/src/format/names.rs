@@ -32,6 +32,8 @@ pub const LOCK: &str = ".lock";
 pub const CLEAN_SHUTDOWN: &str = ".kafka_cleanshutdown";
 /// Names the page cache in which a directory's data was verified or written. Kelda's own; Kafka ignores it.
 pub const PAGE_CACHE: &str = ".kelda_page_cache";
+/// Where the scrubber continues. Kelda's own; Kafka ignores it.
+pub(crate) const SCRUB_POSITION: &str = ".kelda_scrub";
 /// A partition's manifest. Kafka and earlier Kelda releases do not maintain it, but they remove
 /// every `.deleted` file when they load a partition, so the suffix ensures that it is never stale.
 pub(crate) const MANIFEST: &str = ".kelda_manifest.deleted";

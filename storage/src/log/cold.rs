@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use super::files::SegmentFiles;
+use super::index_search::Search;
 use super::verify::Extent;
 use crate::disk::FileRef;
 
@@ -36,6 +37,8 @@ pub(super) enum ColdPart {
     Log,
     Index,
     Aborted,
+    /// The part of the offset index that leads to an offset.
+    Span(Search),
     /// Batches that must be verified before they are served.
     Batches {
         extent: Extent,
@@ -66,6 +69,7 @@ impl Cold {
             Self::Open(ColdFile { files, what }) => match what {
                 ColdPart::Log => files.open_log().map(drop),
                 ColdPart::Index => files.open_index().map(drop),
+                ColdPart::Span(search) => files.search(search),
                 ColdPart::Aborted => files.read_aborted().map(drop),
                 ColdPart::Batches { extent, from, upto } => files.verify(extent, from..upto),
             }

@@ -3,13 +3,14 @@
 //! The kernel may forget a failed writeback once a file is closed. A file with unsynced writes is
 //! therefore synced before it is evicted, and a failure of that sync fails every later use.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 
-use protocol_compat::ids::Offset;
+use protocol_compat::ids::{Offset, Timestamp};
 
 use super::tracker::Tracker;
 use crate::disk::open_files::{Counted, DirectFile, Holder, Lease};
@@ -39,7 +40,31 @@ pub(super) struct SegmentFiles {
     is_retired: AtomicBool,
     /// The entries of the index files, if they were rebuilt while the log was open.
     rebuilt: Mutex<Option<SavedEntries>>,
+    pub(super) checks: Checks,
 }
+
+/// What a start has left to the first use of a segment, or to the scrubber.
+#[derive(Debug, Default)]
+pub(super) struct Checks {
+    /// The records must be compared with the manifest before any of them is served.
+    pub(super) of_records: AtomicBool,
+    /// The scrubber has not looked at the indexes yet.
+    pub(super) of_indexes: AtomicBool,
+    /// An index file is known not to match the segment.
+    pub(super) has_bad_index: AtomicBool,
+    /// The max timestamp of the first batch, once the records were checked.
+    pub(super) first_timestamp: OnceLock<Timestamp>,
+}
+
+/// Where the search for any of these relative offsets may begin.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Span {
+    pub(super) offsets: Range<u32>,
+    pub(super) position: u32,
+}
+
+/// The most spans that a segment remembers.
+const SPANS_MAX: usize = 1024;
 
 /// An index file of a segment, in the order of the checksums in a manifest entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -117,6 +142,8 @@ struct Open {
     aborted: Option<Arc<[AbortedTxn]>>,
     /// Whether each index file matched its checksum. An eviction does not reset this.
     is_checked: [bool; IndexKind::ALL.len()],
+    /// What searches have found without reading the whole offset index, by the first offset.
+    spans: BTreeMap<u32, Span>,
     /// Used since the cache last looked.
     is_used: bool,
     /// Used since [`SegmentFiles::close_if_idle`] last looked.
@@ -160,6 +187,7 @@ impl SegmentFiles {
             unverified_end,
             is_retired,
             rebuilt,
+            checks: Checks::default(),
         })
     }
 
@@ -214,6 +242,7 @@ impl SegmentFiles {
     pub(super) fn indexes_rebuilt(&self, entries: SavedEntries) {
         let _gate = lock(&self.gate);
         let mut open = self.open();
+        self.checks.has_bad_index.store(false, Ordering::Relaxed);
         if !open.pinned {
             (open.index, open.aborted) = (None, None);
             *lock(&self.rebuilt) = Some(entries);
@@ -279,6 +308,21 @@ impl SegmentFiles {
         let open = self.open();
         let rebuilt = self.rebuilt().and_then(|entries| u32::try_from(entries.points).ok());
         Some((file_of(open.index.as_ref())?, rebuilt.unwrap_or(points)))
+    }
+
+    /// The last remembered span that starts at or before a relative offset.
+    pub(super) fn span_before(&self, relative: u32) -> Option<Span> {
+        self.open().spans.range(..=relative).next_back().map(|(_, span)| span.clone())
+    }
+
+    /// Returns the number of remembered spans.
+    pub(super) fn add_span(&self, span: Span) -> usize {
+        let spans = &mut self.open().spans;
+        if spans.len() >= SPANS_MAX {
+            spans.clear();
+        }
+        spans.insert(span.offsets.start, span);
+        spans.len()
     }
 
     pub(super) fn is_checked(&self, kind: IndexKind) -> bool {
@@ -348,6 +392,7 @@ impl SegmentFiles {
 
     /// Opens the records. Blocks.
     pub(super) fn open_log(&self) -> io::Result<FileRef> {
+        self.check_records()?;
         self.open_file(|open| &mut open.log, LOG_SUFFIX, OpenMode::ReadWrite)
     }
 
@@ -369,7 +414,11 @@ impl SegmentFiles {
 
     /// Reads the aborted transactions. Blocks.
     pub(super) fn read_aborted(&self) -> io::Result<Arc<[AbortedTxn]>> {
-        let bytes = self.read_index(IndexKind::Transaction)?;
+        let mut bytes = self.read_index(IndexKind::Transaction)?;
+        if self.has_unchecked_index() && txn_index::parse(&bytes).is_err() {
+            self.rebuild_indexes()?;
+            bytes = self.read_index(IndexKind::Transaction)?;
+        }
         if self.is_obsolete() {
             return self.aborted().ok_or_else(|| io::ErrorKind::NotFound.into());
         }

@@ -1,36 +1,39 @@
 //! Opens a log's directory: finds its segments, checks what a crash may have left, and gives the state to go on with.
 //!
-//! After a clean stop nothing is read but the tail of the active segment's index. After any other, everything from the
-//! recovery point on is verified batch by batch, cut where it ends, and indexed anew. Before the recovery point data and
-//! indexes are durable: they are compared with the manifest here, and verified on their first read.
+//! After a clean stop, only the manifest, the producer snapshot and the ends of the active segment and of its indexes are
+//! read. After any other, everything from the recovery point on is verified batch by batch, cut where it ends, and indexed
+//! anew. Sealed segments are not opened: their sizes are compared with the manifest, and their first use checks the rest.
 //! A log that lacks records which its [`Evidence`] proves durable fails to open with a [`Damage`].
+
+mod segments;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use protocol_compat::ids::Offset;
+use protocol_compat::ids::{LeaderEpoch, Offset};
 
 use super::clean;
 use super::epochs::Epochs;
 use super::evidence::{self, Doubt, Evidence};
-use super::files::{IndexKind, SavedEntries, SegmentFiles};
+use super::files::{SavedEntries, SegmentFiles};
 use super::jobs::{self, Unsynced};
 use super::producers::Producers;
-use super::provenance;
+use super::provenance::{self, Reads};
 use super::recovery_point::RecoveryPoint;
 use super::reindex::Reindexer;
 use super::scan::{Scanner, Step};
-use super::segment::{Index, IndexPoint, MemoryIndex, Segment};
+use super::segment::{Index, Segment};
 use super::side_files::{SideFiles, Unsaved, UnsavedEpochs};
 use super::tracker::Tracker;
 use super::types::Starts;
-use super::verify::{Extent, Verifier};
+use super::verify::Verifier;
 use super::{Damage, LogConfig, LogError, OpenArgs, RecoveryReport};
 use crate::disk::{DirEntry, File, FileSystem, OpenMode};
 use crate::failure::failed;
-use crate::format::manifest::{Checksum, HeaderRules, Offsets, SegmentEntry};
+use crate::format::manifest::{HeaderRules, Offsets, SegmentEntry};
 use crate::format::names::{
     self, CLEANED_SUFFIX, DELETED_SUFFIX, EPOCH_CHECKPOINT, INDEX_SUFFIX, LOG_SUFFIX,
     SNAPSHOT_SUFFIX, TIME_INDEX_SUFFIX, TMP_SUFFIX, TXN_INDEX_SUFFIX,
@@ -80,6 +83,7 @@ pub(super) struct Loader<'a> {
     /// Records precede the first segment, so a replay cannot rebuild the epochs and the producers.
     pub(super) needs_remote_state: bool,
     reindexer: Reindexer,
+    stop: &'a AtomicBool,
     names: Unsynced,
     listing: Listing,
 }
@@ -92,6 +96,7 @@ pub(super) fn load(
     mut args: OpenArgs,
     evidence: Evidence,
     tracker: Option<Arc<Tracker>>,
+    stop: &AtomicBool,
 ) -> Result<Loaded, LogError> {
     (args.recovery_point, args.log_start) = (evidence.recovery_point(), evidence.offsets.log_start);
     args.clean_shutdown &= evidence.suspect.is_none();
@@ -105,6 +110,7 @@ pub(super) fn load(
         must_be_whole: args.clean_shutdown && expected_end.is_none() && evidence.manifest.is_none(),
         evidence,
         tracker,
+        stop,
         entries: BTreeMap::new(),
         needs_remote_state: false,
         fs,
@@ -276,6 +282,18 @@ impl Loader<'_> {
         Err(damaged(Damage::new(last.files.path(LOG_SUFFIX), u64::from(last.size), reason)))
     }
 
+    /// Fails once the broker is stopping. A recovery can end at any point, as it does in a crash.
+    pub(super) fn proceed(&self) -> io::Result<()> {
+        let is_stopped = self.stop.load(Ordering::Relaxed);
+        if is_stopped { Err(io::ErrorKind::Interrupted.into()) } else { Ok(()) }
+    }
+
+    /// Whether a segment's first use may check it. Only a log with a manifest can rebuild its
+    /// indexes while it is open, and a repair must leave none damaged.
+    fn defers_checks(&self) -> bool {
+        self.tracker.is_some() && !self.evidence.is_repair
+    }
+
     pub(super) fn is_suspect(&self, segment: &Segment) -> bool {
         self.evidence.suspect.is_some_and(|(base, _)| base == segment.base)
     }
@@ -317,6 +335,7 @@ impl Loader<'_> {
         } else {
             entries
         };
+        let reads = if self.defers_checks() { Reads::Suspect } else { Reads::All };
         let listing = &mut self.listing;
         let mut leftovers = Vec::new();
         for DirEntry { name, is_dir, size } in entries {
@@ -341,7 +360,8 @@ impl Loader<'_> {
             return Err(damaged(doubt.damage(&self.dir, &listing.logs)));
         }
         self.evidence.check_files(&self.dir, &listing.logs).map_err(damaged)?;
-        let outdated = provenance::outdated(&*self.fs, &self.dir, &self.evidence, &listing.logs)?;
+        let outdated =
+            provenance::outdated(&*self.fs, &self.dir, &self.evidence, &listing.logs, reads)?;
         if let Some(first) = outdated.into_iter().next() {
             return Err(damaged(first.damage));
         }
@@ -398,228 +418,6 @@ impl Loader<'_> {
         Ok(segment)
     }
 
-    /// Looks into the segments, and verifies those from the recovery point on; the offset up to which nothing had to be
-    /// verified.
-    fn trusted_end(&mut self, segments: &mut Vec<Segment>) -> Result<Offset, LogError> {
-        let last = segments.len() - 1;
-        let mut from = last;
-        if self.evidence.manifest.is_some() && !self.report.created {
-            let entry = self.evidence.entry(segments[last].base);
-            self.args.clean_shutdown &= entry.is_some_and(|it| it.size == segments[last].size);
-            if !self.args.clean_shutdown {
-                self.names = self.names.max(Unsynced::Files);
-            }
-        }
-        if !self.args.clean_shutdown {
-            let point = self.args.recovery_point;
-            from = segments.partition_point(|segment| segment.base <= point).saturating_sub(1);
-        }
-        let extents: Vec<Extent> = segments.iter().map(|it| it.extent(it.end)).collect();
-        for (at, segment) in segments[..from].iter_mut().enumerate() {
-            self.open_sealed(segment, &extents[..at])?;
-        }
-        if self.args.clean_shutdown {
-            // A new one has no files that a stop could have left.
-            if self.open_active(&mut segments[last])? || self.report.created {
-                return Ok(segments[last].end);
-            }
-            tracing::warn!(dir = %self.dir.display(), "the active segment does not match its indexes after a clean shutdown: verifying it");
-            self.args.recovery_point = segments[last].base;
-        }
-        self.recover(segments, from)
-    }
-
-    /// A segment that is complete and durable: only its index files are looked at.
-    fn open_sealed(&mut self, segment: &mut Segment, earlier: &[Extent]) -> Result<(), LogError> {
-        if self.is_suspect(segment) {
-            // The damage may be in the cached copy only.
-            self.uncache(segment, 0)?;
-        }
-        let starts_well = self.read_first(segment)?;
-        let trusted = self.sealed_entry(segment)?;
-        let entry = match trusted.filter(|_| starts_well && !self.is_suspect(segment)) {
-            Some(entry) => entry,
-            None => {
-                let (files, path) = (&segment.files, segment.files.path(LOG_SUFFIX));
-                tracing::info!(segment = %path.display(), "rebuilding the indexes");
-                self.report.rebuilt_indexes += 1;
-                self.report.scanned_bytes += u64::from(segment.size);
-                let (extent, interval) =
-                    (segment.extent(segment.end), self.config.index_interval_bytes);
-                let rebuilt =
-                    self.reindexer.derive(files, extent, earlier, interval).and_then(|derived| {
-                        let entry = derived.entry;
-                        derived.write(files).map(|_| entry)
-                    });
-                rebuilt.map_err(|cause| self.failed("reindexing of", &path, cause))?
-            }
-        };
-        segment.max_timestamp = entry.max_timestamp;
-        segment.index = Index::of_files(entry.counts());
-        self.entries.insert(segment.base, entry);
-        Ok(())
-    }
-
-    /// Describes a sealed segment; `None` if its indexes must be rebuilt. The checksums of the two
-    /// large indexes are verified on first use.
-    fn sealed_entry(&self, segment: &Segment) -> Result<Option<SegmentEntry>, LogError> {
-        let base = segment.base;
-        let index = size_of(&self.listing.indexes, base);
-        let time_index = size_of(&self.listing.time_indexes, base);
-        let whole = |size: Option<u64>, entry: usize| {
-            size.is_some_and(|size| size.is_multiple_of(entry as u64))
-        };
-        let time_entry = match time_index {
-            Some(size) if whole(time_index, time_index::ENTRY_BYTES) => {
-                self.last_time_entry(segment, size)?
-            }
-            _ => None,
-        };
-        // An index that was never trimmed is one of a crashed Kafka: its tail is zeros, and so is its last entry.
-        let untrimmed = time_entry.is_some_and(|entry| entry.timestamp.0 <= 0)
-            || index.is_some_and(|size| size / 8 > u64::from(segment.size) / 61);
-        if !whole(index, offset_index::ENTRY_BYTES)
-            || !whole(time_index, time_index::ENTRY_BYTES)
-            || untrimmed
-        {
-            return Ok(None);
-        }
-        let aborted = match size_of(&self.listing.txn_indexes, base) {
-            Some(_) => evidence::read(&*self.fs, &segment.files.path(TXN_INDEX_SUFFIX))?,
-            None => None,
-        };
-        let aborted = aborted.unwrap_or_default();
-        let found = SegmentEntry {
-            end: segment.end,
-            size: segment.size,
-            max_timestamp: time_entry.map(|entry| {
-                (entry.timestamp, Offset(base.0.saturating_add(entry.relative_offset.into())))
-            }),
-            indexes: [index.unwrap_or(0), time_index.unwrap_or(0), aborted.len() as u64]
-                .map(|len| Checksum { len, crc: None }),
-        };
-        if self.evidence.manifest.is_none() {
-            return Ok(txn_index::parse(&aborted).is_ok().then_some(found));
-        }
-        Ok(self.evidence.entry(base).filter(|entry| {
-            let indexes = entry.indexes.map(|index| Checksum { crc: None, ..index });
-            found == SegmentEntry { indexes, ..*entry }
-                && entry.checksum(IndexKind::Transaction).matches(&aborted)
-        }))
-    }
-
-    fn last_time_entry(
-        &self,
-        segment: &Segment,
-        size: u64,
-    ) -> Result<Option<time_index::TimeIndexEntry>, LogError> {
-        let Some(at) = size.checked_sub(time_index::ENTRY_BYTES as u64) else { return Ok(None) };
-        let path = segment.files.path(TIME_INDEX_SUFFIX);
-        let mut bytes = [0; time_index::ENTRY_BYTES];
-        let mut read = || {
-            let file = self.fs.open(&path, OpenMode::Read)?;
-            unreadable::read_around(&*self.fs, &path, &*file, &mut bytes, at)
-        };
-        read().map_err(|cause| self.failed("reading of", &path, cause))?;
-        Ok(time_index::TimeIndexEntry::parse(&bytes, 0))
-    }
-
-    /// Opens the active segment of a cleanly stopped log; `false` when it is not as a clean stop leaves it.
-    fn open_active(&mut self, segment: &mut Segment) -> Result<bool, LogError> {
-        self.read_first(segment)?;
-        let Some(index) = self.read_index(segment)? else { return Ok(false) };
-        let complete = size_of(&self.listing.indexes, segment.base)
-            == Some((index.points.len() * offset_index::ENTRY_BYTES) as u64)
-            && size_of(&self.listing.time_indexes, segment.base)
-                == Some((index.times.len() * time_index::ENTRY_BYTES) as u64);
-        segment.index = Index::Memory(index);
-        Ok(complete && self.walk_tail(segment)? && self.verify_tail(segment)?)
-    }
-
-    /// Finds the end of a segment from its last index entry on, reading headers only.
-    fn walk_tail(&self, segment: &mut Segment) -> Result<bool, LogError> {
-        self.read_log(&Arc::clone(&segment.files), |file| {
-            let last = segment.memory().and_then(|index| index.points.last()).copied();
-            let start = last.map_or(0, |point| u64::from(point.position));
-            let mut end = segment.base;
-            let mut first_timestamp = None;
-            let mut scanner = Scanner::headers(file, start, u64::from(segment.size));
-            loop {
-                match scanner.step()? {
-                    Step::Batch(header) if header.base_offset >= end => {
-                        end = header.next_offset();
-                        first_timestamp.get_or_insert(header.max_timestamp);
-                        segment.note_timestamp(&header);
-                    }
-                    Step::End => break,
-                    Step::Batch(_) | Step::Bad(_) | Step::OldMagic(_) => return Ok(false),
-                }
-            }
-            if start > 0 {
-                let mut scanner = Scanner::headers(file, 0, u64::from(segment.size));
-                if let Step::Batch(header) = scanner.step()? {
-                    first_timestamp = Some(header.max_timestamp);
-                }
-            }
-            segment.first_timestamp = first_timestamp;
-            segment.end = end;
-            Ok(scanner.position() == u64::from(segment.size))
-        })
-    }
-
-    /// The index files of a segment as far as they rise and lie within the data. Also sets its largest timestamp.
-    /// `None` if a file is missing or damaged.
-    pub(super) fn read_index(
-        &self,
-        segment: &mut Segment,
-    ) -> Result<Option<MemoryIndex>, LogError> {
-        let entry = self.evidence.entry(segment.base);
-        let read = |kind: IndexKind| -> Result<Option<Vec<u8>>, LogError> {
-            let bytes = segment.files.read_unchecked(kind).map_err(|cause| {
-                self.failed("reading of", &segment.files.path(kind.suffix()), cause)
-            })?;
-            let Some(checksum) = entry.map(|entry| entry.checksum(kind)) else { return Ok(bytes) };
-            Ok(bytes.and_then(|mut bytes| {
-                bytes.truncate(usize::try_from(checksum.len).ok()?);
-                checksum.matches(&bytes).then_some(bytes)
-            }))
-        };
-        let [points, times, aborted] = IndexKind::ALL.map(read);
-        let (Some(points), Some(times), Some(aborted)) = (points?, times?, aborted?) else {
-            return Ok(None);
-        };
-        let Ok(aborted) = txn_index::parse(&aborted) else { return Ok(None) };
-        let mut points = offset_index::parse_rising(&points);
-        points.retain(|point| point.position < segment.size);
-        let times = time_index::parse_rising(&times);
-        segment.max_timestamp = times.last().map(|entry| {
-            (entry.timestamp, Offset(segment.base.0 + i64::from(entry.relative_offset)))
-        });
-        let points = points.into_iter().map(IndexPoint::from_file).collect();
-        Ok(Some(MemoryIndex::of_files(points, times, aborted)))
-    }
-
-    /// Takes the time of a segment's first batch; refuses one that begins in a format which is not served.
-    /// Returns false if the segment does not start with a batch header.
-    fn read_first(&self, segment: &mut Segment) -> Result<bool, LogError> {
-        if segment.size == 0 {
-            return Ok(true);
-        }
-        let path = segment.files.path(LOG_SUFFIX);
-        let step = || -> io::Result<Step> {
-            let file = self.fs.open(&path, OpenMode::Read)?;
-            Scanner::headers(&*file, 0, u64::from(segment.size)).step()
-        };
-        match step().map_err(|cause| self.failed("reading of", &path, cause))? {
-            Step::OldMagic(magic) => Err(LogError::OldMagic { path, position: 0, magic }),
-            Step::Batch(header) => {
-                segment.first_timestamp = Some(header.max_timestamp);
-                Ok(true)
-            }
-            Step::Bad(_) | Step::End => Ok(false),
-        }
-    }
-
     /// The leader epochs, and whether they differ from their file.
     fn epochs(&self, segments: &[Segment]) -> Result<(Epochs, bool), LogError> {
         let bytes = evidence::read(&*self.fs, &self.dir.join(EPOCH_CHECKPOINT))?;
@@ -636,13 +434,19 @@ impl Loader<'_> {
             return Ok((Epochs::new(entries), false));
         }
         let mut epochs = Epochs::default();
-        for segment in segments.iter().filter(|segment| segment.size > 0) {
+        let mut segments = segments.iter().filter(|segment| segment.size > 0).peekable();
+        while let Some(segment) = segments.next() {
+            // Epochs only rise, so a segment has no new one if the next segment starts in the last.
+            let next = segments.peek().map(|next| self.first_epoch(next)).transpose()?.flatten();
             let path = segment.files.path(LOG_SUFFIX);
             let mut scan = || -> io::Result<()> {
                 let file = self.fs.open(&path, OpenMode::Read)?;
                 let mut verifier =
                     Verifier::new(&*file, &segment.files, segment.extent(segment.end), 0);
-                while let Some(header) = verifier.next_batch()? {
+                while (next.is_none() || next != epochs.latest())
+                    && let Some(header) = verifier.next_batch()?
+                {
+                    self.proceed()?;
                     epochs.assign(header.partition_leader_epoch, header.base_offset);
                 }
                 Ok(())
@@ -650,6 +454,16 @@ impl Loader<'_> {
             scan().map_err(|cause| self.failed("reading of", &path, cause))?;
         }
         Ok((epochs, true))
+    }
+
+    fn first_epoch(&self, segment: &Segment) -> Result<Option<LeaderEpoch>, LogError> {
+        let path = segment.files.path(LOG_SUFFIX);
+        let first = self.proceed().and_then(|()| self.fs.open(&path, OpenMode::Read));
+        let first = first.and_then(|file| Scanner::header_at(&*file, 0, segment.size.into()));
+        Ok(match first.map_err(|cause| self.failed("reading of", &path, cause))? {
+            Step::Batch(header) => Some(header.partition_leader_epoch),
+            Step::End | Step::Bad(_) | Step::OldMagic(_) => None,
+        })
     }
 
     pub(super) fn snapshots(&self) -> &BTreeSet<Offset> {
@@ -678,23 +492,6 @@ impl Loader<'_> {
             };
         }
         Ok(bytes)
-    }
-
-    /// Where the batch that holds or follows `offset` begins.
-    pub(super) fn position_of(
-        &self,
-        segment: &Segment,
-        offset: Offset,
-    ) -> Result<Option<u64>, LogError> {
-        let relative = segment.relative(offset);
-        let start = segment
-            .memory()
-            .and_then(|index| index.floor(relative.saturating_sub(1)))
-            .map_or(0, |point| u64::from(point.position));
-        let found = self.read_log(&segment.files, |file| {
-            super::scan::find_batch(file, start, u64::from(segment.size), offset)
-        })?;
-        Ok(found.map(|(position, _)| position))
     }
 
     /// Puts the rebuilt indexes of sealed segments into their files, and cuts the active segment's to what is trusted.

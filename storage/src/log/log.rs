@@ -9,6 +9,7 @@
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use protocol_compat::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestamp};
 
@@ -127,8 +128,20 @@ impl Log {
         evidence: Evidence,
         tracker: Option<Arc<Tracker>>,
     ) -> Result<(Self, RecoveryReport), LogError> {
+        Self::open_until(fs, dir, config, args, (evidence, tracker), &AtomicBool::default())
+    }
+
+    /// As [`Log::open_with`]. Once `stop` is set, it fails with [`std::io::ErrorKind::Interrupted`].
+    pub(crate) fn open_until(
+        fs: Arc<dyn FileSystem>,
+        dir: PathBuf,
+        config: LogConfig,
+        args: OpenArgs,
+        (evidence, tracker): (Evidence, Option<Arc<Tracker>>),
+        stop: &AtomicBool,
+    ) -> Result<(Self, RecoveryReport), LogError> {
         let dir: Arc<Path> = dir.into();
-        let loaded = load::load(fs.clone(), dir.clone(), &config, args, evidence, tracker)?;
+        let loaded = load::load(fs.clone(), dir.clone(), &config, args, evidence, tracker, stop)?;
         let report = loaded.report.clone();
         Ok((Self::with(fs, dir, config, loaded, args.now), report))
     }
@@ -202,8 +215,8 @@ impl Log {
             truncation,
             stalls,
             now,
+            segments,
             // Taken from the files.
-            segments: _,
             sealed: _,
             writing: _,
             producers: _,
@@ -223,6 +236,11 @@ impl Log {
             idle_cursor: _,
         } = self;
         let mut new = Self::with(fs.clone(), dir.clone(), config.clone(), loaded, *now);
+        for sealed in new.sealed.timeline.all() {
+            if let Some(at) = segment::find(segments, sealed.extent.base) {
+                sealed.files.inherit_checks(&segments[at].files);
+            }
+        }
         (new.writer, new.read_ahead) = (writer.restarted(), read_ahead.take());
         new.read_ahead.iter_mut().for_each(|it| it.clear());
         new.restore_epoch = *restore_epoch;
@@ -484,6 +502,10 @@ impl Log {
         if self.flushed < self.written && self.writing.1.has_failed() {
             // The sync reports the failure.
             self.want_sync(self.written);
+        }
+        if self.segments.last().is_some_and(|active| active.files.has_bad_index()) {
+            // Only the indexes of a sealed segment can be rebuilt.
+            self.roll_active_segment(now);
         }
         self.ticks += 1;
         if self.ticks >= IDLE_TICKS {

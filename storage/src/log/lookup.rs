@@ -10,17 +10,15 @@ use protocol_compat::ids::{LeaderEpoch, Offset, Timestamp};
 
 use super::files::{IndexKind, SegmentFiles};
 use super::log::Log;
-use super::scan::{Scanner, Step, find_batch};
 use super::sealed::{Summary, Timeline};
 use super::segment::Segment;
 use super::verify::{Extent, Verifier};
 use super::{Damage, Lookup, ReadError, TimestampOffset};
-use crate::disk::{OpenMode, overlay};
+use crate::disk::{File, overlay};
 use crate::failure::failed;
 use crate::format::epoch_checkpoint::EpochEntry;
 use crate::format::names::LOG_SUFFIX;
-use crate::format::offset_index::{self, OffsetIndexEntry};
-use crate::format::time_index::{self, TimeIndexEntry};
+use crate::format::{offset_index, time_index};
 
 /// Most bytes that a batch may decompress to when it is searched.
 const DECOMPRESSED_BYTES_MAX: usize = 256 << 20;
@@ -34,8 +32,9 @@ struct View {
     base: Offset,
     extent: Extent,
     max_timestamp: Option<(Timestamp, Offset)>,
-    /// Where to begin, when the indexes are in memory.
+    /// Where to begin, if the index entries in memory tell.
     start: Option<u32>,
+    is_sealed: bool,
 }
 
 /// A [`Lookup`] over a view of the log that stays right while the log goes on.
@@ -74,21 +73,26 @@ impl Log {
 impl View {
     fn of_sealed(summary: &Summary) -> Self {
         let Summary { extent, max_timestamp, .. } = *summary;
-        Self { files: summary.files.clone(), base: extent.base, extent, max_timestamp, start: None }
+        let files = summary.files.clone();
+        Self { files, base: extent.base, extent, max_timestamp, start: None, is_sealed: true }
     }
 
     fn of(segment: &Segment, lookup: Lookup, log_end: Offset) -> Self {
-        let start = segment.memory().map(|index| {
+        let start = segment.memory().and_then(|index| {
             let relative = match lookup {
                 Lookup::AtLeast(target) => {
                     let after = index.times.partition_point(|entry| entry.timestamp < target);
-                    after.checked_sub(1).map_or(0, |at| index.times[at].relative_offset)
+                    // No checksum has covered the one entry that was read from the file.
+                    let known =
+                        after.checked_sub(1).filter(|at| *at > 0 || index.unread_points == 0);
+                    known.map_or(0, |at| index.times[at].relative_offset)
                 }
                 Lookup::MaxTimestamp => {
                     segment.max_timestamp.map_or(0, |(_, offset)| segment.relative(offset))
                 }
             };
-            index.floor(relative).map_or(0, |point| point.position)
+            let position = index.floor(relative).map(|point| point.position);
+            position.or((index.unread_points == 0).then_some(0))
         });
         Self {
             files: segment.files.clone(),
@@ -96,6 +100,7 @@ impl View {
             extent: segment.extent(log_end),
             max_timestamp: segment.max_timestamp,
             start,
+            is_sealed: segment.memory().is_none(),
         }
     }
 
@@ -105,74 +110,28 @@ impl View {
         self.max_timestamp.and_then(relative).unwrap_or(0)
     }
 
-    /// The last entry of an index file that `is_before` selects, by binary search.
-    fn last_entry<const BYTES: usize, T>(
-        &self,
-        kind: IndexKind,
-        parse: fn(&[u8], usize) -> Option<T>,
-        is_before: impl Fn(&T) -> bool,
-    ) -> io::Result<Option<T>> {
-        let file = self.files.fs.open(&self.files.path(kind.suffix()), OpenMode::Read)?;
-        let (mut low, mut high, mut found) = (0, file.size()? / BYTES as u64, None);
-        while low < high {
-            let (middle, mut bytes) = (low.midpoint(high), [0; BYTES]);
-            file.read_at(&mut bytes, middle * BYTES as u64)?;
-            match parse(&bytes, 0).filter(&is_before) {
-                Some(entry) => (low, found) = (middle + 1, Some(entry)),
-                None => high = middle,
+    /// Where to begin, from a few entries of the index files. `None` if they do not match the segment.
+    fn search_files(&self, lookup: Lookup, log: &dyn File) -> Option<u32> {
+        let Self { files, extent: Extent { size, .. }, .. } = self;
+        match lookup {
+            Lookup::AtLeast(target) => files.position_before_time(log, *size, target),
+            Lookup::MaxTimestamp => {
+                let newest = self.newest_relative();
+                files.indexed_position(log, *size, |entry| entry.relative_offset <= newest)
             }
         }
-        Ok(found)
     }
 
-    /// Where to begin, from index files whose checksums matched earlier. The files may have changed
-    /// since, so each entry must match its batch; `None` if one does not, or a read fails.
-    fn search_files(&self, lookup: Lookup) -> Option<u32> {
-        let is_checked = |kind| self.files.is_checked(kind).then_some(());
-        is_checked(IndexKind::Offset)?;
-        let (relative, timestamp) = match lookup {
-            Lookup::AtLeast(target) => {
-                is_checked(IndexKind::Time)?;
-                let entry = self.last_entry::<{ time_index::ENTRY_BYTES }, _>(
-                    IndexKind::Time,
-                    TimeIndexEntry::parse,
-                    |entry| entry.timestamp < target,
-                );
-                let Some(entry) = entry.ok()? else { return Some(0) };
-                (entry.relative_offset, Some(entry.timestamp))
-            }
-            Lookup::MaxTimestamp => (self.newest_relative(), None),
-        };
-        let point = self.last_entry::<{ offset_index::ENTRY_BYTES }, _>(
-            IndexKind::Offset,
-            OffsetIndexEntry::parse,
-            |entry| entry.relative_offset <= relative,
-        );
-        let Some(point) = point.ok()? else { return Some(0) };
-        let (file, size) = (self.files.open_log().ok()?, u64::from(self.extent.size));
-        let Step::Batch(indexed) = Scanner::header_at(&*file, point.position.into(), size).ok()?
-        else {
-            return None;
-        };
-        if indexed.last_offset() != self.base.checked_add(point.relative_offset.into())? {
-            return None;
-        }
-        if let Some(timestamp) = timestamp {
-            let offset = self.base.checked_add(relative.into())?;
-            let batch = match indexed.last_offset() == offset {
-                true => indexed,
-                false => find_batch(&*file, point.position.into(), size, offset).ok()??.1,
-            };
-            if (batch.last_offset(), batch.max_timestamp) != (offset, timestamp) {
-                return None;
-            }
-        }
-        Some(if self.files.is_pinned() { 0 } else { point.position })
-    }
-
-    /// Where to begin. The first use of the index files reads them whole, for their checksums.
+    /// Where to begin. Indexes that do not match the segment are read whole, and rebuilt.
     fn find_start(&self, lookup: Lookup) -> io::Result<u32> {
-        if let Some(start) = self.start.or_else(|| self.search_files(lookup)) {
+        if let Some(start) = self.start {
+            return Ok(start);
+        }
+        let found = self.search_files(lookup, &*self.files.open_log()?);
+        if self.files.is_pinned() || !self.is_sealed {
+            return Ok(found.filter(|_| !self.files.is_pinned()).unwrap_or(0));
+        }
+        if let Some(start) = found.filter(|_| !self.files.has_bad_index()) {
             return Ok(start);
         }
         let read = |kind| self.files.read_index(kind);

@@ -1,8 +1,10 @@
 //! Repairs a damaged segment in place with the leader's batches for the damaged range.
 //!
 //! Batches with the same offset and leader epoch are the same bytes on every replica, unless
-//! compaction has rewritten them. The damage marker stays until the next open has verified the
+//! compaction has rewritten them: see [`compacted`]. The damage marker stays until the next open has verified the
 //! segment, so a crash during a patch leaves a log that is still known to be damaged.
+
+mod compacted;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -14,8 +16,9 @@ use protocol_compat::batch::{BatchHeader, BatchIter};
 use protocol_compat::ids::Offset;
 
 use super::evidence::{self, Evidence};
+use super::provenance::{self, Reads};
 use super::scan::{Scanner, Step};
-use super::{Damage, DirectoryFailed, provenance};
+use super::{Damage, DirectoryFailed};
 use crate::disk::{FileSystem, OpenMode};
 use crate::format::manifest::HeaderRules;
 use crate::format::names::{self, LOG_SUFFIX, SWAP_SUFFIX};
@@ -43,6 +46,7 @@ pub struct Patch {
     path: PathBuf,
     rules: HeaderRules,
     log_start: Offset,
+    base: Offset,
     /// The offset after the segment's last batch.
     end: Offset,
     size_max: u64,
@@ -54,6 +58,8 @@ pub struct Patch {
     fetched_end: Offset,
     /// Where the last write began.
     written_at: Option<u64>,
+    /// Compaction may have rewritten the segment, so the leader's batches must be shown to be its own.
+    is_compacted: bool,
 }
 
 impl Patch {
@@ -74,10 +80,12 @@ impl Patch {
         });
         let suspect = evidence.suspect.map(|(base, _)| base);
         let Some(base) = short.or(suspect) else { return Ok(None) };
-        let is_compacted = is_compacted || evidence.offsets.first_dirty > Offset(0);
-        if (is_compacted && base < manifest.rules.contiguous_from)
+        let is_compacted = (is_compacted || evidence.offsets.first_dirty > Offset(0))
+            && base < manifest.rules.contiguous_from;
+        let outdated = || provenance::outdated(&*fs, dir, evidence, &segments, Reads::Suspect);
+        if (is_compacted && evidence.entry(base).is_none())
             || entries.iter().any(|entry| entry.name.ends_with(SWAP_SUFFIX))
-            || !provenance::outdated(&*fs, dir, evidence, &segments).is_ok_and(|it| it.is_empty())
+            || !outdated().is_ok_and(|it| it.is_empty())
         {
             return Ok(None);
         }
@@ -90,6 +98,7 @@ impl Patch {
             path: dir.join(names::file_name(base, LOG_SUFFIX)),
             rules: manifest.rules.clone(),
             log_start: evidence.offsets.log_start,
+            base,
             end: end.unwrap_or(evidence.expected_end),
             size_max,
             position: 0,
@@ -97,6 +106,7 @@ impl Patch {
             fetched: Vec::new(),
             fetched_end: base,
             written_at: None,
+            is_compacted,
         }))
     }
 
@@ -116,7 +126,12 @@ impl Patch {
     }
 
     fn try_advance(&mut self, records: &[u8], stop: &AtomicBool) -> io::Result<PatchStep> {
-        if !records.is_empty() {
+        if !records.is_empty() && self.is_compacted {
+            if !self.take_compacted(records)? {
+                return Ok(PatchStep::Fetch(self.fetched_end));
+            }
+            self.write()?;
+        } else if !records.is_empty() {
             self.take(records)?;
             let first = BatchHeader::parse(&self.fetched).map_err(io::Error::other)?.batch_size();
             let covers_first = self.fetched.len() as u64 >= first as u64 + ALIGN_BYTES;
@@ -145,6 +160,14 @@ impl Patch {
                 || self.rules.epoch_at(header.last_offset()) == Some(header.partition_leader_epoch))
             && i64::from(header.records_count) == i64::from(header.last_offset_delta) + 1
             && header.delete_horizon().is_none()
+    }
+
+    /// Whether a batch with a valid checksum continues the intact start of the segment.
+    fn is_intact(&self, header: &BatchHeader) -> bool {
+        match self.is_compacted {
+            true => self.rules.check(header, self.offset, &(self.base..self.end)).is_ok(),
+            false => self.is_original(header, self.offset),
+        }
     }
 
     fn take(&mut self, records: &[u8]) -> io::Result<()> {
@@ -177,7 +200,7 @@ impl Patch {
         let mut position = self.position;
         while !rest.is_empty() {
             let step = usize::try_from(ALIGN_BYTES - position % ALIGN_BYTES).unwrap_or(usize::MAX);
-            if rest.len() < step && self.fetched_end < self.end {
+            if rest.len() < step && self.fetched_end < self.end && !self.is_compacted {
                 break;
             }
             let piece = rest.split_to(step.min(rest.len()));
@@ -201,8 +224,11 @@ impl Patch {
                 return Err(io::ErrorKind::Interrupted.into());
             }
             match scanner.step().map_err(|it| unreadable::classify(&*self.fs, &self.path, it)) {
-                Ok(Step::Batch(header)) if self.is_original(&header, self.offset) => {
+                Ok(Step::Batch(header)) if self.is_intact(&header) => {
                     (self.position, self.offset) = (scanner.position(), header.next_offset());
+                }
+                Ok(Step::End) if self.is_compacted && self.position == self.size_max => {
+                    self.offset = self.end;
                 }
                 Err(error) if Damage::of(&error).is_none() => return Err(error),
                 Ok(_) | Err(_) => break,

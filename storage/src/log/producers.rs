@@ -204,11 +204,6 @@ impl Producers {
             .collect()
     }
 
-    /// Whether anything is remembered.
-    pub(super) fn is_empty(&self) -> bool {
-        self.producers.is_empty()
-    }
-
     /// The last batches that compaction must leave of the producers, of those within a range or with none of data.
     pub(super) fn last_batches(&self, range: &Range<Offset>) -> LastBatches {
         let last = |(id, producer): (&ProducerId, &Producer)| {
@@ -418,6 +413,15 @@ impl Producers {
             producer.epoch == header.producer_epoch
                 && (1..WINDOW).contains(&producer.count)
                 && header.last_offset() < producer.window[0].base_offset()
+        })
+    }
+
+    /// Whether a producer may have an older batch at or after `offset` that there is room for.
+    pub(super) fn lack_older_from(&self, offset: Offset) -> bool {
+        self.producers.values().any(|Producer { window: [oldest, ..], count, .. }| {
+            (1..WINDOW).contains(count)
+                && oldest.base_offset() > offset
+                && oldest.first_sequence() != 0
         })
     }
 

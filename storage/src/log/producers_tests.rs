@@ -191,12 +191,12 @@ fn idle_producers_expire_but_not_inside_a_transaction() {
     let mut t = T::new();
     t.send(0, 0, 1).expect("appended");
     t.producers.expire(Timestamp(2999), 2000);
-    assert!(!t.producers.is_empty());
+    assert!(!t.producers.views().is_empty());
     t.producers.expire(Timestamp(3000), 2000);
-    assert!(t.producers.is_empty());
+    assert!(t.producers.views().is_empty());
     t.send_txn(0, 0).expect("appended");
     t.producers.expire(Timestamp(i64::MAX), 2000);
-    assert!(!t.producers.is_empty());
+    assert!(!t.producers.views().is_empty());
 }
 
 #[test]
@@ -212,7 +212,7 @@ fn a_producer_of_old_records_is_remembered_from_when_it_was_heard() {
     // After a start nobody knows when that was: for a while.
     let mut started = Producers::from_snapshot(&t.producers.snapshot(), NOW, DAY);
     started.expire(Timestamp(NOW.0 + super::REMEMBERED_MIN_MS - 1), DAY);
-    assert!(!started.is_empty());
+    assert!(!started.views().is_empty());
     started.expire(Timestamp(NOW.0 + super::REMEMBERED_MIN_MS), DAY);
-    assert!(started.is_empty());
+    assert!(started.views().is_empty());
 }

@@ -1,15 +1,18 @@
 //! Finds segments from another time. Such a file, usually restored from a backup that predates a
 //! compaction, has valid checksums and differs only from what the manifest says about it.
 
+use std::cmp::Ordering;
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 
+use protocol_compat::batch::BatchHeader;
 use protocol_compat::ids::{Offset, Timestamp};
 
 use super::evidence::Evidence;
 use super::scan::{Scanner, Step};
 use super::{Damage, DirectoryFailed, tail};
-use crate::disk::{FileSystem, OpenMode};
+use crate::disk::{File, FileSystem, OpenMode};
 use crate::failure::failed;
 use crate::format::manifest::SegmentEntry;
 use crate::format::names::{self, LOG_SUFFIX};
@@ -24,13 +27,21 @@ pub(crate) struct Outdated {
     pub(crate) damage: Damage,
 }
 
-/// Compares the base offsets and sizes in `found` with the manifest. Only compacted segments are
-/// read, and usually only their last few KiB.
+/// The compacted segments that [`outdated`] reads although they have the right size.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Reads {
+    All,
+    /// The one in which damage was reported. The first use of each other segment checks it.
+    Suspect,
+}
+
+/// Compares the base offsets and sizes in `found` with the manifest.
 pub(crate) fn outdated(
     fs: &dyn FileSystem,
     dir: &Path,
     evidence: &Evidence,
     found: &[(Offset, u64)],
+    reads: Reads,
 ) -> Result<Vec<Outdated>, DirectoryFailed> {
     let manifest = evidence.manifest.as_ref().filter(|_| !Protection::FileProvenance.is_disabled());
     let Some(manifest) = manifest else { return Ok(Vec::new()) };
@@ -43,10 +54,23 @@ pub(crate) fn outdated(
         if entry.end <= base.max(evidence.offsets.log_start) || (owner == base && !is_sealed) {
             continue;
         }
+        let is_compacted = entry.end <= manifest.rules.contiguous_from;
+        let is_wanted = reads == Reads::All || evidence.suspect.is_some_and(|it| it.0 == base);
+        let needs_read = match size.cmp(&entry.size.into()) {
+            Ordering::Less => false,
+            Ordering::Equal => is_compacted && is_wanted,
+            Ordering::Greater => true,
+        };
+        if owner == base && !needs_read {
+            continue;
+        }
         let path = dir.join(names::file_name(base, LOG_SUFFIX));
         let difference = if owner == base {
-            let is_compacted = entry.end <= manifest.rules.contiguous_from;
-            compare(fs, &path, size, entry, is_compacted).map_err(|cause| {
+            let compared = fs.open(&path, OpenMode::Read).and_then(|file| {
+                let start = |_| Some(tail::last_indexed(fs, &path, &*file));
+                compare(&*file, size, entry, is_compacted, start)
+            });
+            compared.map_err(|cause| {
                 failed("reading of", &path, unreadable::classify(fs, &path, cause))
             })?
         } else {
@@ -55,31 +79,36 @@ pub(crate) fn outdated(
         all.extend(difference.map(|difference| Outdated {
             base,
             is_superseded: owner != base,
-            damage: Damage::new(path, 0, format!("the file is from another time: {difference}")),
+            damage: Damage::new(path, 0, reason(&difference)),
         }));
     }
     Ok(all)
 }
 
+pub(super) fn reason(difference: &str) -> String {
+    format!("the file is from another time: {difference}")
+}
+
 /// How a sealed segment differs from its entry. Other checks report short and corrupt files.
-fn compare(
-    fs: &dyn FileSystem,
-    path: &Path,
+/// `start` guesses where to look for the batch that ends at an offset.
+pub(super) fn compare(
+    file: &dyn File,
     size: u64,
     entry: &SegmentEntry,
     is_compacted: bool,
+    start: impl FnOnce(Offset) -> Option<u64>,
 ) -> io::Result<Option<String>> {
+    if Protection::FileProvenance.is_disabled() {
+        return Ok(None);
+    }
     let expected = u64::from(entry.size);
-    if size > expected {
-        let file = fs.open(path, OpenMode::Read)?;
-        // Zeros may follow the batches until the segment's spare space is released.
-        if !matches!(Scanner::header_at(&*file, expected, size)?, Step::End) {
-            return Ok(Some(format!("it has {size} bytes, but the segment had {expected}")));
-        }
+    // Zeros may follow the batches until the segment's spare space is released.
+    if size > expected && !matches!(Scanner::header_at(file, expected, size)?, Step::End) {
+        return Ok(Some(format!("it has {size} bytes, but the segment had {expected}")));
     }
     // Compaction of a fixed set of keys yields the same size each time.
     match entry.max_timestamp.filter(|_| is_compacted && size >= expected) {
-        Some(newest) if lacks(fs, path, size, newest)? => {
+        Some(newest) if lacks(file, start(newest.1).unwrap_or(0)..size, newest)? => {
             Ok(Some(format!("it lacks the batch at offset {}", newest.1)))
         }
         _ => Ok(None),
@@ -87,19 +116,22 @@ fn compare(
 }
 
 /// Whether no batch has this largest timestamp or this last offset. One flipped bit changes only
-/// one of the two.
+/// one of the two. The search begins in `likely`, which reaches to the end of the file.
 fn lacks(
-    fs: &dyn FileSystem,
-    path: &Path,
-    size: u64,
+    file: &dyn File,
+    likely: Range<u64>,
     (timestamp, offset): (Timestamp, Offset),
 ) -> io::Result<bool> {
-    let file = fs.open(path, OpenMode::Read)?;
-    for start in [tail::last_indexed(fs, path, &*file), 0] {
-        let mut scanner = Scanner::headers(&*file, start, size);
+    let differs = |it: &BatchHeader| it.max_timestamp != timestamp && it.last_offset() != offset;
+    if matches!(Scanner::header_at(file, likely.start, likely.end)?, Step::Batch(it) if !differs(&it))
+    {
+        return Ok(false);
+    }
+    for start in [likely.start, 0] {
+        let mut scanner = Scanner::headers(file, start, likely.end);
         loop {
             match scanner.step()? {
-                Step::Batch(it) if it.max_timestamp != timestamp && it.last_offset() != offset => {}
+                Step::Batch(header) if differs(&header) => {}
                 Step::End => break,
                 Step::Batch(_) | Step::Bad(_) | Step::OldMagic(_) => return Ok(false),
             }

@@ -1,33 +1,24 @@
 //! The parts of opening a log that read its records: verification after a crash, and the replay of producers.
 
+mod producers;
+
 use std::io;
 use std::sync::Arc;
 
-use protocol_compat::batch::BatchHeader;
 use protocol_compat::ids::{Offset, Timestamp};
 
-use super::epochs::Epochs;
 use super::jobs;
 use super::load::{Loader, damaged};
-use super::producers::{Producers, heard_before};
 use super::scan::{Scanner, Step, find_batch};
 use super::segment::{Index, MemoryIndex, Segment};
 use super::verify::{self, Extent, Verifier};
 use super::{Damage, Durability, LogError};
-use crate::failure::is_disk_full;
-use crate::format::names::{self, INDEX_SUFFIX, LOG_SUFFIX, SNAPSHOT_SUFFIX};
-use crate::format::{marker, offset_index, producer_snapshot};
+use crate::format::names::{self, LOG_SUFFIX};
 use crate::mutation::{Protection, Safeguard};
 use crate::small_files;
 
-/// Data before a snapshot that is looked through for older batches of its producers.
-const WARM_BYTES: u64 = 4 << 20;
-/// The most segments that this data may span.
-const WARM_SEGMENTS: usize = 8;
 /// Index entries before the recovery point that are compared with the data.
 const ENTRIES_VERIFIED: usize = 64;
-/// Largest transaction marker that is read; real ones have 78 bytes.
-const MARKER_BYTES_MAX: usize = 4096;
 /// An active segment up to this size is verified completely at every start: readahead fetches it anyway.
 const SMALL_SEGMENT_BYTES: u32 = 128 << 10;
 
@@ -127,6 +118,10 @@ impl Loader<'_> {
         let Segment { base, end, size, .. } = *segment;
         let entry = self.evidence.entry(base);
         if entry.is_some_and(|entry| (entry.end, entry.size) != (end, size)) {
+            return Ok(false);
+        }
+        let is_unread = segment.memory().is_some_and(|index| index.unread_points > 0);
+        if is_unread && entry.is_none_or(|entry| entry.max_timestamp != segment.max_timestamp) {
             return Ok(false);
         }
         let last = segment.memory().and_then(|index| index.points.last());
@@ -359,7 +354,7 @@ impl Loader<'_> {
 
     fn first_timestamp(&self, segment: &Segment) -> Result<Option<Timestamp>, LogError> {
         let end = u64::from(segment.written);
-        match self.read_log(&segment.files, |file| Scanner::headers(file, 0, end).step())? {
+        match self.read_log(&segment.files, |file| Scanner::header_at(file, 0, end))? {
             Step::Batch(header) => Ok(Some(header.max_timestamp)),
             Step::End | Step::Bad(_) | Step::OldMagic(_) => Ok(None),
         }
@@ -390,12 +385,12 @@ impl Loader<'_> {
         let mut gapless_end = segment.end;
         let mut old_magic = None;
         let bad = self.read_log(&Arc::clone(&segment.files), |file| {
-            let mut scanner = if is_cache_trusted {
-                Scanner::written(file, position, total)?
-            } else {
-                Scanner::whole(file, position, total)
-            };
+            let mut scanner = Scanner::whole(file, position, total).skipping_final_hole();
+            if is_cache_trusted {
+                scanner.verify_only_last_write()?;
+            }
             loop {
+                self.proceed()?;
                 match scanner.step()? {
                     Step::Batch(header) => {
                         if let Err(reason) = self.rules.check(&header, segment.end, &span) {
@@ -429,244 +424,5 @@ impl Loader<'_> {
         segment.files.edit_unverified(|ranges| ranges.remove(&(verified_from..u64::MAX)));
         self.report.scanned_bytes += u64::from(segment.size) - position;
         Ok(bad)
-    }
-
-    /// The producers at the log end: the newest snapshot and what came after it. Also completes the transaction indexes
-    /// and epochs by what is read on the way.
-    pub(super) fn producers(
-        &mut self,
-        segments: &mut [Segment],
-        epochs: &mut Epochs,
-        epochs_dirty: &mut bool,
-        end: Offset,
-    ) -> Result<Producers, LogError> {
-        let late: Vec<Offset> =
-            self.snapshots().iter().copied().filter(|offset| *offset > end).collect();
-        for offset in late {
-            self.forget_snapshot(offset)?;
-        }
-        // What a transaction index lacks is found by replaying its segment from a snapshot before it.
-        let limit = self.txn_trusted.iter().map(|(_, trusted)| *trusted).fold(end, Offset::min);
-        // A crash can leave segments below the local log start. Their indexes are not needed.
-        let limit = if self.needs_remote_state { limit.max(self.args.log_start) } else { limit };
-        let mut producers = Producers::default();
-        let mut from = segments[0].base;
-        for offset in self.snapshots().range(..=limit).rev().copied().collect::<Vec<_>>() {
-            if let Some(stored) = self.read_snapshot(offset)? {
-                (producers, from) = (stored, offset);
-                break;
-            }
-        }
-        if from < segments[0].base || !self.snapshots().contains(&from) {
-            self.lacks_remote_state(&segments[0], "producers")?;
-        }
-        self.warm(segments, &mut producers, from)?;
-        for at in 0..segments.len() {
-            let Segment { base, end, .. } = segments[at];
-            // Compaction may have removed the marker of a transaction that was open at `from`.
-            if base > from
-                && self.snapshots().contains(&base)
-                && let Some(stored) = self.read_snapshot(base)?
-                && producers.has_transaction_beyond(&stored)
-            {
-                producers = stored;
-                self.warm(segments, &mut producers, base)?;
-            }
-            if at > 0 && base > from && !self.snapshots().contains(&base) {
-                self.complete_roll(&segments[at - 1], base, &producers)?;
-            }
-            if end > from {
-                self.replay(&mut segments[at], &mut producers, epochs, epochs_dirty, from)?;
-            }
-        }
-        // A replay of compacted records does not give the producers as they were.
-        if self.config.cleanup_policy.compact
-            && let Some(newest) = self.snapshots().last().copied().filter(|it| *it > from)
-            && let Some(stored) = self.read_snapshot(newest)?
-        {
-            producers.catch_up(stored);
-        }
-        producers.expire(self.args.now, self.config.producer_id_expiration_ms);
-        Ok(producers)
-    }
-
-    /// Writes the snapshot at `base` that an interrupted roll has left out. The upload of `sealed`
-    /// needs it, and so does a tiered log that starts there.
-    fn complete_roll(
-        &mut self,
-        sealed: &Segment,
-        base: Offset,
-        producers: &Producers,
-    ) -> Result<(), LogError> {
-        // A replay of compacted records does not give the producers as they were.
-        if self.config.cleanup_policy.compact {
-            return Ok(());
-        }
-        let (path, mut entries) =
-            (self.dir.join(names::file_name(base, SNAPSHOT_SUFFIX)), producers.snapshot());
-        entries.sort_unstable_by_key(|producer| producer.producer_id);
-        // A snapshot implies that the records before it are durable.
-        let synced = sealed.files.open_log().and_then(|file| file.sync_data());
-        synced.map_err(|cause| self.failed("sync of", &sealed.files.path(LOG_SUFFIX), cause))?;
-        match small_files::replace(&*self.fs, &path, producer_snapshot::encode(&entries)) {
-            Ok(()) => self.note_snapshot(base),
-            // The log must open, so that retention can free space.
-            Err(cause) if is_disk_full(&cause) => {}
-            Err(cause) => return Err(self.failed("writing of", &path, cause)),
-        }
-        Ok(())
-    }
-
-    /// Removes a producer snapshot that cannot be parsed.
-    fn read_snapshot(&mut self, offset: Offset) -> Result<Option<Producers>, LogError> {
-        let path = self.dir.join(names::file_name(offset, SNAPSHOT_SUFFIX));
-        let bytes = small_files::read(&*self.fs, &path)
-            .map_err(|cause| self.failed("reading of", &path, cause))?;
-        match producer_snapshot::parse(&bytes) {
-            Ok(entries) => {
-                let expiration_ms = self.config.producer_id_expiration_ms;
-                Ok(Some(Producers::from_snapshot(&entries, self.args.now, expiration_ms)))
-            }
-            Err(error) => {
-                tracing::warn!(path = %path.display(), %error, "unreadable producer snapshot: falling back to an older one");
-                self.forget_snapshot(offset).map(|()| None)
-            }
-        }
-    }
-
-    fn replay(
-        &self,
-        segment: &mut Segment,
-        producers: &mut Producers,
-        epochs: &mut Epochs,
-        epochs_dirty: &mut bool,
-        from: Offset,
-    ) -> Result<(), LogError> {
-        let start = if from <= segment.base {
-            0
-        } else {
-            self.position_of(segment, from)?.unwrap_or_else(|| u64::from(segment.size))
-        };
-        let trusted = self
-            .txn_trusted
-            .iter()
-            .find(|(base, _)| *base == segment.base)
-            .map_or(Offset(i64::MAX), |(_, trusted)| *trusted);
-        let path = segment.files.path(LOG_SUFFIX);
-        self.read_log(&Arc::clone(&segment.files), |file| {
-            if from.max(segment.base) < trusted {
-                // Recovery has not scanned these batches.
-                let extent = segment.extent(segment.end);
-                Verifier::new(file, &segment.files, extent, 0).run_to(u64::MAX)?;
-            }
-            let mut scanner = Scanner::headers(file, start, u64::from(segment.size));
-            while let Step::Batch(header) = scanner.step()? {
-                *epochs_dirty |= epochs.assign(header.partition_leader_epoch, header.base_offset);
-                if header.producer().is_none() {
-                    continue;
-                }
-                if !header.attributes.is_control() {
-                    let (now, expiration) = (self.args.now, self.config.producer_id_expiration_ms);
-                    producers
-                        .append_data(&header, heard_before(header.max_timestamp, now, expiration));
-                    continue;
-                }
-                let bytes = scanner.last_batch(MARKER_BYTES_MAX)?;
-                if bytes.len() == header.batch_size() && !header.crc_matches(&bytes) {
-                    let reason = "the checksum of a transaction marker does not match";
-                    return Err(Damage::new(path.clone(), scanner.last_position(), reason).into());
-                }
-                let marker = marker::parse(&header, &bytes).map_err(|error| {
-                    io::Error::new(io::ErrorKind::InvalidData, error.to_string())
-                })?;
-                let Some(marker) = marker else { continue };
-                let aborted = producers.append_marker(&header, &marker);
-                if let Some(aborted) = aborted
-                    && aborted.last_offset >= trusted
-                    && let Some(index) = segment.memory_mut()
-                {
-                    index.aborted.push(aborted);
-                }
-            }
-            Ok(())
-        })
-    }
-
-    /// Looks through the data just before a snapshot for older batches of its producers.
-    fn warm(
-        &self,
-        segments: &[Segment],
-        producers: &mut Producers,
-        snapshot: Offset,
-    ) -> Result<(), LogError> {
-        if producers.is_empty() {
-            return Ok(());
-        }
-        let mut budget = WARM_BYTES;
-        for segment in segments.iter().rev().filter(|it| it.base < snapshot).take(WARM_SEGMENTS) {
-            let read = self.warm_from(segment, producers, snapshot.min(segment.end), budget)?;
-            budget = budget.saturating_sub(read);
-            if budget == 0 {
-                break;
-            }
-        }
-        Ok(())
-    }
-
-    /// Looks through about `budget` bytes of a segment before `snapshot`. Returns the size of the
-    /// part of the segment that precedes `snapshot`.
-    fn warm_from(
-        &self,
-        segment: &Segment,
-        producers: &mut Producers,
-        snapshot: Offset,
-        budget: u64,
-    ) -> Result<u64, LogError> {
-        let path = segment.files.path(LOG_SUFFIX);
-        let mut headers: Vec<(u64, BatchHeader)> = Vec::new();
-        let mut walk = || -> io::Result<u64> {
-            let points = match segment.memory() {
-                Some(index) => index.points.iter().map(|p| (p.last_relative, p.position)).collect(),
-                None => {
-                    let path = segment.files.path(INDEX_SUFFIX);
-                    let bytes = small_files::read_if_present(&*self.fs, &path)?;
-                    offset_index::parse_rising(&bytes.unwrap_or_default())
-                        .into_iter()
-                        .map(|entry| (entry.relative_offset, entry.position))
-                        .collect::<Vec<_>>()
-                }
-            };
-            let relative = segment.relative(snapshot);
-            let after = points.partition_point(|(last, _)| *last < relative);
-            let end = after.checked_sub(1).map_or(0, |at| points[at].1);
-            let first = u64::from(end).saturating_sub(budget);
-            let start = points[..after]
-                .iter()
-                .map(|(_, position)| u64::from(*position))
-                .find(|position| *position >= first);
-            let start = if first == 0 { 0 } else { start.unwrap_or(0) };
-            let file = segment.files.open_log()?;
-            let mut scanner = Scanner::headers(&*file, start, u64::from(segment.size));
-            while let Step::Batch(header) = scanner.step()? {
-                if header.base_offset >= snapshot {
-                    break;
-                }
-                if header.producer().is_some() && !header.attributes.is_control() {
-                    headers.push((scanner.last_position(), header));
-                }
-            }
-            for (position, header) in headers.iter().rev() {
-                if !producers.lacks_older(header) {
-                    continue;
-                }
-                let extent = segment.extent(segment.end);
-                Verifier::new(&*file, &segment.files, extent, *position)
-                    .with_window(0)
-                    .run_to(position + 1)?;
-                producers.remember_older(header);
-            }
-            Ok(scanner.position())
-        };
-        walk().map_err(|cause| self.failed("reading of", &path, cause))
     }
 }

@@ -1,6 +1,6 @@
 //! Checks the index files of sealed segments against the manifest, and rebuilds them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::ops::Range;
 
@@ -12,11 +12,11 @@ use super::files::{IndexKind, SavedEntries, SegmentFiles};
 use super::producers::Producers;
 use super::segment::{IndexBytes, Segment};
 use super::verify::{Extent, Verifier};
-use crate::format::manifest::{Checksum, SegmentEntry};
+use crate::format::manifest::{Checksum, Manifest, SegmentEntry};
 use crate::format::names::{LOG_SUFFIX, SNAPSHOT_SUFFIX};
 use crate::format::txn_index::AbortedTxn;
 use crate::format::{marker, producer_snapshot, txn_index};
-use crate::{small_files, unreadable};
+use crate::{small_files, syncs, unreadable};
 
 impl SegmentEntry {
     pub(crate) fn checksum(&self, kind: IndexKind) -> Checksum {
@@ -61,8 +61,11 @@ pub(super) struct Derived {
     files: [Vec<u8>; 3],
 }
 
-/// Derives indexes from records. It carries open transactions from one segment to the next.
-#[derive(Default)]
+/// The most bytes that one step of an unpaced rebuild reads.
+const STEP_BYTES: u64 = 4 << 20;
+
+/// Derives indexes from records, in steps. It carries open transactions from one segment to the next.
+#[derive(Debug, Default)]
 pub(super) struct Reindexer {
     producers: Producers,
     /// The offset up to which `producers` was replayed.
@@ -75,6 +78,26 @@ pub(super) struct Reindexer {
     incomplete_from: Option<Offset>,
     /// The last segment that was replayed has an abort marker.
     has_abort_marker: bool,
+    /// The replay began at a snapshot without producers, which may be wrong.
+    began_empty: bool,
+    /// The current derivation has needed earlier segments.
+    has_replayed_others: bool,
+    work: Option<Work>,
+}
+
+/// The derivation of one segment's indexes.
+#[derive(Debug)]
+struct Work {
+    extent: Extent,
+    index_interval_bytes: u32,
+    /// The segments to read, of which the last is the one to index, and the position in the first.
+    unread: VecDeque<Extent>,
+    position: u64,
+    /// The transactions that are open before `unread` are known. They matter only to a segment with
+    /// an abort marker, so earlier segments are not replayed until one is found.
+    knows_producers: bool,
+    segment: Segment,
+    aborted: Vec<AbortedTxn>,
 }
 
 impl Reindexer {
@@ -82,30 +105,93 @@ impl Reindexer {
         Self { remote, is_repair, ..Self::default() }
     }
 
-    /// Verifies a segment and derives its indexes. `earlier` are the segments before it.
+    /// Retention moves the end of the remote part.
+    pub(super) fn set_remote(&mut self, remote: Option<Range<Offset>>) {
+        self.remote = remote;
+    }
+
+    /// Verifies a segment and derives its indexes. `earlier` gives the segments before it. An error
+    /// of `proceed` ends the work.
     pub(super) fn derive(
         &mut self,
         files: &SegmentFiles,
-        extent: Extent,
-        earlier: &[Extent],
-        index_interval_bytes: u32,
+        (extent, index_interval_bytes): (Extent, u32),
+        earlier: impl Fn() -> Vec<Extent>,
+        proceed: impl Fn() -> io::Result<()>,
     ) -> io::Result<Derived> {
-        self.seek(files, earlier)?;
-        let mut segment = Segment::new(files.sibling(extent.base), Timestamp(0));
-        let aborted =
-            self.replay(files, extent, |header| segment.add(header, index_interval_bytes))?;
+        self.begin(files, extent, index_interval_bytes)?;
+        loop {
+            proceed()?;
+            if let (_, Some(derived)) = self.advance(files, &earlier, STEP_BYTES)? {
+                return Ok(derived);
+            }
+        }
+    }
+
+    pub(super) fn begin(
+        &mut self,
+        files: &SegmentFiles,
+        extent: Extent,
+        index_interval_bytes: u32,
+    ) -> io::Result<()> {
+        (self.work, self.has_replayed_others) = (None, false);
+        let knows_producers = self.restore(files, extent.base)?;
+        self.work = Some(Work::new(files, (extent, index_interval_bytes), &[], knows_producers));
+        Ok(())
+    }
+
+    /// Whether [`Self::advance`] can continue the derivation for this segment.
+    pub(super) fn is_deriving(&self, extent: Extent) -> bool {
+        self.work.as_ref().is_some_and(|work| work.extent == extent)
+    }
+
+    pub(super) fn has_replayed_others(&self) -> bool {
+        self.has_replayed_others
+    }
+
+    /// Reads about `max_bytes`. Returns their number, and the indexes once they are complete. After
+    /// an error, the derivation must begin again.
+    pub(super) fn advance(
+        &mut self,
+        files: &SegmentFiles,
+        earlier: impl Fn() -> Vec<Extent>,
+        max_bytes: u64,
+    ) -> io::Result<(u64, Option<Derived>)> {
+        let mut work = self.work.take().ok_or(io::ErrorKind::NotFound)?;
+        let bytes = self.replay(files, &mut work, max_bytes)?;
+        if work.unread.is_empty() && !work.knows_producers && self.has_abort_marker {
+            if let Some(listed) = files.intact_aborted(work.extent)? {
+                work.aborted = listed;
+            } else {
+                let earlier = earlier();
+                self.has_replayed_others = true;
+                let first = self.seek(files, &earlier)?;
+                work = Work::new(
+                    files,
+                    (work.extent, work.index_interval_bytes),
+                    &earlier[first..],
+                    true,
+                );
+            }
+        }
+        if !work.unread.is_empty() {
+            self.work = Some(work);
+            return Ok((bytes, None));
+        }
+        let Work { extent, mut segment, aborted, knows_producers, .. } = work;
         segment.add_last_time();
         let mut index = segment.memory_mut().map(std::mem::take).unwrap_or_default();
-        index.aborted = self.complete(files, extent, aborted)?;
-        let bytes = index.bytes(SavedEntries::default(), index.counts());
-        let files = [bytes.points, bytes.times, bytes.aborted];
+        index.aborted =
+            if knows_producers { self.complete(files, extent, aborted)? } else { aborted };
+        let written = index.bytes(SavedEntries::default(), index.counts());
+        let files = [written.points, written.times, written.aborted];
         let entry = SegmentEntry {
             end: extent.end,
             size: extent.size,
             max_timestamp: segment.max_timestamp,
             indexes: files.each_ref().map(|bytes| Checksum::of(bytes)),
         };
-        Ok(Derived { entry, files })
+        Ok((bytes, Some(Derived { entry, files })))
     }
 
     /// A replay without the producers of the remote records misses transactions that began there.
@@ -138,65 +224,104 @@ impl Reindexer {
         }
     }
 
-    /// Restores the transactions that are open at the start of a segment.
-    fn seek(&mut self, files: &SegmentFiles, earlier: &[Extent]) -> io::Result<()> {
+    /// Restores the transactions that are open at `base`, if that needs no replay.
+    fn restore(&mut self, files: &SegmentFiles, base: Offset) -> io::Result<bool> {
         // When Kafka finds no producer snapshots, it writes empty ones whatever was open.
-        let listed = files.read_unchecked(IndexKind::Transaction)?.unwrap_or_default();
-        let expects_open = txn_index::parse(&listed)
-            .is_ok_and(|aborted| aborted.iter().any(|it| it.first_offset < files.base));
-        let mut first = earlier.len();
-        loop {
-            let base = earlier.get(first).map_or(files.base, |extent| extent.base);
-            let path = files.sibling(base).path(SNAPSHOT_SUFFIX);
-            let snapshot = small_files::read_if_present(&*files.fs, &path)?;
-            if let Some(Ok(entries)) = snapshot.as_deref().map(producer_snapshot::parse)
-                && !(expects_open && entries.is_empty())
-            {
-                self.producers = Producers::from_snapshot(&entries, Timestamp(0), 0);
-                self.incomplete_from = None;
-            } else if self.replayed != Some(base) {
-                if first > 0 {
-                    first -= 1;
-                    continue;
-                }
-                self.producers = Producers::default();
-                self.incomplete_from =
-                    self.remote.as_ref().filter(|it| it.start < base).map(|_| base);
-            }
-            break;
-        }
-        for extent in &earlier[first..] {
-            self.replay(&files.sibling(extent.base), *extent, |_| {})?;
-        }
-        Ok(())
+        let expects_open = || {
+            let listed = files.read_unchecked(IndexKind::Transaction)?.unwrap_or_default();
+            let aborted = txn_index::parse(&listed).unwrap_or_default();
+            io::Result::Ok(aborted.iter().any(|it| it.first_offset < files.base))
+        };
+        let path = files.sibling(base).path(SNAPSHOT_SUFFIX);
+        let snapshot = small_files::read_if_present(&*files.fs, &path)?;
+        let entries = match snapshot.as_deref().map(producer_snapshot::parse) {
+            Some(Ok(entries)) if !(entries.is_empty() && expects_open()?) => entries,
+            _ if base == Offset(0) => Vec::new(),
+            _ => return Ok(self.replayed == Some(base) && !(self.began_empty && expects_open()?)),
+        };
+        self.producers = Producers::from_snapshot(&entries, Timestamp(0), 0);
+        (self.replayed, self.incomplete_from) = (Some(base), None);
+        self.began_empty = entries.is_empty() && base > Offset(0);
+        Ok(true)
     }
 
-    fn replay(
-        &mut self,
-        files: &SegmentFiles,
-        extent: Extent,
-        mut visit: impl FnMut(&BatchHeader),
-    ) -> io::Result<Vec<AbortedTxn>> {
-        let file = files.fs.open_uncached(&files.path(LOG_SUFFIX))?;
-        let mut verifier = Verifier::new(&*file, files, extent, 0);
-        let mut aborted = Vec::new();
-        self.has_abort_marker = false;
-        let classify = |error| unreadable::classify(&*files.fs, &files.path(LOG_SUFFIX), error);
-        while let Some(header) = verifier.next_batch().map_err(classify)? {
-            visit(&header);
-            if header.producer().is_none() {
-                continue;
-            }
-            if !header.attributes.is_control() {
-                self.producers.append_data(&header, Timestamp(0));
-            } else if let Ok(Some(marker)) = marker::parse(&header, verifier.bytes()) {
-                self.has_abort_marker |= marker.aborted;
-                aborted.extend(self.producers.append_marker(&header, &marker));
-                self.producers.high_watermark_moved(header.next_offset());
+    /// Restores the transactions at the latest possible start of one of the `earlier` segments, and
+    /// returns its number.
+    fn seek(&mut self, files: &SegmentFiles, earlier: &[Extent]) -> io::Result<usize> {
+        for (at, extent) in earlier.iter().enumerate().rev() {
+            if self.restore(files, extent.base)? {
+                return Ok(at);
             }
         }
-        self.replayed = Some(extent.end);
-        Ok(aborted)
+        let base = earlier.first().map_or(files.base, |first| first.base);
+        (self.producers, self.began_empty) = (Producers::default(), false);
+        self.incomplete_from = self.remote.as_ref().filter(|it| it.start < base).map(|_| base);
+        Ok(0)
+    }
+
+    /// Reads on in the first unread segment. Returns the number of bytes.
+    fn replay(&mut self, own: &SegmentFiles, work: &mut Work, max_bytes: u64) -> io::Result<u64> {
+        let Some(&extent) = work.unread.front() else { return Ok(0) };
+        let (files, start) = (own.sibling(extent.base), work.position);
+        let file = files.fs.open_uncached(&files.path(LOG_SUFFIX))?;
+        let end = start.saturating_add(max_bytes);
+        let mut verifier = Verifier::new(&*file, &files, extent, start).reading_ahead_to(end);
+        self.has_abort_marker &= start > 0;
+        self.replayed = self.replayed.filter(|_| !work.knows_producers);
+        let classify = |error| unreadable::classify(&*files.fs, &files.path(LOG_SUFFIX), error);
+        while let Some(header) = verifier.next_batch().map_err(classify)? {
+            let aborted = self.note(&header, verifier.bytes(), work.knows_producers);
+            if extent == work.extent {
+                work.segment.add(&header, work.index_interval_bytes);
+                work.aborted.extend(aborted);
+            }
+            if (end..extent.size.into()).contains(&verifier.position()) {
+                work.position = verifier.finish().map_err(classify)?;
+                return Ok(work.position - start);
+            }
+        }
+        if work.knows_producers {
+            self.replayed = Some(extent.end);
+        }
+        work.unread.pop_front();
+        work.position = 0;
+        Ok(verifier.position() - start)
+    }
+
+    /// Returns the transaction that a batch aborts.
+    fn note(&mut self, header: &BatchHeader, bytes: &[u8], replays: bool) -> Option<AbortedTxn> {
+        header.producer()?;
+        if !header.attributes.is_control() {
+            if replays {
+                self.producers.append_data(header, Timestamp(0));
+            }
+            return None;
+        }
+        let marker = marker::parse(header, bytes).ok()??;
+        self.has_abort_marker |= marker.aborted;
+        replays.then_some(())?;
+        let aborted = self.producers.append_marker(header, &marker);
+        self.producers.high_watermark_moved(header.next_offset());
+        aborted
+    }
+}
+
+impl Work {
+    fn new(
+        files: &SegmentFiles,
+        (extent, index_interval_bytes): (Extent, u32),
+        earlier: &[Extent],
+        knows_producers: bool,
+    ) -> Self {
+        Self {
+            extent,
+            index_interval_bytes,
+            unread: earlier.iter().copied().chain([extent]).collect(),
+            position: 0,
+            knows_producers,
+            segment: Segment::new(files.sibling(extent.base), Timestamp(0)),
+            aborted: Vec::new(),
+        }
     }
 }
 
@@ -244,31 +369,55 @@ impl SegmentFiles {
         Ok(bytes.unwrap_or_default())
     }
 
+    /// The aborted transactions, if the index has a checksum and matches it.
+    fn intact_aborted(&self, extent: Extent) -> io::Result<Option<Vec<AbortedTxn>>> {
+        let entry = self.entry().filter(|it| (it.end, it.size) == (extent.end, extent.size));
+        let Some(checksum) = entry.map(|it| it.checksum(IndexKind::Transaction)) else {
+            return Ok(None);
+        };
+        let bytes = self.read_unchecked(IndexKind::Transaction)?.unwrap_or_default();
+        let is_intact = checksum.crc.is_some() && checksum.matches(&bytes);
+        Ok(txn_index::parse(&bytes).ok().filter(|_| is_intact))
+    }
+
+    /// The segments that precede this one in the manifest.
+    pub(super) fn earlier(&self) -> Vec<Extent> {
+        let of = |manifest: &Manifest| {
+            let entries = manifest.segments.range(..self.base);
+            let kept = entries.filter(|(_, it)| it.end > manifest.offsets.log_start);
+            kept.map(|(base, it)| Extent { base: *base, end: it.end, size: it.size }).collect()
+        };
+        self.tracker.as_ref().map(|tracker| tracker.read(of)).unwrap_or_default()
+    }
+
+    /// The offsets of the log that are only in remote storage.
+    pub(super) fn remote_range(&self) -> Option<Range<Offset>> {
+        self.tracker.as_ref()?.read(|it| Some(it.remote_start?..it.offsets.log_start))
+    }
+
     /// Rebuilds the indexes of a sealed segment of an open log. Returns how many were damaged.
     pub(super) fn rebuild_indexes(&self) -> io::Result<u32> {
         let gone = || io::Error::from(io::ErrorKind::NotFound);
         let tracker = self.tracker.as_ref().ok_or_else(gone)?;
-        let extents = || {
-            let manifest = tracker.manifest();
-            let entries = manifest.segments.range(..=self.base);
-            let extents: Vec<_> = entries
-                .filter(|(base, it)| it.end > manifest.offsets.log_start || **base == self.base)
-                .map(|(base, it)| Extent { base: *base, end: it.end, size: it.size })
-                .collect();
-            (extents, manifest.remote_start.map(|start| start..manifest.offsets.log_start))
-        };
-        let derived = loop {
-            let before = extents();
-            let (own, earlier) =
-                before.0.split_last().filter(|(own, _)| own.base == self.base).ok_or_else(gone)?;
-            let interval = tracker.home.index_interval_bytes;
-            let derived =
-                Reindexer::new(before.1.clone(), false).derive(self, *own, earlier, interval);
+        self.check_records()?;
+        let state = || (tracker.entry(self.base), self.earlier(), self.remote_range());
+        loop {
+            let before = state();
+            let SegmentEntry { end, size, .. } = before.0.ok_or_else(gone)?;
+            let own = (Extent { base: self.base, end, size }, tracker.home.index_interval_bytes);
+            let mut reindexer = Reindexer::new(before.2.clone(), false);
+            let derived = reindexer.derive(self, own, || before.1.clone(), || Ok(()));
             // Retention or compaction may have replaced an earlier segment during the replay.
-            if derived.is_ok() || extents() == before {
-                break derived?;
+            if derived.is_ok() || state() == before {
+                return self.install(derived?);
             }
-        };
+        }
+    }
+
+    /// Puts derived indexes in place. Returns how many were damaged.
+    pub(super) fn install(&self, derived: Derived) -> io::Result<u32> {
+        let gone = || io::Error::from(io::ErrorKind::NotFound);
+        let tracker = self.tracker.as_ref().ok_or_else(gone)?;
         let is_adopted = self.has_unchecked_index();
         let mut locked = tracker.lock()?;
         if self.is_obsolete() {
@@ -281,9 +430,7 @@ impl SegmentFiles {
         if entry.counts().aborted > 0 && known.is_none_or(|it| it.counts().aborted == 0) {
             tracker.count_rebuilt_transaction_index();
         }
-        locked.update(|manifest| {
-            manifest.segments.insert(self.base, entry);
-        })?;
+        syncs::alone(async |syncs| locked.add_segment(syncs, self.base, entry).await)?;
         if replaced > 0 {
             let path = self.path(LOG_SUFFIX);
             if is_adopted {

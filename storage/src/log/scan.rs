@@ -6,6 +6,8 @@ use std::ops::Range;
 use crc_fast::{CrcAlgorithm, Digest};
 use protocol_compat::batch::{BATCH_OVERHEAD_BYTES, BatchHeader, CRC_START, MAGIC_OFFSET};
 use protocol_compat::ids::Offset;
+use rustix::fs::{SeekFrom, seek};
+use rustix::io::Errno;
 
 use super::write::staging::WRITE_BYTES_MAX;
 use crate::disk::File;
@@ -52,6 +54,8 @@ pub(crate) struct Scanner<'a> {
     whole_window: usize,
     /// Nothing is read ahead beyond this position.
     ahead_end: u64,
+    /// The file is known to have only zeros from here on.
+    zeros_from: u64,
     window: Vec<u8>,
     window_start: u64,
     /// Size of the last batch: tells how far to read ahead.
@@ -81,12 +85,15 @@ impl<'a> Scanner<'a> {
         Self { whole_window: window, ..Self::whole(file, position, end) }
     }
 
-    /// Walks headers, and whole batches where the last write may have ended. A larger batch that was
+    /// Checks only the batches where the last write may have ended. A larger batch that was
     /// cut short is longer than its file, unless the file had spare space.
-    pub(super) fn written(file: &'a dyn File, position: u64, end: u64) -> io::Result<Self> {
-        let has_spare = Self::headers(file, end.saturating_sub(SPARE_BYTES), end).is_blank()?;
-        let whole_from = if has_spare { 0 } else { end.saturating_sub(WRITE_BYTES_MAX as u64) };
-        Ok(Self::new(file, position, end, whole_from))
+    pub(super) fn verify_only_last_write(&mut self) -> io::Result<()> {
+        let spare = self.end.saturating_sub(SPARE_BYTES);
+        let has_spare =
+            self.zeros_from <= spare || Self::headers(self.file, spare, self.end).is_blank()?;
+        self.whole_from =
+            if has_spare { 0 } else { self.end.saturating_sub(WRITE_BYTES_MAX as u64) };
+        Ok(())
     }
 
     fn new(file: &'a dyn File, position: u64, end: u64, whole_from: u64) -> Self {
@@ -97,6 +104,7 @@ impl<'a> Scanner<'a> {
             whole_from,
             whole_window: WHOLE_WINDOW_BYTES,
             ahead_end: end,
+            zeros_from: end,
             window: Vec::new(),
             window_start: position,
             last_size: 0,
@@ -107,6 +115,13 @@ impl<'a> Scanner<'a> {
     /// Reads only the batches that are asked for from `position` on.
     pub(super) fn stop_reading_ahead_at(&mut self, position: u64) {
         self.ahead_end = position;
+    }
+
+    /// Reads nothing of a hole at the end of the file, such as the spare space of direct writes.
+    /// Call this before the first step, because the kernel takes zeros that it has read ahead for data.
+    pub(super) fn skipping_final_hole(self) -> Self {
+        let zeros_from = data_end(self.file, self.position..self.end);
+        Self { zeros_from, ahead_end: self.ahead_end.min(zeros_from), ..self }
     }
 
     /// Where the next batch begins.
@@ -232,8 +247,9 @@ impl<'a> Scanner<'a> {
     fn is_blank(&self) -> io::Result<bool> {
         let mut window = vec![0; HEADER_WINDOW_BYTES];
         let mut position = self.position;
-        while position < self.end {
-            let left = usize::try_from(self.end - position).unwrap_or(usize::MAX);
+        let end = data_end(self.file, position..self.zeros_from);
+        while position < end {
+            let left = usize::try_from(end - position).unwrap_or(usize::MAX);
             let count = unreadable::read(
                 self.file,
                 &mut window[..left.min(HEADER_WINDOW_BYTES)],
@@ -263,6 +279,23 @@ impl<'a> Scanner<'a> {
         }
         let covered = self.position + 16..self.position + 12 + u64::from(size);
         has_crc(self.file, covered, CrcAlgorithm::Crc32IsoHdlc, crc)
+    }
+}
+
+/// Where the hole begins in which `range` ends. Without one, that is the end of the range.
+fn data_end(file: &dyn File, range: Range<u64>) -> u64 {
+    let is_large = range.end.saturating_sub(range.start) > HEADER_WINDOW_BYTES as u64;
+    let Some(fd) = file.fd().filter(|_| is_large) else { return range.end };
+    let mut end = range.start;
+    loop {
+        match seek(fd, SeekFrom::Data(end)) {
+            Err(Errno::NXIO) => return end,
+            Ok(data) if data >= range.end => return end,
+            data => match data.and_then(|data| seek(fd, SeekFrom::Hole(data))) {
+                Ok(hole) if (end + 1..range.end).contains(&hole) => end = hole,
+                _ => return range.end,
+            },
+        }
     }
 }
 
@@ -328,6 +361,7 @@ mod tests {
     use protocol_compat::batch::{BatchBuilder, BatchOptions, NewRecord};
 
     use super::*;
+    use crate::disk::plain::PlainFs;
     use crate::disk::sim::SimDisk;
     use crate::disk::{FileRef, FileSystem, OpenMode};
 
@@ -341,6 +375,18 @@ mod tests {
     fn crc32_is_that_of_zip() {
         let file = file_of("123456789".into());
         assert!(has_crc(&*file, 0..9, CrcAlgorithm::Crc32IsoHdlc, 0xcbf4_3926).expect("read"));
+    }
+
+    #[test]
+    fn a_final_hole_is_not_read_but_a_byte_after_a_hole_is() {
+        const SIZE: u64 = 1 << 40;
+        let dir = tempfile::tempdir().expect("a directory");
+        let file = PlainFs.open(&dir.path().join("f"), OpenMode::Create).expect("created");
+        let step = || Scanner::whole(&*file, 0, file.size()?).skipping_final_hole().step();
+        file.set_len(SIZE).expect("extended");
+        assert!(matches!(step(), Ok(Step::End)), "reading a TiB of zeros would take minutes");
+        file.write_all_at(&["x".into()], 3 << 20).expect("written");
+        assert!(matches!(step(), Ok(Step::Bad(_))));
     }
 
     #[test]

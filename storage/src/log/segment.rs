@@ -49,6 +49,8 @@ pub(super) struct MemoryIndex {
     forgotten: SavedEntries,
     /// How many of those that are left were looked through for that.
     thinned: SavedEntries,
+    /// The offset index entries that the file had when only its last entries were read; otherwise 0.
+    pub(super) unread_points: u32,
 }
 
 /// Of the entries that stand in the files one in so many stays in memory: a full segment of 1 GiB takes half a megabyte instead
@@ -98,6 +100,21 @@ impl MemoryIndex {
         let mut index = Self { points, times, aborted, ..Self::default() };
         index.saved = index.counts();
         index
+    }
+
+    /// Files with `saved` entries, of which only the last ones were read.
+    pub(super) fn of_last_entries(
+        saved: SavedEntries,
+        (point, time): (IndexPoint, Option<TimeIndexEntry>),
+        aborted: Vec<AbortedTxn>,
+    ) -> Self {
+        let (points, times) = (saved.points - 1, saved.times - usize::from(time.is_some()));
+        Self {
+            saved,
+            forgotten: SavedEntries { points, times, aborted: 0 },
+            unread_points: u32::try_from(saved.points).unwrap_or(u32::MAX),
+            ..Self::of_files(vec![point], Vec::from_iter(time), aborted)
+        }
     }
 
     /// Adds a time entry if it rises; Kafka's `TimeIndex.maybeAppend`.
@@ -225,7 +242,8 @@ pub(super) struct Segment {
     /// Whether its files exist: a roll makes them after the first batches were staged.
     pub(super) created: bool,
     pub(super) index: Index,
-    /// Max timestamp of the first batch, from which `segment.ms` counts.
+    /// Max timestamp of the first batch, from which `segment.ms` counts. It is an estimate in a
+    /// sealed segment that a start has not read: see [`Segment::oldest`].
     pub(super) first_timestamp: Option<Timestamp>,
     /// Largest timestamp and the last offset of its batch.
     pub(super) max_timestamp: Option<(Timestamp, Offset)>,
@@ -310,9 +328,14 @@ impl Segment {
         self.max_timestamp.map_or(self.modified, |(timestamp, _)| timestamp)
     }
 
+    /// The max timestamp of the first batch, or an estimate that tends to be too early.
+    pub(super) fn oldest(&self) -> Option<Timestamp> {
+        self.files.checks.first_timestamp.get().copied().or(self.first_timestamp)
+    }
+
     /// When the segment got its first record, as far as that is known.
     pub(super) fn first_append(&self) -> Timestamp {
-        let recorded = self.first_timestamp.filter(|timestamp| timestamp.0 >= 0);
+        let recorded = self.oldest().filter(|timestamp| timestamp.0 >= 0);
         self.first_append.unwrap_or_else(|| recorded.map_or(self.born, |it| it.min(self.born)))
     }
 

@@ -12,6 +12,8 @@ use protocol_compat::batch::{BATCH_OVERHEAD_BYTES, BatchHeader};
 use protocol_compat::ids::Offset;
 
 use super::cold::{ColdFile, ColdPart};
+use super::files::IndexKind;
+use super::index_search::Search;
 use super::pieces::Pieces;
 use super::read_ahead::ReadAhead;
 use super::segment::{Index, Segment};
@@ -54,11 +56,33 @@ pub(super) struct SegmentReader<'a> {
 impl SegmentReader<'_> {
     /// The batch that holds or follows `offset`.
     pub(super) fn find(&self, offset: Offset) -> Result<Option<Found>, ReadError> {
-        let mut start = floor_position(self.segment, offset)?;
+        let mut start = self.floor_position(offset)?;
         if offset >= self.extent.end {
             start = start.max(self.extent.size.into());
         }
         self.walk(start, |batch| batch.header.last_offset() >= offset)
+    }
+
+    /// Where to begin walking for `offset`: the position of the last index entry at or before it.
+    fn floor_position(&self, offset: Offset) -> Result<u64, ReadError> {
+        let Self { segment, extent, .. } = *self;
+        let relative = segment.relative(offset);
+        let (points, is_sealed) = match &segment.index {
+            Index::Memory(index) => match index.floor(relative) {
+                Some(point) => return Ok(point.position.into()),
+                None => (index.unread_points, false),
+            },
+            Index::Files { points, .. } => (*points, true),
+        };
+        if relative == 0 || points == 0 {
+            return Ok(0);
+        }
+        if is_sealed && reads_whole_index(segment) {
+            return search_index_file(segment, &|entry| entry.relative_offset > relative);
+        }
+        let span = segment.files.span_before(relative).filter(|it| it.offsets.contains(&relative));
+        let search = ColdPart::Span(Search { extent, relative, points, is_sealed });
+        span.map(|span| span.position.into()).ok_or_else(|| cold(segment, search))
     }
 
     /// The batch that holds the byte before `end`, for a search that may begin at the batch at `start`.
@@ -70,6 +94,7 @@ impl SegmentReader<'_> {
             Some(index) => {
                 index.before_position(end.saturating_sub(1)).map_or(0, |it| u64::from(it.position))
             }
+            None if !reads_whole_index(self.segment) => start,
             None => search_index_file(self.segment, &|entry| u64::from(entry.position) >= end)?,
         };
         self.walk(indexed.max(start), |batch| batch.end() >= end)
@@ -198,14 +223,16 @@ pub(super) fn cold(segment: &Segment, what: ColdPart) -> ReadError {
     ReadError::Cold(Cold::Open(ColdFile { files: segment.files.clone(), what }))
 }
 
-/// Where to begin walking for `offset`: the position of the last index entry at or before it.
-fn floor_position(segment: &Segment, offset: Offset) -> Result<u64, ReadError> {
-    let relative = segment.relative(offset);
-    match segment.memory() {
-        Some(index) => Ok(index.floor(relative).map_or(0, |point| u64::from(point.position))),
-        None if relative == 0 => Ok(0),
-        None => search_index_file(segment, &|entry| entry.relative_offset > relative),
-    }
+/// Whether the offset index of a sealed segment has been read whole, or is so small that it should be.
+fn reads_whole_index(segment: &Segment) -> bool {
+    let (Index::Files { points, .. }, files) = (&segment.index, &segment.files) else {
+        return false;
+    };
+    u64::from(*points) * offset_index::ENTRY_BYTES as u64 <= files.fs.small_read_bytes()
+        || files.tracker.is_none()
+        || files.index(*points).is_some()
+        || files.rebuilt().is_some()
+        || files.is_checked(IndexKind::Offset)
 }
 
 /// The position of the last entry in the segment's index file that is not after the target.

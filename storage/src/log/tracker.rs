@@ -215,8 +215,8 @@ impl Tracker {
         lock(&self.state).manifest.segments.get(&base).copied()
     }
 
-    pub(super) fn manifest(&self) -> Manifest {
-        lock(&self.state).manifest.clone()
+    pub(super) fn read<T>(&self, read: impl FnOnce(&Manifest) -> T) -> T {
+        read(&lock(&self.state).manifest)
     }
 
     /// Takes over what loading found in a log that ends at `end`, without writing. Returns whether

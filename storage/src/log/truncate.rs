@@ -12,12 +12,13 @@ use super::evidence::{self, Evidence};
 use super::files::SegmentFiles;
 use super::jobs;
 use super::load::{self, Loaded};
+use super::provenance::{self, Reads};
 use super::remote_part::RemotePart;
 use super::scan::{Scanner, Step};
 use super::tracker::Tracker;
 use super::truncation_state::Cut;
 use super::verify::{Extent, Verifier};
-use super::{Damage, DirectoryFailed, LogConfig, LogError, OpenArgs, provenance};
+use super::{Damage, DirectoryFailed, LogConfig, LogError, OpenArgs};
 use crate::disk::{FileSystem, OpenMode};
 use crate::failure::failed;
 use crate::format::manifest::Offsets;
@@ -110,9 +111,10 @@ impl Truncation {
                     manifest.remote_start = remote_start;
                 })?;
             }
-            evidence = Evidence::of_manifest(tracker.manifest(), start);
+            evidence = Evidence::of_manifest(tracker.read(Clone::clone), start);
         }
-        load::load(fs, dir, &config, args, evidence, tracker).map_err(|error| match error {
+        let never = &AtomicBool::default();
+        load::load(fs, dir, &config, args, evidence, tracker, never).map_err(|error| match error {
             LogError::Directory(error) => error,
             LogError::OldMagic { ref path, .. } => failed(
                 "reading of",
@@ -126,10 +128,16 @@ impl Truncation {
     fn kept_part(&self, segment: Extent, offset: Offset) -> Result<Extent, DirectoryFailed> {
         let (fs, dir) = (self.fs.clone(), self.dir.clone());
         let files = SegmentFiles::new(fs, dir, segment.base, self.tracker.clone());
+        let is_whole =
+            files.entry().is_some_and(|it| (it.end, it.size) == (segment.end, segment.size));
+        if is_whole && self.segments.last() != Some(&segment) {
+            files.defer_checks();
+        }
         let find = || -> io::Result<Extent> {
             let file = files.open_log()?;
-            let mut scanner = Scanner::headers(&*file, 0, u64::from(segment.size));
-            let (mut end, mut last, mut size) = (segment.base, 0, 0);
+            let start = files.position_before(&*file, segment.size, offset).map_or(0, u64::from);
+            let mut scanner = Scanner::headers(&*file, start, u64::from(segment.size));
+            let (mut end, mut last, mut size) = (segment.base, start, start);
             while let Step::Batch(header) = scanner.step()?
                 && header.last_offset() < offset
             {
@@ -226,13 +234,31 @@ fn discard(
     small_files::sync_dir(fs, dir)
 }
 
-/// The verified start of a damaged log, from which a follower can resume fetching.
+/// The start of a damaged log, from which a follower can resume fetching. Only its last segments are
+/// verified here: the others are verified before they are served, as after any start.
 #[derive(Debug)]
 pub(crate) struct Prefix {
     kept: Extent,
     size_bytes: u64,
     /// No bytes follow the prefix.
     is_everything: bool,
+}
+
+/// How many of the first segments are sealed, match the manifest, and are not suspected.
+fn trusted_segments(evidence: &Evidence, segments: &[(Offset, u64)]) -> usize {
+    if evidence.suspect.is_none() {
+        // The damage could be anywhere.
+        return 0;
+    }
+    // The marker of a lost journal names the first position of the log, if it knows of no damage.
+    let suspect = evidence.suspect.filter(|it| evidence.doubt.is_none() || *it != (Offset(0), 0));
+    let is_trusted = |&((base, size), (next, _)): &((Offset, u64), (Offset, u64))| {
+        suspect.is_none_or(|(suspect, _)| base < suspect)
+            && evidence.entry(base).is_some_and(|it| (it.end, u64::from(it.size)) == (next, size))
+    };
+    let has_start = !evidence.lacks_start(segments.first().map(|(base, _)| *base));
+    let pairs = segments.iter().copied().zip(segments.iter().copied().skip(1));
+    pairs.take_while(|pair| has_start && is_trusted(pair)).count()
 }
 
 impl Prefix {
@@ -247,7 +273,8 @@ impl Prefix {
         let segments = evidence::segment_sizes(&entries);
         let (rules, log_start) = (evidence.rules(), evidence.offsets.log_start);
         // An outdated segment has valid checksums, so the scan below would keep it.
-        let outdated = match provenance::outdated(&**fs, &dir, evidence, &segments) {
+        let outdated = match provenance::outdated(&**fs, &dir, evidence, &segments, Reads::Suspect)
+        {
             Err(error) if error.damage().is_some() => return Ok(None),
             outdated => outdated?,
         };
@@ -261,8 +288,12 @@ impl Prefix {
             return Ok(None);
         }
         let missing = evidence.check_files(&dir, &segments).err().map(|damage| damage.path);
-        let (mut kept, mut kept_bytes) = (None, 0);
-        for (at, (base, size)) in segments.iter().copied().enumerate() {
+        let trusted = &segments[..trusted_segments(evidence, &segments)];
+        let mut kept_bytes = trusted.iter().map(|(_, size)| size).sum::<u64>();
+        let mut kept = trusted.last().and_then(|(base, _)| {
+            evidence.entry(*base).map(|it| Extent { base: *base, end: it.end, size: it.size })
+        });
+        for (at, (base, size)) in segments.iter().copied().enumerate().skip(trusted.len()) {
             let files = SegmentFiles::new(fs.clone(), dir.clone(), base, Some(tracker.clone()));
             let path = files.path(LOG_SUFFIX);
             if missing.as_ref().is_some_and(|missing| *missing < path) {

@@ -106,6 +106,12 @@ impl<'a> Verifier<'a> {
         Self { scanner: Scanner::whole_in(self.file, self.position(), size, bytes), ..self }
     }
 
+    /// Reads only the batches that are asked for from `position` on.
+    pub(super) fn reading_ahead_to(mut self, position: u64) -> Self {
+        self.scanner.stop_reading_ahead_at(position);
+        self
+    }
+
     /// Where the next batch starts.
     pub(super) fn position(&self) -> u64 {
         self.scanner.position()

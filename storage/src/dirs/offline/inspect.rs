@@ -46,9 +46,9 @@ impl<'a> Inspector<'a> {
         let (rules, filler, found) = (evidence.rules(), Filler::of(dir), Inspection::default());
         let entries = evidence::list(fs, dir)?;
         let sizes = evidence::segment_sizes(&entries);
-        let (superseded, outdated): (Vec<_>, _) = provenance::outdated(fs, dir, evidence, &sizes)?
-            .into_iter()
-            .partition(|it| it.is_superseded);
+        let outdated = provenance::outdated(fs, dir, evidence, &sizes, provenance::Reads::All)?;
+        let (superseded, outdated): (Vec<_>, _) =
+            outdated.into_iter().partition(|it| it.is_superseded);
         let mut this =
             Self { fs, dir, evidence, kept_writes, rules, filler, is_torn: false, outdated, found };
         this.found.superseded = superseded.iter().map(|it| it.base).collect();

@@ -156,6 +156,7 @@ impl SimDisk {
                 locked: BTreeSet::new(),
                 capacity,
                 full_errno: libc::ENOSPC,
+                small_read_bytes: super::SMALL_READ_BYTES,
                 boot,
                 faults: Vec::new(),
                 latency: Latency::default(),
@@ -304,8 +305,18 @@ impl SimDisk {
             .failing_as(&state)
     }
 
+    /// As [`SimDisk::new`]. With an even seed, even a tiny index is treated as a large one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn varied(seed: u64) -> Self {
+        let disk = Self::new(seed);
+        disk.lock().small_read_bytes *= seed % 2;
+        disk
+    }
+
     fn failing_as(self, earlier: &State) -> Self {
         self.lock().full_errno = earlier.full_errno;
+        self.lock().small_read_bytes = earlier.small_read_bytes;
         self
     }
 
@@ -451,6 +462,10 @@ impl FileSystem for SimDisk {
         Ok(Box::new(SimLock { disk: self.clone(), ino }))
     }
 
+    fn small_read_bytes(&self) -> u64 {
+        SimDisk::lock(self).small_read_bytes
+    }
+
     fn page_cache(&self, _: &Path) -> Option<String> {
         Some(SimDisk::lock(self).boot.to_string())
     }
@@ -477,6 +492,7 @@ struct State {
     capacity: Option<u64>,
     /// The error of a write past the capacity.
     full_errno: i32,
+    small_read_bytes: u64,
     /// Power losses before.
     boot: u64,
     faults: Vec<Fault>,

@@ -40,7 +40,7 @@ impl Facts {
             points,
             times,
             is_sealed,
-            first_timestamp: segment.first_timestamp,
+            first_timestamp: segment.oldest(),
             newest: segment.newest(),
         }
     }

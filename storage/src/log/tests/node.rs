@@ -40,7 +40,7 @@ pub(super) fn config() -> LogConfig {
 }
 
 pub(super) fn formatted(seed: u64) -> SimDisk {
-    let disk = SimDisk::new(seed);
+    let disk = SimDisk::varied(seed);
     let identity =
         MetaProperties { cluster_id: "c".into(), node_id: BrokerId(1), directory_id: Some(ID) };
     LogDir::format(&disk, ROOT.as_ref(), &identity).expect("formatted");
@@ -216,7 +216,16 @@ impl Node {
 
     /// One pass. Returns the number of rebuilt files.
     pub(super) fn scrub(&self) -> Fallible<u32> {
-        let (mut cursor, mut rebuilt) = (ScrubCursor::default(), 0);
+        self.scrub_from(ScrubCursor::default())
+    }
+
+    /// The quick pass that follows a start.
+    pub(super) fn check_deferred(&self) -> Fallible<u32> {
+        self.scrub_from(ScrubCursor::of_deferred_checks())
+    }
+
+    pub(super) fn scrub_from(&self, mut cursor: ScrubCursor) -> Fallible<u32> {
+        let mut rebuilt = 0;
         while let Some(job) = self.log.scrub(&cursor, 400) {
             let step = job.run()?;
             (cursor, rebuilt) = (step.cursor, rebuilt + step.rebuilt_files);

@@ -12,7 +12,7 @@ use crate::format::journal::BLOCK;
 const FROM: u64 = 4 << 20;
 /// The most that is taken at a time.
 pub(in crate::log) const STEP_MAX: u64 = 64 << 20;
-/// Recovery reads the zeros of a segment that was written directly.
+/// Recovery reads the zeros of a segment that was written directly, unless they are reported as a hole.
 const DIRECT_STEP_MAX: u64 = 32 << 20;
 /// The first step has room for this many of the smallest direct writes.
 const DIRECT_WRITES_MIN: u64 = 16;
