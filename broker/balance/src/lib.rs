@@ -16,6 +16,8 @@ pub use cluster::{Broker, Cluster, Disk, Partition, Place, State};
 pub use continuous::{Balancer, Need, Policy, Round};
 pub use execution::{ELECTIONS_MAX, Execution, Progress, Step};
 pub use handover::{Handover, handover};
-pub use plan::{Blocked, Load, Move, Obstacle, Options, Plan, Reason, Scope, plan};
+pub use plan::{
+    Blocked, Load, Move, Obstacle, Options, Plan, Reason, Scope, Shortfall, plan, shortfalls,
+};
 pub use resize::{ResizeError, resize};
 pub use throttles::{RATES, REPLICA_LISTS, Resource, Throttles};

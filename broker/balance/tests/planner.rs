@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kelda_balance::{
-    Broker, Cluster, Disk, Load, Obstacle, Options, Partition, Plan, Reason, Scope, State, plan,
+    Broker, Cluster, Disk, Load, Obstacle, Options, Partition, Plan, Reason, Scope, Shortfall,
+    State, plan, shortfalls,
 };
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -188,6 +189,35 @@ fn a_full_disk_gives_up_just_enough() {
     let plan = plan(&cluster, ALL);
     assert_eq!(after(&plan, |load| load.replicas), [17, 23]);
     assert!(plan.moves.iter().all(|planned| planned.reason == Reason::Disk));
+}
+
+#[test]
+fn an_empty_plan_tells_a_balanced_cluster_from_one_in_which_no_move_fits() {
+    let of = |sizes: &[u64], on: &[i32], usable: [u64; 2]| {
+        let mut cluster = brokers("--");
+        add_topic(&mut cluster, "t", sizes, 1, on);
+        for (id, usable) in (1..).zip(usable) {
+            broker(&mut cluster, id).disk = Some(Disk { total: 1000 * GIB, usable: usable * GIB });
+        }
+        assert!(plan(&cluster, ALL).is_empty());
+        shortfalls(&cluster, ALL)
+    };
+    assert_eq!(of(&[300 * GIB; 2], &[1, 2], [700, 700]), []);
+    let found = of(&[300 * GIB; 2], &[1], [400, 350]);
+    assert!(
+        matches!(found[..], [Shortfall::NoSpace { moves: 1, bytes, .. }] if bytes == 300 * GIB)
+    );
+    let found = of(&[950 * GIB, GIB], &[1, 2], [50, 999]);
+    assert!(
+        matches!(
+            found[..],
+            [
+                Shortfall::FullDisk { broker: 1, .. },
+                Shortfall::UnevenBytes { heavy: 1, light: 2, .. }
+            ]
+        ),
+        "{found:?}"
+    );
 }
 
 #[test]

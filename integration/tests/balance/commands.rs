@@ -48,6 +48,16 @@ fn a_throttled_rebalance_can_be_cancelled_and_resumed() -> Result<()> {
 }
 
 #[test]
+fn a_rebalance_says_when_no_move_fits() -> Result<()> {
+    let rig = Rig::start(2, &[]);
+    rig.create(&[&[1], &[1]], &[])?;
+    let text = rig.text("cluster rebalance --max-disk-percent 1")?;
+    assert!(text.contains("No move fits") && !text.contains("needs to move"), "{text}");
+    assert!(text.contains("would even out the cluster"), "{text}");
+    Ok(())
+}
+
+#[test]
 fn an_impossible_decommission_changes_nothing() -> Result<()> {
     let rig = Rig::start(3, &[]);
     rig.router().create("single", &[&[3]], &[])?;

@@ -9,7 +9,7 @@ use crate::cluster::{Cluster, Partition, Place, State};
 
 /// A broker. Elsewhere in the planner, a broker is its index in [`Layout::nodes`].
 pub(super) struct Node {
-    id: i32,
+    pub(super) id: i32,
     rack: usize,
     pub(super) state: State,
     /// The partitions with a replica here, in no particular order.

@@ -10,6 +10,7 @@ mod counts;
 mod layout;
 mod leaders;
 mod repairs;
+mod shortfalls;
 mod sizes;
 mod successors;
 mod topics;
@@ -18,6 +19,7 @@ use std::collections::BTreeMap;
 
 use self::counts::Counted;
 use self::layout::Layout;
+pub use self::shortfalls::{Shortfall, shortfalls};
 use self::topics::Exchanges;
 use crate::cluster::{Cluster, Partition, Place, State};
 

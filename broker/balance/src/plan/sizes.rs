@@ -36,11 +36,21 @@ impl Counted {
     }
 }
 
+/// The mean bytes of the active brokers, and the difference from which exchanges start.
+fn mean_and_trigger(layout: &Layout<'_>, counted: Counted) -> (i128, i128) {
+    let total: i128 = layout.active.iter().map(|broker| counted.bytes(layout, *broker)).sum();
+    let mean = total / layout.active.len().max(1) as i128;
+    (mean, (mean * TRIGGER_PERCENT / 100).max(counted.trigger_bytes_min()))
+}
+
+/// Whether two brokers whose stored bytes differ by `gap` would exchange replicas.
+pub(super) fn is_uneven(layout: &Layout<'_>, gap: i128) -> bool {
+    gap > mean_and_trigger(layout, Counted::Replicas).1
+}
+
 pub(super) fn level(layout: &mut Layout<'_>, counted: Counted) {
     let mut brokers = layout.active.clone();
-    let total: i128 = brokers.iter().map(|broker| counted.bytes(layout, *broker)).sum();
-    let mean = total / brokers.len().max(1) as i128;
-    let trigger = (mean * TRIGGER_PERCENT / 100).max(counted.trigger_bytes_min());
+    let (mean, trigger) = mean_and_trigger(layout, counted);
     let mut threshold = trigger;
     loop {
         let steps = layout.steps();

@@ -5,7 +5,8 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use kelda_balance::{
-    Blocked, Execution, Move, Obstacle, Options, Place, Plan, Progress, Scope, State, plan,
+    Blocked, Execution, Move, Obstacle, Options, Place, Plan, Progress, Scope, Shortfall, State,
+    plan, shortfalls,
 };
 use kelda_client::CliError;
 use kelda_client::admin::{Cluster, Outcomes, partition_name};
@@ -33,6 +34,8 @@ pub(super) struct Proposal {
     pub(super) plan: Plan,
     /// The planned moves that an earlier command or the balancer left in progress.
     pub(super) inherited: Vec<Move>,
+    /// Why a rebalance that copies nothing leaves the cluster unbalanced.
+    pub(super) shortfalls: Vec<Shortfall>,
 }
 
 impl Proposal {
@@ -75,9 +78,10 @@ impl<'a> Mover<'a> {
         let scope = if self.leaving.is_empty() { Scope::Cluster } else { Scope::Leaving };
         let max_disk_percent = self.limits.max_disk_percent;
         let cluster = &snapshot.cluster;
+        let options = Options { scope, max_disk_percent, tolerance_percent: 0 };
         let mut plan = match self.resize {
             Some(change) => change.plan(self.session, &snapshot)?,
-            None => plan(cluster, Options { scope, max_disk_percent, tolerance_percent: 0 }),
+            None => plan(cluster, options),
         };
         let mut inherited = Vec::new();
         let is_in_scope = |place: &&Place| self.resize.is_none_or(|it| it.topic == place.0);
@@ -94,7 +98,11 @@ impl<'a> Mover<'a> {
                 plan.blocked.push(Blocked { place: place.clone(), obstacle: Obstacle::Offline });
             }
         }
-        Ok(Proposal { snapshot, plan, inherited })
+        let is_final = inherited.is_empty() && !plan.moves.iter().any(Move::copies);
+        let is_rebalance = scope == Scope::Cluster && self.resize.is_none();
+        let shortfalls =
+            if is_final && is_rebalance { shortfalls(cluster, options) } else { Vec::new() };
+        Ok(Proposal { snapshot, plan, inherited, shortfalls })
     }
 
     /// Completes the inherited moves and the plan. Returns the proposal that was made afterwards.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use indicatif::{HumanBytes, HumanDuration};
-use kelda_balance::{Blocked, Load, Move, Place, Progress, State};
+use kelda_balance::{Blocked, Load, Move, Place, Progress, Shortfall, State};
 use kelda_client::CliError;
 use kelda_client::admin::partition_name;
 use serde_json::{Map, Value, json};
@@ -123,8 +123,26 @@ fn remote_bytes(Proposal { snapshot, plan, .. }: &Proposal) -> u64 {
     copies.filter_map(|it| snapshot.remote.get(&it.place).copied()).fold(0, u64::saturating_add)
 }
 
+fn shortfall_text(shortfall: Shortfall) -> String {
+    match shortfall {
+        Shortfall::FullDisk { broker, .. } => format!(
+            "The disk of broker {broker} is fuller than --max-disk-percent, and no other broker can take any of its replicas."
+        ),
+        Shortfall::NoSpace { moves, bytes, .. } => format!(
+            "{} would even out the cluster, but even the smallest ({}) would fill its destination beyond --max-disk-percent.",
+            counted(moves, "move"),
+            HumanBytes(bytes)
+        ),
+        Shortfall::UnevenBytes { heavy, light, bytes, .. } => format!(
+            "Broker {heavy} stores {} more than broker {light}, and no move that the sizes and racks allow would narrow that gap.",
+            HumanBytes(bytes)
+        ),
+        _ => "The cluster stays unbalanced.".to_owned(),
+    }
+}
+
 fn plan_object(proposal: &Proposal) -> Value {
-    let Proposal { snapshot, plan, inherited } = proposal;
+    let Proposal { snapshot, plan, inherited, shortfalls } = proposal;
     let load = |loads: &BTreeMap<i32, Load>, id: &i32| {
         let Load { replicas, leaders, bytes } = loads.get(id).copied().unwrap_or_default();
         json!({"replicas": replicas, "leaders": leaders, "bytes": bytes})
@@ -147,13 +165,14 @@ fn plan_object(proposal: &Proposal) -> Value {
         "moves": moves.collect::<Value>(),
         "elections": place_objects(&plan.elections),
         "in_progress": inherited.len(),
+        "unbalanced": shortfalls.iter().map(|it| shortfall_text(*it)).collect::<Value>(),
         "bytes": plan.bytes(),
         "remote_bytes": remote_bytes(proposal),
     })
 }
 
 fn print_plan(proposal: &Proposal) {
-    let Proposal { snapshot, plan, inherited } = proposal;
+    let Proposal { snapshot, plan, inherited, shortfalls } = proposal;
     let brokers = snapshot.cluster.brokers.iter().map(|(id, broker)| {
         let change = |field: fn(Load) -> String| {
             let of =
@@ -175,8 +194,14 @@ fn print_plan(proposal: &Proposal) {
         &brokers.collect::<Vec<_>>(),
     );
     say!("");
+    if !shortfalls.is_empty() {
+        say!("No move fits, so the cluster stays unbalanced.");
+        shortfalls.iter().for_each(|it| say!("{}", shortfall_text(*it)));
+    } else if proposal.is_empty() {
+        say!("No partition needs to move.");
+    }
     if proposal.is_empty() {
-        return say!("No partition needs to move.");
+        return;
     }
     let list = |ids: &[i32]| ids.iter().map(i32::to_string).collect::<Vec<_>>().join(",");
     let row = |it: &Move| {
