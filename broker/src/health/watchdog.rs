@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -48,6 +48,8 @@ pub(crate) struct Progress {
     pub(crate) heartbeats: Activity,
     /// The partitions whose compaction has failed, at the cleaner's last survey.
     pub(crate) uncleanable: AtomicUsize,
+    /// The hours that a pass of the scrubber takes, if that is too long; otherwise 0.
+    pub(crate) slow_scrub_hours: AtomicU64,
     disks: BTreeMap<DirectoryId, Vec<Arc<DiskActivity>>>,
     stall: Mutex<Option<Finding>>,
     /// Another broker has been in contact during the stall. A hung disk also stops the metadata, in
@@ -65,6 +67,7 @@ impl Progress {
             disks: directories.all().map(|directory| (directory.id(), of_cores())).collect(),
             heartbeats: Activity::default(),
             uncleanable: AtomicUsize::new(0),
+            slow_scrub_hours: AtomicU64::new(0),
             stall: Mutex::default(),
             has_live_peer: AtomicBool::new(false),
             do_disks_respond: AtomicBool::new(false),

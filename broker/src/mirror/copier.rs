@@ -21,7 +21,7 @@ use super::rules::cursor::{Cursor, Purpose, Verdict};
 use super::rules::marks::Named;
 use crate::core::Core;
 use crate::log_dirs::space::Need;
-use crate::partition::{Partition, mirrored, origin, place, reader};
+use crate::partition::{Partition, mirrored, origin, place, reader, scan_bound};
 use crate::runtime::lock;
 
 /// An outdated leader of the source is replaced within this time.
@@ -346,6 +346,8 @@ impl Copier {
             let verdict = self.cursor.borrow_mut().compared(compared);
             return self.follow(core, link, verdict);
         }
+        scan_bound::wait(core, &self.partition).await;
+        current()?;
         let from = self.position();
         while !records.is_empty() {
             let position = self.position();

@@ -11,7 +11,7 @@ use storage::log::AppendError;
 use super::append_queue::Turn;
 use super::origin::AppendOrigin;
 use super::outcome::{self, AppendTarget, refuse, reject, reject_records};
-use super::{Incoming, NOTHING_APPENDED, Partition, QueuedAppend, mirrored};
+use super::{Incoming, NOTHING_APPENDED, Partition, QueuedAppend, mirrored, scan_bound};
 use crate::core::Core;
 use crate::net::pending_produce::ProduceError;
 use crate::replica::Acks;
@@ -48,7 +48,9 @@ pub fn append(
     let _critical = tasks::Critical;
     match incoming {
         Incoming::Batch(batch)
-            if batch.unfinished.is_none() && partition.queue.borrow().is_empty() =>
+            if batch.unfinished.is_none()
+                && partition.queue.borrow().is_empty()
+                && !scan_bound::holds(core, partition) =>
         {
             append_now(core, partition, batch, acks, target);
         }
@@ -99,6 +101,7 @@ fn append_now(
             partition.first_sequences.borrow_mut().appended(producer);
             core.count(&partition.topic, Flow::MessagesIn, count);
             core.count(&partition.topic, Flow::BytesIn, size);
+            scan_bound::note(core, size);
             match wait {
                 None => {
                     drop(replica);
@@ -149,6 +152,16 @@ fn run_queue(core: &Rc<Core>, partition: &Rc<Partition>) {
     loop {
         let mut queue = partition.queue.borrow_mut();
         let Some(first) = queue.first() else { break };
+        if first.incoming.is_ready() && scan_bound::holds(core, partition) {
+            let (core, partition, turn) =
+                (Rc::clone(core), Rc::downgrade(partition), queue.begin());
+            drop(queue);
+            tasks::spawn(
+                Task::Step,
+                async move { append_first_later(&core, partition, turn).await },
+            );
+            return;
+        }
         if !first.incoming.is_ready() {
             let (incoming, turn) = (first.incoming.clone(), queue.begin());
             drop(queue);
@@ -167,6 +180,17 @@ fn run_queue(core: &Rc<Core>, partition: &Rc<Partition>) {
     partition.stepped.notify_waiters();
 }
 
+/// Appends the first in the queue once the checkpoints have caught up, and goes on.
+async fn append_first_later(core: &Rc<Core>, partition: Weak<Partition>, turn: Turn) {
+    scan_bound::wait(core, &partition).await;
+    let Some(partition) = partition.upgrade() else { return };
+    let first = partition.queue.borrow_mut().finished(turn);
+    if let Some(QueuedAppend { incoming: Incoming::Batch(batch), acks, target }) = first {
+        append_now(core, &partition, batch, acks, target);
+        run_queue(core, &partition);
+    }
+}
+
 /// Charges the bytes by which a client's records have grown since they were admitted.
 fn take_growth(partition: &Partition, bytes: usize) -> bool {
     let need = AppendOrigin::Client.checks(partition.topic.rules).need;
@@ -175,6 +199,7 @@ fn take_growth(partition: &Partition, bytes: usize) -> bool {
 
 /// Makes a batch of what is the first in the queue, appends it, and goes on.
 async fn finish_first(core: &Rc<Core>, partition: Weak<Partition>, incoming: Incoming, turn: Turn) {
+    scan_bound::wait(core, &partition).await;
     let size = incoming.size_bytes();
     let codec = match &incoming {
         Incoming::Batch(batch) => batch.header.attributes.codec(),

@@ -29,6 +29,7 @@ pub(crate) mod refused;
 mod reopen;
 mod repair;
 mod restoring;
+pub(crate) mod scan_bound;
 mod schema_ids;
 pub(crate) mod scrubber;
 pub(crate) mod steps;
@@ -373,6 +374,7 @@ pub struct Partitions {
     free_slots: RefCell<Vec<u32>>,
     dirty: RefCell<Vec<Rc<Partition>>>,
     active: active::Active,
+    scan_bound: scan_bound::ScanBound,
     /// The unfinished pool jobs that appends wait for.
     blocking_jobs: Cell<usize>,
     /// When a shutdown stops retrying the jobs that lack descriptors.

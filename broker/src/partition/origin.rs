@@ -152,6 +152,7 @@ pub(crate) fn append_mirrored(
     batch.header.partition_leader_epoch = replica.leader_epoch();
     replica.append_replicated(batch, core.wall_clock())?;
     drop(replica);
+    super::scan_bound::note(core, size);
     core.count(&partition.topic, Flow::MessagesIn, u64::try_from(count).unwrap_or(0));
     core.count(&partition.topic, Flow::BytesIn, size);
     core.partitions.mark_dirty(core, partition);

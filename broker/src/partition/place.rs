@@ -418,8 +418,13 @@ pub(super) fn opened(
             }
         }
         Err(error) => {
-            if let Some(failure) = error.failed_directory() {
-                return offline::open_failed(core, topic, index, failure);
+            match error.failed_directory() {
+                // The broker is stopping, and its next start recovers the log.
+                Some((_, failure)) if failure.is_interrupted() => {
+                    return topic.set_place(index, Place::NotLeader);
+                }
+                Some(failure) => return offline::open_failed(core, topic, index, failure),
+                None => {}
             }
             let directory = match error {
                 OpenError::Log { directory, .. } => Some(directory),

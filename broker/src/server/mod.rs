@@ -364,6 +364,7 @@ impl Server {
             // Logs may take long to recover, and a broker with this id may live.
             None => {
                 let running = server.member.check_running();
+                server.shared.directories.all().for_each(|it| it.log_dir.interrupt_recovery());
                 server.stop().await;
                 return running.map(|()| None);
             }

@@ -146,6 +146,10 @@ conditions! {
     Uncleanable: "uncleanable", Partitions, Warning,
         "partitions cannot be compacted",
         "the log line \"compaction failed\" has the cause; correct it, and restart the broker";
+    ScrubTooSlow: "scrub_too_slow", Disks, Warning,
+        "the scrubber cannot verify all replicas in two days",
+        "damage can stay unnoticed for that long; raise kelda.scrub.bytes.per.second or the disk's \
+         bandwidth, or store less on this broker; see \"The scrubber\" in docs/log-tool.md";
     WrongClock: "wrong_clock", Brokers, Warning,
         "the wall clock is wrong",
         "correct the time synchronisation of the host; the broker needs no restart";

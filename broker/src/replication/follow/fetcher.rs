@@ -26,7 +26,7 @@ use crate::net::link::{REQUEST_TIMEOUT, explicit_timeout, frame, open_answer, re
 use crate::net::outbound::Outbound;
 use crate::net::peer::requests::{self, EARLIEST};
 use crate::partition::place::note_room;
-use crate::partition::{self, Partition, Place};
+use crate::partition::{self, Partition, Place, scan_bound};
 use crate::remote_log::rebuild::after_remote_segments;
 use crate::runtime::budget::{Kind, LocalCharge, Owner};
 use crate::runtime::tasks::{self, Task};
@@ -450,18 +450,23 @@ impl<'a> Fetcher<'a> {
         });
     }
 
-    /// Leaves out the partitions that use up their rate, until there is more of it.
+    /// Leaves out the partitions that have used up their rate, or that wait for a checkpoint.
     fn hold_back(&self) {
-        if !self.core.shared.throttles.follower.is_used_up(self.core.now()) {
+        let is_throttled = self.core.shared.throttles.follower.is_used_up(self.core.now());
+        if !is_throttled && !scan_bound::is_holding(self.core) {
             return;
         }
         let changed = self.feed.session.borrow().changed();
+        let must_wait = |it: &Rc<Partition>| {
+            scan_bound::holds(self.core, it)
+                || (is_throttled && !held_back(self.core, it).is_zero())
+        };
         for place in changed {
-            let partition = self.following(place);
-            if let Some(partition) = partition.filter(|it| !held_back(self.core, it).is_zero()) {
+            if let Some(partition) = self.following(place).filter(must_wait) {
                 // It may be closed meanwhile.
                 let (core, partition) = (Rc::clone(self.core), Rc::downgrade(&partition));
                 self.pause(place, async move {
+                    scan_bound::wait(&core, &partition).await;
                     let left = || partition.upgrade().map(|it| held_back(&core, &it));
                     while let Some(wait) = left().filter(|wait| !wait.is_zero()) {
                         sleep(wait.min(RATE_LOOK)).await;
@@ -563,9 +568,10 @@ fn held_back(core: &Core, partition: &Partition) -> Duration {
 }
 
 /// Counts what came of a partition against its rate.
-fn count(core: &Core, partition: &Partition, fetched: &Fetched) {
+fn count(core: &Rc<Core>, partition: &Partition, fetched: &Fetched) {
     let (config, own) = (partition.topic.config(), (partition.index, core.shared.node_id()));
     let size_bytes = fetched.records.len() as u64;
     core.counters.replication.bytes_in.update(|bytes| bytes + size_bytes);
+    scan_bound::note(core, size_bytes);
     core.shared.throttles.follower.count(&config.throttled_followers, own, size_bytes, core.now());
 }

@@ -150,6 +150,11 @@ pub(crate) fn blocking_jobs_max() -> usize {
     16
 }
 
+/// Divides the bound on the bytes that a start after a crash scans.
+pub(crate) fn scan_bound_divisor() -> u64 {
+    1
+}
+
 /// So many queued jobs of a log directory share their syncs. The pool's threads are quicker for fewer.
 pub(crate) fn sync_group_min() -> usize {
     32

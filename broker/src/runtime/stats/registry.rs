@@ -39,6 +39,7 @@ pub struct Metrics {
     pub(crate) journal: JournalMetrics,
     pub(crate) direct_written_bytes: IntCounter,
     pub(crate) cold_read_bytes: IntCounter,
+    pub(crate) checkpoint_stalls: IntCounter,
     engine: GaugeVec,
 }
 
@@ -130,6 +131,10 @@ impl Metrics {
                 "kelda_direct_written_bytes_total",
                 "Bytes written to segments past the page cache.",
             )?,
+            checkpoint_stalls: counter(
+                "kelda_checkpoint_stalls_total",
+                "Times that appends began to wait for checkpoints, to bound the scan after a crash.",
+            )?,
             cold_read_bytes: counter(
                 "kelda_cold_read_bytes_total",
                 "Bytes of segments that the disk engine read for verification.",
@@ -183,6 +188,7 @@ pub(crate) struct ScrubMetrics {
     pub(crate) damaged: IntCounter,
     pub(crate) rebuilt: IntCounter,
     pub(crate) last_pass: IntGauge,
+    pub(crate) pass_seconds: IntGauge,
 }
 
 impl ScrubMetrics {
@@ -191,11 +197,10 @@ impl ScrubMetrics {
             let counter = IntCounter::new(name, help)?;
             registry.register(Box::new(counter.clone())).map(|()| counter)
         };
-        let last_pass = IntGauge::new(
-            "kelda_scrub_last_pass_timestamp_seconds",
-            "When the last scrub pass ended; 0 before the first.",
-        )?;
-        registry.register(Box::new(last_pass.clone()))?;
+        let gauge = |name: &str, help: &str| {
+            let gauge = IntGauge::new(name, help)?;
+            registry.register(Box::new(gauge.clone())).map(|()| gauge)
+        };
         Ok(Self {
             bytes: counter("kelda_scrub_bytes_total", "Bytes that the scrubber verified.")?,
             passes: counter("kelda_scrub_passes_total", "Completed scrub passes.")?,
@@ -207,7 +212,14 @@ impl ScrubMetrics {
                 "kelda_scrub_rebuilt_files_total",
                 "Derived files that the scrubber rebuilt or removed.",
             )?,
-            last_pass,
+            last_pass: gauge(
+                "kelda_scrub_last_pass_timestamp_seconds",
+                "When the last scrub pass ended; 0 before the first.",
+            )?,
+            pass_seconds: gauge(
+                "kelda_scrub_estimated_pass_seconds",
+                "How long a scrub pass takes at the recent rate; 0 while that is unknown.",
+            )?,
         })
     }
 }

@@ -106,7 +106,7 @@ impl Machine {
     pub(in crate::sim) fn new(id: u8) -> Rc<Self> {
         Rc::new(Self {
             id,
-            disk: RefCell::new(SimDisk::new(random::next())),
+            disk: RefCell::new(SimDisk::varied(random::next())),
             conditions: Conditions::default(),
             wall_clock_skew_ms: Cell::new(0),
             was_damaged: Cell::new(false),

@@ -79,6 +79,12 @@ pub(crate) fn blocking_jobs_max() -> usize {
     if defers { 0 } else { system::blocking_jobs_max() }
 }
 
+/// Simulated nodes write too little to reach the bound, so those with one core have 32 KiB.
+pub(crate) fn scan_bound_divisor() -> u64 {
+    let is_small = Process::try_current().is_some_and(|it| it.cores.borrow().len() == 1);
+    if is_small { 1 << 14 } else { system::scan_bound_divisor() }
+}
+
 /// Simulated nodes have too few partitions for a backlog, so a scenario lowers the threshold.
 pub(crate) fn sync_group_min() -> usize {
     let shares =
