@@ -14,6 +14,8 @@ pub mod history;
 pub mod load;
 pub mod many_partitions;
 pub mod scrape;
+#[doc(hidden)]
+pub mod stored_size;
 pub mod usage;
 pub mod wire;
 

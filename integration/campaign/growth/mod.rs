@@ -17,6 +17,7 @@ pub(crate) mod partitions;
 mod results;
 pub(crate) mod rig;
 mod sampler;
+mod stored;
 mod targets;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -37,6 +38,7 @@ pub(crate) fn main() -> Result<()> {
     let start = Instant::now();
     matrix::run(&options, &mut results)?;
     targets::run(&options, &mut results)?;
+    stored::run(&options, &mut results)?;
     results.save()?;
     println!("wrote {} after {:.0?}", options.folder.join("growth.md").display(), start.elapsed());
     ensure!(results.failures() == 0, "{} measurements failed", results.failures());

@@ -35,7 +35,8 @@ impl Options {
     pub(crate) fn from_environment() -> Result<Self> {
         let names = variable("GROWTH").unwrap_or_default();
         let names: Vec<_> = names.split_terminator(',').map(|it| it.trim().to_owned()).collect();
-        let known = ["matrix", "targets", "page"].into_iter().chain(dimension_names());
+        let known =
+            ["matrix", "targets", "page", super::stored::NAME].into_iter().chain(dimension_names());
         let known = known.chain(operation_names()).chain(SCENARIOS.iter().map(|it| it.name));
         let known: Vec<_> = known.collect();
         for name in &names {

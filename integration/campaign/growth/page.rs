@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use integration::stored_size::{self, Cost};
+
 use super::counts::{Count, figure};
 use super::dimensions::DIMENSIONS;
 use super::matrix::MODES;
@@ -14,6 +16,7 @@ pub(crate) fn render(results: &Results) -> String {
     let parts = [
         ("{runs}", runs(results)),
         ("{targets}", targets(results)),
+        ("{stored}", stored(results)),
         ("{dimensions}", dimensions(results)),
         ("{ratios}", MODES.map(|mode| ratios(results, mode)).join("\n\n")),
         ("{growing}", growing(results)),
@@ -39,6 +42,7 @@ fn find<'a>(results: &'a Results, dimension: &str, name: &str, mode: &str) -> Op
 
 fn runs(results: &Results) -> String {
     let runs = results.cells().map(|it| &*it.run).chain(results.outcomes().map(|it| &*it.run));
+    let runs = runs.chain(results.stored().map(|it| &*it.run));
     let runs = Vec::from_iter(runs.collect::<BTreeSet<_>>());
     if runs.is_empty() {
         "No run is recorded.".into()
@@ -61,6 +65,28 @@ fn targets(results: &Results) -> String {
         vec![format!("`{scenario}`"), target.title.into(), result, detail]
     });
     table(&["Name", "Measure", "Result", "From"], rows)
+}
+
+fn stored(results: &Results) -> String {
+    type Column = (&'static str, fn(&Cost) -> f64);
+    const COLUMNS: [Column; 6] = [
+        ("files opened", |it| it.opens as f64),
+        ("reads", |it| it.reads as f64),
+        ("MiB read", |it| it.read_kib as f64 / 1024.0),
+        ("MiB written", |it| it.written_kib as f64 / 1024.0),
+        ("MiB resident", |it| it.resident_kib as f64 / 1024.0),
+        ("CPU ms", |it| it.cpu_ms as f64),
+    ];
+    let Some(first) = results.stored().next() else { return "Not measured.".into() };
+    let rows = stored_size::OPERATIONS.iter().filter_map(|operation| {
+        let row = results.stored().find(|it| it.stored == operation.name)?;
+        let cells =
+            COLUMNS.map(|(_, of)| row.costs.each_ref().map(|it| figure(of(it))).join(" → "));
+        Some([operation.title.to_owned()].into_iter().chain(cells).collect())
+    });
+    let head = Vec::from_iter(["Operation"].into_iter().chain(COLUMNS.map(|it| it.0)));
+    let sizes = first.gib.map(|gib| figure(gib as f64)).join(" → ");
+    format!("Each cell has the cost with {sizes} GiB in one replica.\n\n{}", table(&head, rows))
 }
 
 fn dimensions(results: &Results) -> String {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use integration::harness::{build_kelda, run};
+use integration::stored_size::Cost;
 use serde::{Deserialize, Serialize};
 
 use super::counts::{Count, Counts, figure};
@@ -37,11 +38,21 @@ pub(crate) struct Outcome {
     pub(crate) run: String,
 }
 
+/// One operation on a log of each of `stored::GIB`.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Stored {
+    pub(crate) stored: String,
+    pub(crate) gib: [i64; 3],
+    pub(crate) costs: [Cost; 3],
+    pub(crate) run: String,
+}
+
 #[derive(Serialize, Deserialize)]
 #[serde(untagged)]
 enum Row {
     Cell(Cell),
     Outcome(Outcome),
+    Stored(Stored),
 }
 
 pub(crate) struct Results {
@@ -81,6 +92,7 @@ impl Row {
         match self {
             Self::Cell(cell) => [&cell.dimension, &cell.operation, &cell.mode],
             Self::Outcome(outcome) => ["", &outcome.target, ""],
+            Self::Stored(stored) => ["stored", &stored.stored, ""],
         }
     }
 }
@@ -117,6 +129,10 @@ impl Results {
         self.rows.iter().filter_map(|row| if let Row::Outcome(it) = row { Some(it) } else { None })
     }
 
+    pub(crate) fn stored(&self) -> impl Iterator<Item = &Stored> {
+        self.rows.iter().filter_map(|row| if let Row::Stored(it) = row { Some(it) } else { None })
+    }
+
     /// The rows of this run that failed.
     pub(crate) fn failures(&self) -> usize {
         self.failures
@@ -134,6 +150,12 @@ impl Results {
     pub(crate) fn record_outcome(&mut self, outcome: Outcome) -> Result<()> {
         self.failures += usize::from(outcome.value.is_none());
         self.replace(Row::Outcome(Outcome { run: describe_run()?, ..outcome }));
+        self.save()
+    }
+
+    pub(crate) fn record_stored(&mut self, rows: impl Iterator<Item = Stored>) -> Result<()> {
+        let run = describe_run()?;
+        rows.for_each(|row| self.replace(Row::Stored(Stored { run: run.clone(), ..row })));
         self.save()
     }
 

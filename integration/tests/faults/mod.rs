@@ -25,6 +25,7 @@ mod repairs;
 mod silence;
 mod state;
 mod stock_clients;
+mod stored_size;
 mod support;
 mod upgrade;
 mod workload;

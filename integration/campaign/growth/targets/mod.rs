@@ -1,5 +1,6 @@
 //! The limits that Kelda must meet at large sizes, and the scenarios that measure them.
 
+mod cold_start;
 mod failover;
 mod large_node;
 mod memory;
@@ -119,6 +120,24 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
             AtMost(2.0),
         )],
         run: failover::run,
+    },
+    Scenario {
+        name: "cold-start",
+        targets: &[
+            target(
+                "start-1",
+                "seconds until 10 TiB in one partition are served after a clean stop, with empty caches, Kafka to Kelda",
+                AtLeast(1.0),
+            ),
+            target("crash-1", "the same after `kill -9`", AtLeast(1.0)),
+            target(
+                "start-1000",
+                "the same for 10 TiB in 1,000 partitions, after a clean stop",
+                AtLeast(1.0),
+            ),
+            target("crash-1000", "the same after `kill -9`", AtLeast(1.0)),
+        ],
+        run: cold_start::run,
     },
     Scenario {
         name: "kafka",
