@@ -2,6 +2,7 @@
 
 use anyhow::{Result, ensure};
 use integration::harness::{Cluster, eventually};
+use integration::stored_size::SparseLog;
 use serde_json::{Value, json};
 
 use super::rig::{ANY_DISK, Rig, TOPIC};
@@ -49,12 +50,23 @@ fn a_throttled_rebalance_can_be_cancelled_and_resumed() -> Result<()> {
 
 #[test]
 fn a_rebalance_says_when_no_move_fits() -> Result<()> {
-    let rig = Rig::start(2, &[]);
-    rig.create(&[&[1], &[1]], &[])?;
-    let text = rig.text("cluster rebalance --max-disk-percent 1")?;
-    assert!(text.contains("No move fits") && !text.contains("needs to move"), "{text}");
-    assert!(text.contains("would even out the cluster"), "{text}");
-    Ok(())
+    let mut rig = Rig::start(3, &[("kelda.scrub.bytes.per.second", "0")]);
+    rig.router().create("large", &[&[1]], &[("retention.ms", "-1")])?;
+    rig.create(&[&[2], &[3]], &[])?;
+    let node = rig.cluster.node(1);
+    eventually(|| Ok(node.data().join("large-0").metadata()?))?;
+    node.stop();
+    SparseLog::new(1, 1).install(&node.data(), "large", 1)?;
+    node.start_again();
+    eventually(|| {
+        let text = rig.text(&format!("cluster rebalance {ANY_DISK}"))?;
+        ensure!(
+            text.contains("No move fits") && text.contains("Broker 1 stores 1.00 GiB more"),
+            "{text}"
+        );
+        ensure!(!text.contains("needs to move"), "{text}");
+        Ok(())
+    })
 }
 
 #[test]

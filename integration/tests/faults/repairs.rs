@@ -33,6 +33,12 @@ fn crowded_mark() -> Result<String> {
     Ok((disk.f_bavail * disk.f_frsize / 3 * 2).to_string())
 }
 
+/// Damages the sealed segment that has `text` in a way that no patch can repair.
+fn lengthen(directory: &Path, text: &str) -> Result<()> {
+    let (segment, _) = find(directory, text).expect("a segment");
+    Ok(fs::write(&segment, fs::read(&segment)?.repeat(2))?)
+}
+
 fn put(router: &Router, key: &str, value: Option<&str>) -> Result<()> {
     let record = Record {
         key: Some(key.as_bytes().to_vec()),
@@ -99,7 +105,7 @@ fn a_damaged_compacted_log_is_set_aside_only_if_there_is_room() -> Result<()> {
             .flatten()
             .filter(|it| name(&it.path()).ends_with(".log.deleted"))
             .try_for_each(|it| fs::remove_file(it.path()))?;
-        corrupt(&directory, "newest")?;
+        lengthen(&directory, "newest")?;
         if !has_room {
             node.set("kelda.low.space.bytes", &crowded_mark()?);
         }
@@ -123,12 +129,13 @@ fn a_repair_deletes_no_record_that_is_damaged_on_the_leader() -> Result<()> {
     cluster.await_healthy()?;
     [2, 1].into_iter().for_each(|id| cluster.node(id).stop());
     let [leader, follower] = [1, 2].map(|id| cluster.node(id).data().join("t-0"));
-    for (directory, text) in [(&leader, "precious"), (&follower, "newest")] {
+    for directory in [&leader, &follower] {
         let replaced =
             files_in(directory).into_iter().filter(|it| name(it).ends_with(".log.deleted"));
         replaced.into_iter().try_for_each(fs::remove_file)?;
-        corrupt(directory, text)?;
     }
+    corrupt(&leader, "precious")?;
+    lengthen(&follower, "newest")?;
     cluster.node(1).set("log.cleaner.enable", "false");
     cluster.node(2).set("kelda.low.space.bytes", &crowded_mark()?);
     cluster.node(2).set("kelda.scrub.bytes.per.second", "1000000");
