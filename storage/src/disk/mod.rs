@@ -43,7 +43,7 @@ pub use lent::FilePermits;
 pub use open_files::OpenFiles;
 pub use overlay::parts;
 pub use probe::{EngineReport, EngineSetting, open_engine};
-pub use relief::{with_relief, with_relief_until};
+pub use relief::with_relief;
 pub(crate) use volume::{DIRTY_KIB_PER_JOB, Volume};
 
 const SMALL_READ_BYTES: u64 = 16 << 10;

@@ -18,15 +18,8 @@ type Relieve = Arc<dyn Fn(&Path) -> bool + Send + Sync>;
 
 /// Wraps `fs` for blocking callers. After a full disk has failed a call on a path, `relieve` frees
 /// some space, or returns false to let the call fail. Syncs and preallocations are not retried.
+/// Once `has_ended` is set, every call goes straight to `fs`.
 pub fn with_relief(
-    fs: Arc<dyn FileSystem>,
-    relieve: impl Fn(&Path) -> bool + Send + Sync + 'static,
-) -> Arc<dyn FileSystem> {
-    with_relief_until(fs, Arc::default(), relieve)
-}
-
-/// As [`with_relief`]. Once `has_ended` is set, every call goes straight to `fs`.
-pub fn with_relief_until(
     fs: Arc<dyn FileSystem>,
     has_ended: Arc<AtomicBool>,
     relieve: impl Fn(&Path) -> bool + Send + Sync + 'static,

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use storage::ballast::{Ballast, PIECES};
-use storage::disk::{FileSystem, with_relief, with_relief_until};
+use storage::disk::{FileSystem, with_relief};
 
 use super::books::piece_bytes;
 use super::forecast::{Estimate, Forecast};
@@ -157,7 +157,7 @@ impl Volume {
         let (volume, has_ended) = (Arc::downgrade(self), Arc::new(AtomicBool::new(false)));
         let relieve =
             move |_: &Path| volume.upgrade().is_some_and(|it| it.release(Urgency::Freeing));
-        let result = work(with_relief_until(Arc::clone(&self.fs), Arc::clone(&has_ended), relieve));
+        let result = work(with_relief(Arc::clone(&self.fs), Arc::clone(&has_ended), relieve));
         has_ended.store(true, Ordering::Relaxed);
         result
     }
@@ -305,7 +305,7 @@ impl Volumes {
     /// `fs` for the files in the metadata log directory, which may use all of the ballast.
     pub(crate) fn for_metadata(&self, fs: &Arc<dyn FileSystem>, dir: &Path) -> Arc<dyn FileSystem> {
         let Some(volume) = self.of(dir).cloned() else { return Arc::clone(fs) };
-        with_relief(Arc::clone(fs), move |path| {
+        with_relief(Arc::clone(fs), Arc::default(), move |path| {
             // A snapshot can be larger than the ballast, and the log works without it.
             let is_snapshot = path.extension().is_some_and(|it| it == "part");
             volume.space.note_full(Urgency::Background);
