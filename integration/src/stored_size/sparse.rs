@@ -3,6 +3,7 @@
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context, Result};
 use crc32c::{crc32c, crc32c_combine};
@@ -137,6 +138,8 @@ impl SparseLog {
         let file = File::create(self.path(directory, segment, "log"))?;
         file.write_all_at(&records, 0)?;
         file.set_len(position.into())?;
+        let written = Duration::from_millis(self.timestamp(base).cast_unsigned());
+        file.set_modified(UNIX_EPOCH + written)?;
         fs::write(self.path(directory, segment, "index"), index)?;
         fs::write(self.path(directory, segment, "timeindex"), time_index)?;
         let no_producers = [&[0, 1][..], &crc32c(&[0; 4]).to_be_bytes(), &[0; 4]].concat();

@@ -44,6 +44,19 @@ impl Checksum {
         Self { len: self.len + bytes.len() as u64, crc }
     }
 
+    /// The checksum before `bytes` were appended, if it is known.
+    pub(crate) fn without_suffix(self, bytes: &[u8]) -> Option<Self> {
+        /// CRC-32C's polynomial, with its bits reversed.
+        const POLYNOMIAL: u32 = 0x82f6_3b78;
+        let unshift = |state: u32, _| match state >> 31 {
+            0 => state << 1,
+            _ => (state ^ POLYNOMIAL) << 1 | 1,
+        };
+        let undo = |state, byte: &u8| (0..8).fold(state, unshift) ^ u32::from(*byte);
+        let crc = !bytes.iter().rev().fold(!self.crc?, undo);
+        Some(Self { len: self.len.checked_sub(bytes.len() as u64)?, crc: Some(crc) })
+    }
+
     pub(crate) fn matches(self, bytes: &[u8]) -> bool {
         self.len == bytes.len() as u64 && (self.crc.is_none() || self == Self::of(bytes))
     }
@@ -275,5 +288,7 @@ mod tests {
     fn an_extended_checksum_is_the_crc_of_all_bytes() {
         let checksum = Checksum::of(b"1234").extended(b"").extended(b"56789");
         assert_eq!(checksum, Checksum { len: 9, crc: Some(0xe306_9283) });
+        assert_eq!(checksum.without_suffix(b"56789"), Some(Checksum::of(b"1234")));
+        assert_eq!(checksum.without_suffix(b"123456789"), Some(Checksum::of(b"")));
     }
 }

@@ -13,8 +13,9 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use protocol_compat::ids::{Offset, Timestamp};
 
 use super::tracker::Tracker;
+use crate::disk::empty::EmptyFile;
 use crate::disk::open_files::{Counted, DirectFile, Holder, Lease};
-use crate::disk::{File, FileRef, FileSystem, OpenFiles, OpenMode};
+use crate::disk::{File, FileRef, FileSystem, OpenFiles, OpenMode, overlay};
 use crate::durable_offsets::lock;
 use crate::format::names::{self, INDEX_SUFFIX, LOG_SUFFIX, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX};
 use crate::format::txn_index::{self, AbortedTxn};
@@ -306,8 +307,10 @@ impl SegmentFiles {
     /// The offset index, if open, and its number of entries, which is `points` unless it was rebuilt.
     pub(super) fn index(&self, points: u32) -> Option<(FileRef, u32)> {
         let open = self.open();
-        let rebuilt = self.rebuilt().and_then(|entries| u32::try_from(entries.points).ok());
-        Some((file_of(open.index.as_ref())?, rebuilt.unwrap_or(points)))
+        let file = file_of(open.index.as_ref())?;
+        let in_memory = file.in_memory().first().map(|it| it.1.len() / offset_index::ENTRY_BYTES);
+        let rebuilt = in_memory.or_else(|| self.rebuilt().map(|entries| entries.points));
+        Some((file, rebuilt.and_then(|count| count.try_into().ok()).unwrap_or(points)))
     }
 
     /// The last remembered span that starts at or before a relative offset.
@@ -321,6 +324,8 @@ impl SegmentFiles {
         if spans.len() >= SPANS_MAX {
             spans.clear();
         }
+        // A span that starts within the new one would hide the rest of that.
+        spans.retain(|start, _| !span.offsets.contains(start));
         spans.insert(span.offsets.start, span);
         spans.len()
     }
@@ -399,17 +404,22 @@ impl SegmentFiles {
     /// Opens the offset index. Blocks.
     pub(super) fn open_index(&self) -> io::Result<FileRef> {
         let is_open = self.open().index.is_some();
-        if self.tracker.is_some() && !is_open && !self.is_checked(IndexKind::Offset) {
-            self.read_index(IndexKind::Offset)?;
-        }
         let open = || self.open_file(|open| &mut open.index, INDEX_SUFFIX, OpenMode::Read);
-        match open() {
-            // The file was removed after its check.
-            Err(error) if error.kind() == io::ErrorKind::NotFound && self.tracker.is_some() => {
-                self.read_index(IndexKind::Offset).and_then(|_| open())
+        if self.tracker.is_none() || is_open || self.is_checked(IndexKind::Offset) {
+            match open() {
+                // The file was removed after its check.
+                Err(error) if error.kind() == io::ErrorKind::NotFound && self.tracker.is_some() => {
+                }
+                opened => return opened,
             }
-            opened => opened,
         }
+        let (bytes, is_in_file) = self.read_index_anyhow(IndexKind::Offset)?;
+        if is_in_file {
+            return open();
+        }
+        let file = overlay::over(Arc::new(EmptyFile), vec![(0, bytes.into())]);
+        self.keep(|open| &mut open.index, Cached { file: Arc::clone(&file), _counted: None });
+        Ok(file)
     }
 
     /// Reads the aborted transactions. Blocks.

@@ -51,7 +51,8 @@ impl SegmentFiles {
         match self.fault(&*file).map_err(|it| unreadable::classify(&*self.fs, &path, it))? {
             Some(reason) => Err(Damage::new(path, 0, reason).into()),
             None => {
-                self.checks.of_records.store(false, Ordering::Release);
+                // A retired segment has no entry to compare with, and a truncation may keep its file.
+                self.checks.of_records.store(self.is_obsolete(), Ordering::Release);
                 Ok(())
             }
         }
@@ -59,22 +60,27 @@ impl SegmentFiles {
 
     fn fault(&self, file: &dyn File) -> io::Result<Option<String>> {
         let entry = self.entry();
-        match Scanner::header_at(file, 0, file.size()?)? {
-            Step::Batch(header) => _ = self.checks.first_timestamp.set(header.max_timestamp),
+        let first = match Scanner::header_at(file, 0, file.size()?)? {
+            Step::Batch(header) => Some(header),
             Step::Bad(reason) => return Ok(Some(reason)),
             Step::OldMagic(magic) => return Ok(Some(format!("a batch has magic {magic}"))),
-            Step::End if entry.is_some_and(|it| it.max_timestamp.is_some()) => {
+            Step::End if entry.is_some_and(|it| it.size > 0 && it.max_timestamp.is_some()) => {
                 return Ok(Some("only zeros follow".to_owned()));
             }
-            Step::End => {}
+            Step::End => None,
+        };
+        if let Some(header) = first {
+            self.checks.first_timestamp.get_or_init(|| header.max_timestamp);
         }
         let Some((entry, tracker)) = entry.zip(self.tracker.as_ref()) else { return Ok(None) };
+        let rules = tracker.rules();
         let start = |offset: Offset| {
             self.position_before(file, entry.size, offset.checked_add(1)?).map(u64::from)
         };
-        let is_compacted = entry.end <= tracker.rules().contiguous_from;
+        let is_compacted = entry.end <= rules.contiguous_from;
         let difference = provenance::compare(file, file.size()?, &entry, is_compacted, start)?;
-        Ok(difference.as_deref().map(provenance::reason))
+        let misfit = || rules.check(&first?, self.base, &(self.base..entry.end)).err();
+        Ok(difference.as_deref().map(provenance::reason).or_else(misfit))
     }
 
     /// Whether the end of a sealed segment's time index and its transaction index are as its entry

@@ -12,9 +12,12 @@ use protocol_compat::ids::{Offset, Timestamp};
 use super::files::{IndexKind, SegmentFiles, Span};
 use super::scan::{Scanner, Step, find_batch};
 use super::verify::{Extent, Verifier};
-use crate::disk::{File, OpenMode};
+use crate::disk::{File, FileRef, OpenMode};
+use crate::format::manifest::{Checksum, SegmentEntry};
 use crate::format::offset_index::OffsetIndexEntry;
 use crate::format::time_index::{self, TimeIndexEntry};
+use crate::format::txn_index;
+use crate::small_files::if_present;
 
 /// Most searches end among the last entries of an index, so the first probe is this far from its end.
 const TAIL_ENTRIES: u64 = 256;
@@ -23,8 +26,43 @@ const SEARCHES_MAX: usize = 16;
 /// Bytes that are read at a time where the index cannot be used.
 const WINDOW_BYTES: usize = 256 << 10;
 
-/// The last entry that a predicate accepts, and the entry after it.
-type Neighbours<T> = (Option<T>, Option<T>);
+/// Where a predicate on the entries of an index turns false.
+struct Boundary<T> {
+    /// How many entries it accepts.
+    count: u64,
+    before: Option<T>,
+    after: Option<T>,
+}
+
+impl<T: Copy> Boundary<T> {
+    /// Searches the first `count` entries, or all. `None` if they cannot be read.
+    fn find(
+        file: &dyn File,
+        (kind, count): (IndexKind, Option<u32>),
+        parse: fn(&[u8], usize) -> Option<T>,
+        is_before: impl Fn(&T) -> bool,
+    ) -> Option<Self> {
+        let all = || Some(file.size().ok()? / kind.entry_bytes() as u64);
+        let mut high = count.map_or_else(all, |it| Some(it.into()))?;
+        let mut found = Self { count: 0, before: None, after: None };
+        let mut middle = high.saturating_sub(TAIL_ENTRIES).max(high / 2);
+        while found.count < high {
+            match read_entry(file, kind, middle, parse)? {
+                entry if is_before(&entry) => {
+                    (found.count, found.before) = (middle + 1, Some(entry))
+                }
+                entry => (high, found.after) = (middle, Some(entry)),
+            }
+            middle = found.count.midpoint(high);
+        }
+        Some(found)
+    }
+
+    /// If the records confirm both neighbours, an intact index has its boundary at the same place.
+    fn is_confirmed(&self, confirms: impl Fn(T) -> bool) -> bool {
+        self.before.into_iter().chain(self.after).all(confirms)
+    }
+}
 
 /// An offset that a reader on a core could not find without waiting for the disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -37,27 +75,8 @@ pub(super) struct Search {
 }
 
 impl SegmentFiles {
-    /// Searches the first `count` entries, or all. `None` if they cannot be read.
-    fn neighbours<T: Copy>(
-        &self,
-        (kind, count): (IndexKind, Option<u32>),
-        parse: fn(&[u8], usize) -> Option<T>,
-        is_before: impl Fn(&T) -> bool,
-    ) -> Option<Neighbours<T>> {
-        let file = self.fs.open(&self.path(kind.suffix()), OpenMode::Read).ok()?;
-        let size = kind.entry_bytes() as u64;
-        let mut high =
-            count.map_or_else(|| Some(file.size().ok()? / size), |it| Some(it.into()))?;
-        let (mut low, mut found) = (0, (None, None));
-        let mut middle = high.saturating_sub(TAIL_ENTRIES).max(high / 2);
-        while low < high {
-            match read_entry(&*file, kind, middle, parse)? {
-                entry if is_before(&entry) => (low, found.0) = (middle + 1, Some(entry)),
-                entry => (high, found.1) = (middle, Some(entry)),
-            }
-            middle = low.midpoint(high);
-        }
-        Some(found)
+    fn open_file_of(&self, kind: IndexKind) -> io::Result<FileRef> {
+        self.fs.open(&self.path(kind.suffix()), OpenMode::Read)
     }
 
     /// The entry with this number. `None` if it cannot be read.
@@ -67,8 +86,7 @@ impl SegmentFiles {
         number: u64,
         parse: fn(&[u8], usize) -> Option<T>,
     ) -> Option<T> {
-        let file = self.fs.open(&self.path(kind.suffix()), OpenMode::Read).ok()?;
-        read_entry(&*file, kind, number, parse)
+        read_entry(&*self.open_file_of(kind).ok()?, kind, number, parse)
     }
 
     /// The header of an entry's batch, if the entry matches it.
@@ -95,7 +113,15 @@ impl SegmentFiles {
     ) -> Option<u32> {
         // An index that Kafka has not closed ends in zeros.
         let is_before = |it: &OffsetIndexEntry| (1..size).contains(&it.position) && is_before(it);
-        match self.neighbours((IndexKind::Offset, None), OffsetIndexEntry::parse, is_before)?.0 {
+        let index = self.open_file_of(IndexKind::Offset).ok()?;
+        match Boundary::find(
+            &*index,
+            (IndexKind::Offset, None),
+            OffsetIndexEntry::parse,
+            is_before,
+        )?
+        .before
+        {
             Some(entry) => self.confirm(log, size, entry).map(|_| entry.position),
             None => Some(0),
         }
@@ -116,8 +142,14 @@ impl SegmentFiles {
         target: Timestamp,
     ) -> Option<u32> {
         let is_before = |entry: &TimeIndexEntry| entry.timestamp < target;
-        let found = self.neighbours((IndexKind::Time, None), TimeIndexEntry::parse, is_before)?;
-        let Some(entry) = found.0 else { return Some(0) };
+        let index = self.open_file_of(IndexKind::Time).ok()?;
+        let found =
+            Boundary::find(&*index, (IndexKind::Time, None), TimeIndexEntry::parse, is_before)?;
+        found.before.map_or(Some(0), |entry| self.confirm_time(log, size, entry))
+    }
+
+    /// An indexed position at or before an entry's batch, if the entry matches it.
+    fn confirm_time(&self, log: &dyn File, size: u32, entry: TimeIndexEntry) -> Option<u32> {
         let offset = self.base.checked_add(entry.relative_offset.into())?;
         let start = self.position_before(log, size, offset.checked_add(1)?)?;
         let batch = match Scanner::header_at(log, start.into(), size.into()).ok()? {
@@ -127,10 +159,59 @@ impl SegmentFiles {
         ((batch.last_offset(), batch.max_timestamp) == (offset, entry.timestamp)).then_some(start)
     }
 
+    /// The manifest entry for the part of a segment that a truncation keeps, from the entry for a
+    /// longer part. `None` if the indexes do not match the records.
+    pub(super) fn shortened(&self, entry: &SegmentEntry, kept: Extent) -> Option<SegmentEntry> {
+        let (log, counts) = (self.open_log().ok()?, entry.counts());
+        let end = u32::try_from(kept.end.0 - self.base.0).ok().filter(|end| *end > 0)?;
+        let [offsets, times] =
+            [IndexKind::Offset, IndexKind::Time].map(|it| self.open_file_of(it).ok());
+        let (offsets, times) = (offsets?, times?);
+        let all = (IndexKind::Offset, Some(counts.points.try_into().ok()?));
+        let point =
+            Boundary::find(&*offsets, all, OffsetIndexEntry::parse, |it| it.relative_offset < end)?;
+        let all = (IndexKind::Time, Some(counts.times.try_into().ok()?));
+        let time =
+            Boundary::find(&*times, all, TimeIndexEntry::parse, |it| it.relative_offset < end)?;
+        let is_confirmed = point.is_confirmed(|it| self.confirm(&*log, entry.size, it).is_some())
+            && time.is_confirmed(|it| self.confirm_time(&*log, entry.size, it).is_some());
+        is_confirmed.then_some(())?;
+        let offset_of = |it: TimeIndexEntry| Offset(self.base.0 + i64::from(it.relative_offset));
+        let mut max_timestamp = time.before.map(|it| (it.timestamp, offset_of(it)));
+        let start = point.before.map_or(0, |it| it.position.into());
+        let mut verifier = Verifier::new(&*log, self, kept, start).with_window(WINDOW_BYTES);
+        while let Some(header) = verifier.next_batch().ok()? {
+            if header.max_timestamp > max_timestamp.map_or(Timestamp(-1), |(max, _)| max) {
+                max_timestamp = Some((header.max_timestamp, header.last_offset()));
+            }
+        }
+        // Damage in the rest of a file stays visible, because its checksum is not computed anew.
+        let cut = |file: &FileRef, kind: IndexKind, count: u64| {
+            let (checksum, len) = (entry.checksum(kind), count * kind.entry_bytes() as u64);
+            let mut suffix = vec![0; usize::try_from(checksum.len.checked_sub(len)?).ok()?];
+            (file.read_at(&mut suffix, len).ok()? == suffix.len()).then_some(())?;
+            checksum.without_suffix(&suffix)
+        };
+        let checksum = entry.checksum(IndexKind::Transaction);
+        let mut aborted = self.read_unchecked(IndexKind::Transaction).ok()??;
+        aborted.truncate(checksum.len.try_into().ok()?);
+        let listed = txn_index::parse(&aborted).ok().filter(|_| checksum.matches(&aborted))?;
+        aborted.truncate(
+            listed.partition_point(|it| it.last_offset < kept.end) * txn_index::ENTRY_BYTES,
+        );
+        let indexes = [
+            cut(&offsets, IndexKind::Offset, point.count)?,
+            cut(&times, IndexKind::Time, time.count)?,
+            Checksum::of(&aborted),
+        ];
+        Some(SegmentEntry { end: kept.end, size: kept.size, max_timestamp, indexes })
+    }
+
     /// Finds what the next attempt of a reader needs: a [`Span`], or the checked index.
     pub(super) fn search(&self, search: Search) -> io::Result<()> {
-        let log = self.open_log()?;
-        let needs_whole_index = match self.indexed_span(&*log, search) {
+        let (log, index) = (self.open_log()?, if_present(self.open_file_of(IndexKind::Offset))?);
+        let span = index.and_then(|index| self.indexed_span(&*log, &*index, search));
+        let needs_whole_index = match span {
             Some(span) => self.add_span(span) >= SEARCHES_MAX,
             None if search.is_sealed => true,
             None => {
@@ -142,17 +223,23 @@ impl SegmentFiles {
         if needs_whole_index && search.is_sealed { self.open_index().map(drop) } else { Ok(()) }
     }
 
-    /// If both neighbours match their batches, an intact index would give the same span.
-    fn indexed_span(&self, log: &dyn File, search: Search) -> Option<Span> {
+    fn indexed_span(&self, log: &dyn File, index: &dyn File, search: Search) -> Option<Span> {
         let Search { extent, relative, points, .. } = search;
         let is_before = |entry: &OffsetIndexEntry| entry.relative_offset <= relative;
-        let (before, after) =
-            self.neighbours((IndexKind::Offset, Some(points)), OffsetIndexEntry::parse, is_before)?;
-        for entry in before.into_iter().chain(after) {
-            self.confirm(log, extent.size, entry).filter(|_| entry.position > 0)?;
-        }
-        let (from, position) = before.map_or((0, 0), |it| (it.relative_offset, it.position));
-        Some(Span { offsets: from..after.map_or(u32::MAX, |it| it.relative_offset), position })
+        let found = Boundary::find(
+            index,
+            (IndexKind::Offset, Some(points)),
+            OffsetIndexEntry::parse,
+            is_before,
+        )?;
+        found
+            .is_confirmed(|it| it.position > 0 && self.confirm(log, extent.size, it).is_some())
+            .then_some(())?;
+        let (from, position) = found.before.map_or((0, 0), |it| (it.relative_offset, it.position));
+        Some(Span {
+            offsets: from..found.after.map_or(u32::MAX, |it| it.relative_offset),
+            position,
+        })
     }
 
     /// Reads the records instead of the index, from the nearest known position on.

@@ -44,6 +44,8 @@ pub(super) struct SavedUpTo {
     pub(super) sealed: bool,
     /// The producer snapshot that was written.
     pub(super) snapshot: Option<Offset>,
+    /// An earlier snapshot that stays, because the records after it may yet be truncated.
+    pub(super) fallback: Option<Offset>,
 }
 
 /// Makes the files of a new segment, with space for `reserve` bytes where the file system has it.

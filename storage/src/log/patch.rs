@@ -219,13 +219,22 @@ impl Patch {
             opened => opened?,
         };
         let mut scanner = Scanner::whole(&*file, self.position, file.size()?);
+        let mut after_gap = None;
         while self.offset < self.end {
             if stop.load(Ordering::Relaxed) {
                 return Err(io::ErrorKind::Interrupted.into());
             }
             match scanner.step().map_err(|it| unreadable::classify(&*self.fs, &self.path, it)) {
                 Ok(Step::Batch(header)) if self.is_intact(&header) => {
+                    after_gap =
+                        (header.base_offset > self.offset).then_some((self.position, self.offset));
                     (self.position, self.offset) = (scanner.position(), header.next_offset());
+                }
+                // No checksum covers a base offset, so the gap before the last batch may be the damage.
+                Ok(Step::Batch(_)) => {
+                    (self.position, self.offset) =
+                        after_gap.unwrap_or((self.position, self.offset));
+                    break;
                 }
                 Ok(Step::End) if self.is_compacted && self.position == self.size_max => {
                     self.offset = self.end;

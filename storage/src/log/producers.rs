@@ -416,11 +416,11 @@ impl Producers {
         })
     }
 
-    /// Whether a producer may have an older batch at or after `offset` that there is room for.
+    /// Whether a producer whose oldest known batch is at or after `offset` has room for older ones.
     pub(super) fn lack_older_from(&self, offset: Offset) -> bool {
         self.producers.values().any(|Producer { window: [oldest, ..], count, .. }| {
             (1..WINDOW).contains(count)
-                && oldest.base_offset() > offset
+                && oldest.base_offset() >= offset
                 && oldest.first_sequence() != 0
         })
     }

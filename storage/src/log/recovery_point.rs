@@ -89,6 +89,7 @@ impl RecoveryPoint {
             mark: self.staged_total,
             sealed: seals,
             snapshot: None,
+            fallback: None,
         };
         PendingSave(at, producers)
     }
@@ -115,9 +116,19 @@ impl RecoveryPoint {
     }
 
     /// The work of a save, whose result goes to [`Self::saved`]. `None` if the segment is gone or
-    /// already sealed.
-    pub(super) fn prepare(&self, save: PendingSave, segments: &[Segment]) -> Option<Save> {
+    /// already sealed. If the save passes `high_watermark`, the last snapshot before that stays, so
+    /// that a truncation does not have to replay the whole segment.
+    pub(super) fn prepare(
+        &self,
+        save: PendingSave,
+        segments: &[Segment],
+        high_watermark: Offset,
+    ) -> Option<Save> {
         let PendingSave(mut at, producers) = save;
+        let is_last = segments.last().is_some_and(|active| active.base == at.segment);
+        let committed = self.snapshots.range(..=high_watermark).next_back().copied();
+        at.fallback =
+            committed.filter(|it| is_last && high_watermark < at.upto && *it > at.segment);
         let segment = &segments[segment::find(segments, at.segment)?];
         let index = segment.memory()?;
         // As Kafka: no snapshot of a log that never held a record.
@@ -126,27 +137,30 @@ impl RecoveryPoint {
             files: segment.files.clone(),
             index: index.bytes(index.saved, at.entries),
             producers,
-            old_snapshots: self.needless_snapshots(at.upto, segments),
+            old_snapshots: self.needless_snapshots(&at, segments),
             release: (at.sealed && segment.overallocated).then_some(u64::from(segment.size)),
             upto: at,
         })
     }
 
     pub(super) fn saved(&mut self, saved: &SavedUpTo, segments: &[Segment]) {
-        for offset in self.needless_snapshots(saved.upto, segments) {
+        for offset in self.needless_snapshots(saved, segments) {
             self.snapshots.remove(&offset);
         }
         self.snapshots.extend(saved.snapshot);
-        self.tidy_end = saved.upto;
+        self.tidy_end = saved.fallback.unwrap_or(saved.upto);
         if saved.upto > self.offset {
             (self.offset, self.mark) = (saved.upto, saved.mark);
         }
     }
 
-    /// Snapshots before `upto` that stand at no segment's base: those of earlier checkpoints.
-    fn needless_snapshots(&self, upto: Offset, segments: &[Segment]) -> Vec<Offset> {
+    /// Snapshots before a save that stand at no segment's base: those of earlier checkpoints.
+    fn needless_snapshots(&self, at: &SavedUpTo, segments: &[Segment]) -> Vec<Offset> {
+        let SavedUpTo { upto, fallback, .. } = *at;
         let untidy = self.snapshots.range(self.tidy_end.min(upto)..upto).copied();
-        untidy.filter(|offset| segment::find(segments, *offset).is_none()).collect()
+        untidy
+            .filter(|it| Some(*it) != fallback && segment::find(segments, *it).is_none())
+            .collect()
     }
 
     /// The snapshots within a segment and at its ends.

@@ -12,6 +12,7 @@ use super::files::{IndexKind, SavedEntries, SegmentFiles};
 use super::producers::Producers;
 use super::segment::{IndexBytes, Segment};
 use super::verify::{Extent, Verifier};
+use crate::failure::is_disk_full;
 use crate::format::manifest::{Checksum, Manifest, SegmentEntry};
 use crate::format::names::{LOG_SUFFIX, SNAPSHOT_SUFFIX};
 use crate::format::txn_index::AbortedTxn;
@@ -358,15 +359,26 @@ impl SegmentFiles {
 
     /// Reads an index file of a sealed segment, after rebuilding it if it is damaged. Blocks.
     pub(super) fn read_index(&self, kind: IndexKind) -> io::Result<Vec<u8>> {
+        self.read_index_anyhow(kind).map(|(bytes, _)| bytes)
+    }
+
+    /// As [`Self::read_index`], and tells whether the file has these bytes. On a full disk, a
+    /// rebuilt index cannot be written.
+    pub(super) fn read_index_anyhow(&self, kind: IndexKind) -> io::Result<(Vec<u8>, bool)> {
         let mut bytes = self.read_unchecked(kind)?;
         if let Some(entry) = self.entry()
             && !bytes.as_ref().is_some_and(|bytes| entry.checksum(kind).matches(bytes))
         {
-            self.rebuild_indexes()?;
-            bytes = self.read_unchecked(kind)?;
+            let derived = self.derive_indexes()?;
+            let own = derived.files[kind as usize].clone();
+            match self.install(derived) {
+                Err(error) if is_disk_full(&error) => return Ok((own, false)),
+                installed => installed?,
+            };
+            bytes = Some(own);
         }
         self.set_checked(kind);
-        Ok(bytes.unwrap_or_default())
+        Ok((bytes.unwrap_or_default(), true))
     }
 
     /// The aborted transactions, if the index has a checksum and matches it.
@@ -397,6 +409,10 @@ impl SegmentFiles {
 
     /// Rebuilds the indexes of a sealed segment of an open log. Returns how many were damaged.
     pub(super) fn rebuild_indexes(&self) -> io::Result<u32> {
+        self.install(self.derive_indexes()?)
+    }
+
+    fn derive_indexes(&self) -> io::Result<Derived> {
         let gone = || io::Error::from(io::ErrorKind::NotFound);
         let tracker = self.tracker.as_ref().ok_or_else(gone)?;
         self.check_records()?;
@@ -409,7 +425,7 @@ impl SegmentFiles {
             let derived = reindexer.derive(self, own, || before.1.clone(), || Ok(()));
             // Retention or compaction may have replaced an earlier segment during the replay.
             if derived.is_ok() || state() == before {
-                return self.install(derived?);
+                return derived;
             }
         }
     }
@@ -427,6 +443,9 @@ impl SegmentFiles {
         let replaced = derived.write(self)?;
         self.indexes_rebuilt(entry.counts());
         let known = locked.manifest().segments.get(&self.base);
+        // Kafka spaces its entries differently, so only other aborted transactions are a sign of damage.
+        let is_adopted =
+            is_adopted && known.is_some_and(|it| it.counts().aborted == entry.counts().aborted);
         if entry.counts().aborted > 0 && known.is_none_or(|it| it.counts().aborted == 0) {
             tracker.count_rebuilt_transaction_index();
         }
@@ -434,7 +453,6 @@ impl SegmentFiles {
         if replaced > 0 {
             let path = self.path(LOG_SUFFIX);
             if is_adopted {
-                // Kafka spaces its entries differently, so a difference is no sign of damage.
                 tracing::info!(segment = %path.display(), files = replaced, "rewrote index files that had no checksum");
                 return Ok(0);
             }

@@ -147,7 +147,8 @@ impl ScrubJob {
             return Ok(());
         }
         let is_waiting_for_roll = !self.is_sealed && self.files.has_bad_index();
-        self.files.checks.of_indexes.store(is_waiting_for_roll, Ordering::Relaxed);
+        let is_unchecked = is_waiting_for_roll || self.files.is_obsolete();
+        self.files.checks.of_indexes.fetch_and(is_unchecked, Ordering::Relaxed);
         if !is_quick {
             step.rebuilt_files += self.check_snapshots(&mut step.other_bytes)?;
         }
@@ -174,7 +175,9 @@ impl ScrubJob {
                 return Ok(false);
             }
         }
-        Ok(!self.has_intact_indexes(&entry, step)?)
+        let is_intact = self.has_intact_indexes(&entry, step)?;
+        files.checks.has_bad_index.fetch_and(!is_intact, Ordering::Relaxed);
+        Ok(!is_intact)
     }
 
     /// The index files of the active segment may have grown since its entry was written.

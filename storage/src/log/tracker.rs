@@ -238,10 +238,16 @@ impl Tracker {
     }
 
     /// Durably withdraws every statement about offsets from `end` on, before a truncation.
-    pub(super) fn lower(&self, end: Offset) -> Result<(), DirectoryFailed> {
+    /// `shortened` describes what stays of a segment whose entry reaches beyond `end`.
+    pub(super) fn lower(
+        &self,
+        end: Offset,
+        shortened: Option<(Offset, SegmentEntry)>,
+    ) -> Result<(), DirectoryFailed> {
         self.lower_checkpoints(end, end)?;
         self.reset(self.offsets.get().offsets.truncated(end), |manifest| {
             manifest.segments.retain(|_, entry| entry.end <= end);
+            manifest.segments.extend(shortened);
         })
     }
 

@@ -21,7 +21,7 @@ use super::verify::{Extent, Verifier};
 use super::{Damage, DirectoryFailed, LogConfig, LogError, OpenArgs};
 use crate::disk::{FileSystem, OpenMode};
 use crate::failure::failed;
-use crate::format::manifest::Offsets;
+use crate::format::manifest::{Offsets, SegmentEntry};
 use crate::format::names::{self, EPOCH_CHECKPOINT, LOG_SUFFIX, SNAPSHOT_SUFFIX, SWAP_SUFFIX};
 use crate::format::{epoch_checkpoint, producer_snapshot};
 use crate::{small_files, unreadable};
@@ -53,7 +53,7 @@ impl Truncation {
         let last = last.or_else(|| {
             self.segments.first().filter(|_| !starts_anew && self.remote_start.is_some())
         });
-        let kept = last.map(|segment| self.kept_part(*segment, offset)).transpose()?;
+        let (kept, shortened) = last.map(|it| self.kept_part(*it, offset)).transpose()?.unzip();
         let Self {
             fs,
             dir,
@@ -79,11 +79,11 @@ impl Truncation {
         }
         if let (Some(tracker), Some(log_start), None) = (&tracker, remote_start, kept) {
             // A crash that leaves no segment, and so no snapshot, must leave an empty log.
-            tracker.lower(Offset(0))?;
+            tracker.lower(Offset(0), None)?;
             let offsets = Offsets { log_start, ..Offsets::default() };
             tracker.reset(offsets, |manifest| manifest.remote_start = remote_start)?;
         }
-        discard(&*fs, &dir, tracker.as_deref(), kept, stray.as_deref())?;
+        discard(&*fs, &dir, tracker.as_deref(), (kept, shortened.flatten()), stray.as_deref())?;
         if starts_anew {
             small_files::remove(&*fs, &dir.join(EPOCH_CHECKPOINT))?;
         }
@@ -124,8 +124,13 @@ impl Truncation {
         })
     }
 
-    /// The batches of a segment that end at or before `offset`.
-    fn kept_part(&self, segment: Extent, offset: Offset) -> Result<Extent, DirectoryFailed> {
+    /// The batches of a segment that end at or before `offset`, and their manifest entry if the
+    /// segment's reaches further. With that, the reload need not scan them.
+    fn kept_part(
+        &self,
+        segment: Extent,
+        offset: Offset,
+    ) -> Result<(Extent, Option<SegmentEntry>), DirectoryFailed> {
         let (fs, dir) = (self.fs.clone(), self.dir.clone());
         let files = SegmentFiles::new(fs, dir, segment.base, self.tracker.clone());
         let is_whole =
@@ -147,7 +152,10 @@ impl Truncation {
             Verifier::new(&*file, &files, segment, last).run_to(size + 1)?;
             Ok(Extent { end, size: u32::try_from(size).unwrap_or(u32::MAX), ..segment })
         };
-        find().map_err(|cause| failed("reading of", &files.path(LOG_SUFFIX), files.explain(cause)))
+        let path = files.path(LOG_SUFFIX);
+        let kept = find().map_err(|cause| failed("reading of", &path, files.explain(cause)))?;
+        let longer = files.entry().filter(|entry| entry.end > kept.end);
+        Ok((kept, longer.and_then(|entry| files.shortened(&entry, kept))))
     }
 }
 
@@ -185,7 +193,7 @@ fn discard(
     fs: &dyn FileSystem,
     dir: &Path,
     tracker: Option<&Tracker>,
-    kept: Option<Extent>,
+    (kept, shortened): (Option<Extent>, Option<SegmentEntry>),
     stray: Option<&Path>,
 ) -> Result<(), DirectoryFailed> {
     let segment = |dir: &Path, base| dir.join(names::file_name(base, LOG_SUFFIX));
@@ -196,7 +204,10 @@ fn discard(
     }
     let entries = evidence::list(fs, dir)?;
     if let Some(tracker) = tracker {
-        tracker.lower(kept.map_or(Offset(0), |kept| kept.end))?;
+        tracker.lower(
+            kept.map_or(Offset(0), |kept| kept.end),
+            kept.map(|it| it.base).zip(shortened),
+        )?;
     }
     let newest_first = evidence::segment_sizes(&entries).into_iter().rev().map(|(base, _)| base);
     let gone: Vec<Offset> =
@@ -344,7 +355,7 @@ impl Prefix {
         let stray = (sets_aside && !self.is_everything)
             .then(|| tracker.home.create_stray_dir())
             .transpose()?;
-        discard(fs, dir, Some(tracker), Some(self.kept), stray.as_deref())?;
+        discard(fs, dir, Some(tracker), (Some(self.kept), None), stray.as_deref())?;
         evidence::remove_marker(fs, dir)?;
         Ok(stray)
     }

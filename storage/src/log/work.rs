@@ -122,14 +122,16 @@ impl Log {
         let due = (!self.stalls.is_paused(Work::Save))
             .then(|| self.recovery.pop_due(self.flushed, self.writer.reservation.is_busy));
         let job = match due.flatten() {
-            Some(save) => self.recovery.prepare(save, &self.segments).map(|mut save| {
-                let name = if save.upto.sealed { "seal" } else { "checkpoint" };
-                let run = async move |syncs: &_| match save.run(syncs).await {
-                    Ok(saved) => Ok(Outcome::Saved(saved)),
-                    Err(error) => Outcome::or_fail(error, Undo::Save(Box::new(save.into()))),
-                };
-                LogJob::new(name, Slot::Back, || syncs::alone(run))
-            }),
+            Some(save) => {
+                self.recovery.prepare(save, &self.segments, self.high_watermark).map(|mut save| {
+                    let name = if save.upto.sealed { "seal" } else { "checkpoint" };
+                    let run = async move |syncs: &_| match save.run(syncs).await {
+                        Ok(saved) => Ok(Outcome::Saved(saved)),
+                        Err(error) => Outcome::or_fail(error, Undo::Save(Box::new(save.into()))),
+                    };
+                    LogJob::new(name, Slot::Back, || syncs::alone(run))
+                })
+            }
             None => self
                 .replace_job()
                 .or_else(|| self.log_start_job())
@@ -370,7 +372,7 @@ impl Log {
             let active = self.segments.last_mut().expect("a log has a segment");
             active.add_last_time();
             let save = self.recovery.capture(active, self.producers.snapshot(), true);
-            match self.recovery.prepare(save, &self.segments) {
+            match self.recovery.prepare(save, &self.segments, self.high_watermark) {
                 Some(mut save) => save.run(syncs).await.map(Outcome::Saved),
                 None => Ok(Outcome::Settled),
             }

@@ -25,6 +25,9 @@ const WARM_BYTES: u64 = 4 << 20;
 const WARM_STEP_BYTES: u64 = 16 << 10;
 /// The most segments that this data may span.
 const WARM_SEGMENTS: usize = 8;
+/// Without snapshots, at least this much time is replayed. A transaction can outlast a short
+/// `producer.id.expiration.ms`.
+const REPLAYED_MS_MIN: i64 = 86_400_000;
 /// Largest transaction marker that is read; real ones have 78 bytes.
 const MARKER_BYTES_MAX: usize = 4096;
 
@@ -61,10 +64,7 @@ impl Loader<'_> {
         if producers.first_unstable().is_none() && !self.evidence.is_repair {
             let relevant = self.first_relevant(segments, (from, limit))?;
             if relevant > from {
-                tracing::warn!(
-                    dir = %self.dir.display(), replayed_from = %relevant,
-                    "producer snapshots are missing: ignoring producers and transactions older than producer.id.expiration.ms"
-                );
+                tracing::warn!(dir = %self.dir.display(), replayed_from = %relevant, "ignoring the expired producers and transactions of older records");
                 (producers, from) = (Producers::default(), relevant);
             }
         }
@@ -208,34 +208,35 @@ impl Loader<'_> {
     /// where the last snapshot is at `from`.
     ///
     /// A producer that has written nothing for `producer.id.expiration.ms` is forgotten anyway.
-    /// Clients choose the timestamps, so in a log that has producers the files' times count too.
+    /// Clients choose the timestamps, so a recently written segment counts too if it has a producer.
     fn first_relevant(
         &self,
         segments: &[Segment],
         (from, limit): (Offset, Offset),
     ) -> Result<Offset, LogError> {
         let candidates = &segments[..segments.partition_point(|it| it.base < limit)];
-        let candidates = &candidates[candidates.partition_point(|it| it.end <= from)..];
-        let Some(recent) = candidates.len().checked_sub(2).filter(|at| *at > 0) else {
+        let [older @ .., last] = &candidates[candidates.partition_point(|it| it.end <= from)..]
+        else {
             return Ok(from);
         };
-        let mut has_producers = segments.iter().any(Segment::has_aborted_file);
-        for segment in segments.iter().rev().take_while(|it| it.base >= candidates[recent].base) {
-            has_producers = has_producers || self.has_producer(segment)?;
+        if !older.is_empty() || (self.args.clean_shutdown && self.snapshots().is_empty()) {
+            tracing::warn!(dir = %self.dir.display(), "producer snapshots are missing: replaying the records");
         }
-        let (now, expiration_ms) = (self.args.now, self.config.producer_id_expiration_ms);
+        let (now, span_ms) =
+            (self.args.now, self.config.producer_id_expiration_ms.max(REPLAYED_MS_MIN));
         let modified =
             |it: &Segment| self.fs.modified(&it.files.path(LOG_SUFFIX)).unwrap_or(now).min(now);
+        let is_recent = |time: Timestamp, end: Timestamp| end.0.saturating_sub(time.0) < span_ms;
         // A transaction stays open while its broker is down.
-        let last = if has_producers { modified(&candidates[recent + 1]) } else { now };
-        let is_expired = |it: &Segment| {
-            let newest = it.max_timestamp.map(|(newest, _)| newest);
-            let written = (has_producers || newest.is_none()).then(|| modified(it));
-            let Timestamp(time) = newest.max(written).unwrap_or(now);
-            it.size == 0 || last.0.saturating_sub(time) >= expiration_ms
-        };
-        let skipped = candidates[..recent].iter().take_while(|it| is_expired(it)).count();
-        Ok(from.max(candidates[skipped].base))
+        let last_write = modified(last);
+        for segment in older.iter().filter(|it| it.size > 0) {
+            if segment.max_timestamp.is_some_and(|(newest, _)| is_recent(newest, now))
+                || (is_recent(modified(segment), last_write) && self.has_producer(segment)?)
+            {
+                return Ok(from.max(segment.base));
+            }
+        }
+        Ok(from.max(last.base))
     }
 
     fn has_producer(&self, segment: &Segment) -> Result<bool, LogError> {
@@ -252,38 +253,72 @@ impl Loader<'_> {
     }
 
     /// Looks through the data just before a snapshot for older batches of its producers, while one
-    /// of them is likely to have any there.
+    /// of them can have any there.
     fn warm(
         &self,
         segments: &[Segment],
         producers: &mut Producers,
         snapshot: Offset,
     ) -> Result<(), LogError> {
-        let (mut budget, mut step, mut reach) = (WARM_BYTES, WARM_STEP_BYTES, Offset(0));
         let before = &segments[..segments.partition_point(|it| it.base < snapshot)];
-        for segment in before.iter().rev().take(WARM_SEGMENTS) {
-            let mut end = None;
-            while end != Some(0) {
-                if budget == 0 || !producers.lack_older_from(reach) {
-                    return Ok(());
+        let mut unread = &before[before.len().saturating_sub(WARM_SEGMENTS)..];
+        let (mut budget, mut step, mut first) = (WARM_BYTES, WARM_STEP_BYTES, Offset(0));
+        let (mut end, mut reach) = (None, None);
+        while let [earlier @ .., segment] = unread
+            && budget > 0
+            && producers.lack_older_from(Offset(0))
+        {
+            let upto = match end {
+                Some(end) => end,
+                None if segment.end <= snapshot => segment.size.into(),
+                None => self.position_of(segment, snapshot)?.unwrap_or(segment.size.into()),
+            };
+            if !producers.lack_older_from(first) {
+                reach = Some(reach.map_or_else(|| self.reach(unread, upto, budget), Ok)?);
+                if !reach.is_some_and(|reach| producers.lack_older_from(reach)) {
+                    break;
                 }
-                let upto = match end {
-                    Some(end) => end,
-                    None if segment.end <= snapshot => segment.size.into(),
-                    None => self.position_of(segment, snapshot)?.unwrap_or(segment.size.into()),
-                };
-                let (start, first) = self.read_log(&segment.files, |file| {
-                    warm_from(segment, file, producers, upto, step.min(budget))
-                })?;
-                (end, budget, step) = (Some(start), budget.saturating_sub(upto - start), step * 4);
-                // The rest of the budget reaches about this far, if the records there are half as large.
-                let (offsets, bytes) = (snapshot.0.abs_diff(first.0), WARM_BYTES - budget);
-                let left = offsets.saturating_mul(2 * budget).checked_div(bytes);
-                reach = Offset(left.map_or(0, |left| first.0.saturating_sub_unsigned(left)));
             }
+            let start;
+            (start, first) = self.read_log(&segment.files, |file| {
+                warm_from(segment, file, producers, upto, step.min(budget))
+            })?;
+            (budget, step) = (budget.saturating_sub(upto - start), step.saturating_mul(4));
+            (unread, end) = if start == 0 { (earlier, None) } else { (unread, Some(start)) };
         }
         Ok(())
     }
+
+    /// The offset of a batch at least `bytes` before position `end` of the last segment.
+    fn reach(&self, segments: &[Segment], end: u64, mut bytes: u64) -> Result<Offset, LogError> {
+        let mut end = Some(end);
+        for segment in segments.iter().rev() {
+            let end = end.take().unwrap_or(segment.size.into());
+            if let Some(position) = end.checked_sub(bytes) {
+                return self.read_log(&segment.files, |file| {
+                    let start = indexed_start(segment, file, position);
+                    Ok(match Scanner::header_at(file, start, end)? {
+                        Step::Batch(header) => header.base_offset,
+                        Step::End | Step::Bad(_) | Step::OldMagic(_) => segment.base,
+                    })
+                });
+            }
+            bytes -= end;
+        }
+        Ok(segments.first().map_or(Offset(0), |first| first.base))
+    }
+}
+
+/// The start of a batch at or before `position`.
+fn indexed_start(segment: &Segment, file: &dyn File, position: u64) -> u64 {
+    let in_memory = segment.memory().and_then(|index| {
+        let found = index.before_position(position).map(|point| point.position);
+        found.or((index.unread_points == 0).then_some(0))
+    });
+    let in_file = || {
+        segment.files.indexed_position(file, segment.size, |it| u64::from(it.position) <= position)
+    };
+    if position == 0 { 0 } else { in_memory.or_else(in_file).map_or(0, u64::from) }
 }
 
 /// Remembers the batches in at least `bytes` before position `end`. Returns where they start, as a
@@ -295,14 +330,7 @@ fn warm_from(
     end: u64,
     bytes: u64,
 ) -> io::Result<(u64, Offset)> {
-    let (files, wanted) = (&segment.files, end.saturating_sub(bytes));
-    let in_memory = segment.memory().and_then(|index| {
-        let position = index.before_position(wanted).map(|point| point.position);
-        position.or((index.unread_points == 0).then_some(0))
-    });
-    let indexed =
-        || files.indexed_position(file, segment.size, |it| u64::from(it.position) <= wanted);
-    let start = if wanted == 0 { 0 } else { in_memory.or_else(indexed).map_or(0, u64::from) };
+    let (files, start) = (&segment.files, indexed_start(segment, file, end.saturating_sub(bytes)));
     let (mut scanner, mut first) = (Scanner::headers(file, start, end), None);
     let mut headers: Vec<(u64, BatchHeader)> = Vec::new();
     while let Step::Batch(header) = scanner.step()? {

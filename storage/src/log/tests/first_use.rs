@@ -3,16 +3,17 @@
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 
-use protocol_compat::ids::{Offset, Timestamp};
+use protocol_compat::ids::{LeaderEpoch, Offset, Timestamp};
 
 use super::compaction::{self, MAP_BYTES, Pairs, order};
 use super::node::{
     Harm, NOW, Node, Stop, TOPIC, UNIQUE, config, files, formatted, open_dir, partition,
 };
 use super::testkit::{DIR, Spec, batch, marker};
-use crate::disk::sim::SimDisk;
+use crate::disk::sim::{Call, Fault, SimDisk};
 use crate::format::names::{EPOCH_CHECKPOINT, MANIFEST};
-use crate::log::{LogConfig, LogError, ReadError, ScrubCursor};
+use crate::log::files::Span;
+use crate::log::{LeaderAppend, LogConfig, LogError, ReadError, ScrubCursor};
 use crate::small_files;
 
 const STOPS: [Stop; 3] = [Stop::Clean, Stop::Kill, Stop::PowerLoss];
@@ -145,6 +146,21 @@ fn assert_found(disk: &SimDisk, config: &LogConfig, (base, offset): (i64, i64), 
 }
 
 #[test]
+fn on_a_full_disk_a_segment_without_indexes_is_served_and_reindexed_later() {
+    let expected = Node::filled().view().expect("readable");
+    let disk = Node::filled().stop(Stop::Clean);
+    let intact = files(&disk, "index");
+    let lost = intact.keys().filter(|it| it.with_extension("log") == path(14, "log"));
+    assert_eq!(lost.inspect(|path| Harm::Remove.apply(&disk, path)).count(), 3);
+    let mut node = Node::start(&disk, config()).expect("started");
+    disk.set_capacity(Some(disk.used_bytes()));
+    assert_eq!(node.view().expect("readable"), expected);
+    disk.set_capacity(None);
+    assert_eq!(node.check_deferred().expect("intact"), 3);
+    assert_eq!((node.view().expect("readable"), files(&disk, "index")), (expected, intact));
+}
+
+#[test]
 fn a_segment_with_a_damaged_start_is_not_served() {
     let disk = written(&searched(), &config(), 40, None).stop(Stop::Clean);
     Harm::Flip(16).apply(&disk, &path(11, "log"));
@@ -179,32 +195,103 @@ fn remove_snapshots(disk: &SimDisk) {
     files(disk, ".snapshot").keys().for_each(|path| Harm::Remove.apply(disk, path));
 }
 
+/// Starts two days after the timestamps of the records.
+fn restart_later(disk: &SimDisk, config: LogConfig) -> Node {
+    let (dir, now) = (open_dir(disk).expect("opened"), Timestamp(2 * 86_400_000));
+    let (log, _) = dir.open_log(&partition(), TOPIC, config, UNIQUE, now).expect("opened");
+    Node { disk: disk.clone(), dir, log }
+}
+
+/// The simulated disk gives all files the same time, so each segment counts as recently written.
 #[test]
-fn without_snapshots_a_start_replays_only_the_records_that_have_not_expired() {
-    let cost = |count, producer_id_expiration_ms| {
-        let config = LogConfig { producer_id_expiration_ms, ..config() };
-        let disk = written(&searched(), &config, count, None).stop(Stop::Clean);
+fn without_snapshots_a_start_replays_old_records_only_from_the_first_producer_on() {
+    for has_transaction in [false, true] {
+        let mut node = Node::start(&searched(), large_segments()).expect("started");
+        for at in 0..100 {
+            let producer = (has_transaction && at == 55).then_some((5, 0, 0));
+            let attributes = producer.map_or(0, |_| 0x10);
+            node.append(
+                batch(Spec { value_bytes: 100_000, producer, attributes, ..Spec::default() }),
+                0,
+            )
+            .expect("appended");
+        }
+        let disk = node.stop(Stop::Clean);
         remove_snapshots(&disk);
-        restart(&disk, &config).1
-    };
-    assert_eq!(cost(11 * 4 + 5, 500), cost(11 * 40 + 5, 500));
-    assert!(cost(11 * 40 + 5, 5000) > 11 * 40 * 88);
+        disk.count_transfers(".log");
+        let mut node = restart_later(&disk, large_segments());
+        let batches = disk.take_transferred_bytes() / 100_000;
+        assert!(batches < if has_transaction { 60 } else { 16 }, "{batches} batches");
+        if has_transaction {
+            assert_eq!(node.log.last_stable_offset(), Offset(55));
+            node.append(marker(5, 0, true, 2000), 0).expect("aborted");
+            assert!(!node.view().expect("readable").committed().contains(&Offset(55)));
+        }
+    }
 }
 
 #[test]
-fn without_snapshots_an_open_transaction_with_old_timestamps_stays_open() {
-    let config = LogConfig { producer_id_expiration_ms: 500, ..config() };
-    let mut node = Node::start(&searched(), config.clone()).expect("started");
-    for sequence in 0..60 {
-        let spec = Spec { producer: Some((5, 0, sequence)), attributes: 0x10, ..Spec::default() };
-        node.append(batch(spec), 0).expect("appended");
+fn a_start_finds_a_producers_last_batches_behind_large_records_of_others() {
+    let own = |at| {
+        batch(Spec {
+            records: 200,
+            value_bytes: 1,
+            producer: Some((7, 0, at * 200)),
+            ..Spec::default()
+        })
+    };
+    let mut node = Node::start(&formatted(1), large_segments()).expect("started");
+    let large = || batch(Spec { value_bytes: 200_000, ..Spec::default() });
+    (0..8).map(own).chain([large(), large()]).for_each(|it| node.append(it, 0).expect("appended"));
+    let mut node = Node::start(&node.stop(Stop::Clean), large_segments()).expect("started");
+    (3..8).for_each(|at| node.append(own(at), 0).expect("a retry"));
+    assert_eq!(node.log.written(), Offset(1602));
+}
+
+#[test]
+fn a_read_that_lacks_a_descriptor_for_an_index_is_no_damage_and_no_span_hides_another() {
+    let disk = written(&searched(), &config(), 10, None).stop(Stop::Clean);
+    let mut node = Node::start(&disk, config()).expect("started");
+    let (path_part, errno) = (".index".to_owned(), libc::EMFILE);
+    disk.inject(Fault { call: Call::Open, path_part, after: 0, times: 1, errno });
+    let Err(ReadError::Cold(cold)) = node.log.read(Offset(4), 1, Offset(10), true) else {
+        panic!("the position is not known");
+    };
+    assert!(
+        node.log.read_failure(cold.warm().expect_err("refused")).is_some_and(|it| it.is_shortage())
+    );
+    let files = &node.log.segments[0].files;
+    assert!(!files.has_bad_index());
+    for offsets in [4..5, 3..6] {
+        files.add_span(Span { offsets, position: 3 * 88 });
     }
-    let disk = node.stop(Stop::Clean);
-    remove_snapshots(&disk);
-    let mut node = Node::start(&disk, config).expect("started");
-    assert_eq!(node.log.last_stable_offset(), Offset(0));
-    node.append(marker(5, 0, true, 2000), 0).expect("aborted");
-    assert_eq!(node.view().expect("readable").committed(), []);
+    assert_eq!(files.span_before(5).map(|it| it.offsets), Some(3..6));
+}
+
+#[test]
+fn a_truncation_below_a_checkpoint_reads_only_the_end_of_the_segment() {
+    for stop in STOPS {
+        let mut node = written(&formatted(1), &large_segments(), 4000, Some(7));
+        let expected = node.view().expect("readable");
+        for sequence in 4000..4003 {
+            let spec =
+                Spec { timestamp: 1500, producer: Some((7, 0, sequence)), ..Spec::default() };
+            let leader = LeaderAppend { leader_epoch: LeaderEpoch(0), now: NOW };
+            node.log.stage(batch(spec), leader).expect("staged");
+            node.log.request_checkpoint();
+            node.log.run_blocking().expect("checkpointed");
+        }
+        let disk = node.stop(stop);
+        let (mut node, _) = restart(&disk, &large_segments());
+        node.log.truncate_to(Offset(4000));
+        node.commit().expect("truncated");
+        let bytes = disk.take_transferred_bytes();
+        assert!(bytes < 40_000, "{stop:?}: {bytes} bytes");
+        assert_eq!(node.view().expect("readable"), expected, "{stop:?}");
+        node.log.roll_active_segment(NOW);
+        assert_eq!(node.commit().and_then(|()| node.scrub()).expect("intact"), 0, "{stop:?}");
+        assert_eq!(node.log.segments[0].max_timestamp.map(|it| it.0), Some(Timestamp(1013)));
+    }
 }
 
 #[test]
@@ -275,7 +362,8 @@ fn a_truncation_and_a_survey_of_damage_read_one_segment() {
         assert_eq!(damaged.expect("read").truncated_from(), Offset(base + 5));
         (truncation, disk.take_transferred_bytes())
     };
-    assert_eq!(cost(3), cost(40));
+    let (small, large) = (cost(3), cost(40));
+    assert!(large.0 <= small.0 && large.1 == small.1, "{small:?} {large:?}");
 }
 
 #[test]

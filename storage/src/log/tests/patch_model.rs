@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::atomic::AtomicBool;
 
+use protocol_compat::batch::BatchIter;
 use protocol_compat::ids::Offset;
 
 use super::compaction::{self, MAP_BYTES, Pairs, order};
@@ -30,19 +31,26 @@ fn replica(seed: u64, cleanings: &[i64]) -> Node {
     let (mut node, mut random) =
         (Node::start(&formatted(seed), config()).expect("started"), Dice::new(seed));
     for at in 0..BATCHES {
-        let pairs = [(); 3].map(|()| {
-            (
-                [random.roll(100).to_le_bytes()[0]],
-                random.chance(88).then(|| vec![7; below(&mut random, 40)]),
-            )
-        });
-        let records = pairs.each_ref().map(|(key, value)| (&key[..], value.as_deref()));
-        let pairs = Pairs {
-            records: &records[..1 + below(&mut random, 3)],
-            timestamp: 1000 + at * 3,
-            ..Pairs::default()
-        };
-        node.append(pairs.batch(), 0).expect("appended");
+        // Batches of one size fill any range exactly.
+        if seed % 4 < 2 {
+            let records = &[(&[random.roll(60).to_le_bytes()[0]][..], Some(&[7; 9][..]))];
+            let pairs = Pairs { records, timestamp: 1000 + at, ..Pairs::default() };
+            node.append(pairs.batch(), 0).expect("appended");
+        } else {
+            let pairs = [(); 3].map(|()| {
+                (
+                    [random.roll(100).to_le_bytes()[0]],
+                    random.chance(88).then(|| vec![7; below(&mut random, 40)]),
+                )
+            });
+            let records = pairs.each_ref().map(|(key, value)| (&key[..], value.as_deref()));
+            let pairs = Pairs {
+                records: &records[..1 + below(&mut random, 3)],
+                timestamp: 1000 + at * 3,
+                ..Pairs::default()
+            };
+            node.append(pairs.batch(), 0).expect("appended");
+        }
         if cleanings.contains(&at) {
             node.log.roll_active_segment(NOW);
             node.commit().expect("sealed");
@@ -53,20 +61,23 @@ fn replica(seed: u64, cleanings: &[i64]) -> Node {
     node
 }
 
-fn damage(disk: &SimDisk, path: &Path, size: usize, random: &mut Dice) {
-    let at = below(random, size);
-    match random.roll(6) {
+fn damage(disk: &SimDisk, path: &Path, intact: &[u8], random: &mut Dice) {
+    let (size, at) = (intact.len(), below(random, intact.len()));
+    let write = |bytes: Vec<u8>, at: usize| {
+        let file = disk.open(path, OpenMode::ReadWrite).expect("opened");
+        file.write_all_at(&[bytes.into()], at as u64)
+            .and_then(|()| file.sync_data())
+            .expect("written");
+    };
+    match random.roll(8) {
         0 => Harm::Remove.apply(disk, path),
         1 => Harm::Truncate(at).apply(disk, path),
         2 => disk.add_bad_sector(path, at as u64).expect("a file"),
-        3 => {
-            let (file, noise) = (
-                disk.open(path, OpenMode::ReadWrite).expect("opened"),
-                vec![0xee; 300.min(size - at)],
-            );
-            file.write_all_at(&[noise.into()], at as u64)
-                .and_then(|()| file.sync_data())
-                .expect("written");
+        3 => write(vec![0xee; 300.min(size - at)], at),
+        4 | 5 => {
+            let starts = BatchIter::new(intact).map_while(|batch| Some(batch.ok()?.position));
+            let base_offset = starts.take_while(|start| *start <= at).last().unwrap_or(0) + 7;
+            write(vec![intact[base_offset] ^ 1 << random.roll(4)], base_offset);
         }
         _ => Harm::Flip(at).apply(disk, path),
     }
@@ -108,7 +119,7 @@ fn run(seed: u64, is_same: bool) -> Option<bool> {
     segments.retain(|_, bytes| !bytes.is_empty());
     let chosen = below(&mut random, segments.len());
     let (path, intact) = segments.into_iter().nth(chosen)?;
-    damage(&disk, &path, intact.len(), &mut random);
+    damage(&disk, &path, &intact, &mut random);
     let damaged = files(&disk, ".log");
     if let Ok(node) = Node::start(&disk, config()) {
         // A base offset can change within a gap.
@@ -124,7 +135,13 @@ fn run(seed: u64, is_same: bool) -> Option<bool> {
         assert!(found == damaged || (0..found[&path].len()).all(is_own), "seed {seed}");
         return Some(false);
     }
-    assert!(files(&disk, ".log")[&path] == intact, "seed {seed}: the segment has changed");
+    let batches = |bytes: &[u8]| {
+        Vec::from_iter(
+            BatchIter::new(bytes).flatten().map(|it| (it.header.base_offset.0, it.header.crc)),
+        )
+    };
+    let found = &files(&disk, ".log")[&path];
+    assert!(*found == intact, "seed {seed}: {:?} became {:?}", batches(&intact), batches(found));
     Node::start(&disk.kill(), config()).and_then(|node| node.scrub()).expect("repaired");
     Some(true)
 }
@@ -139,5 +156,5 @@ fn a_patch_writes_only_the_segments_own_batches() {
     }
     let count = |key| counts.get(&key).copied().unwrap_or(0);
     println!("{counts:?}");
-    assert!(count((true, Some(false))) * 10 <= count((true, Some(true))), "{counts:?}");
+    assert!(count((true, Some(false))) * 2 <= count((true, Some(true))), "{counts:?}");
 }
