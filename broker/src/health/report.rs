@@ -83,8 +83,7 @@ fn warnings(shared: &Shared) -> Vec<Finding> {
         );
     }
     if let hours @ 1.. = shared.progress.slow_scrub_hours.load(Ordering::Relaxed) {
-        let text =
-            format!("a pass of the scrubber takes {hours} hours, but should take at most 48");
+        let text = format!("a pass of the scrubber takes {hours} hours, but its goal is 48");
         lines.push(Condition::ScrubTooSlow.finding(text));
     }
     if shared.remote_storage.as_ref().is_some_and(|storage| storage.is_locked_out()) {

@@ -346,7 +346,7 @@ impl Copier {
             let verdict = self.cursor.borrow_mut().compared(compared);
             return self.follow(core, link, verdict);
         }
-        scan_bound::wait(core, &self.partition).await;
+        scan_bound::wait(core, &self.partition, records.len()).await;
         current()?;
         let from = self.position();
         while !records.is_empty() {

@@ -50,7 +50,7 @@ pub fn append(
         Incoming::Batch(batch)
             if batch.unfinished.is_none()
                 && partition.queue.borrow().is_empty()
-                && !scan_bound::holds(core, partition) =>
+                && !scan_bound::holds(core, partition, batch.bytes.len()) =>
         {
             append_now(core, partition, batch, acks, target);
         }
@@ -152,14 +152,14 @@ fn run_queue(core: &Rc<Core>, partition: &Rc<Partition>) {
     loop {
         let mut queue = partition.queue.borrow_mut();
         let Some(first) = queue.first() else { break };
-        if first.incoming.is_ready() && scan_bound::holds(core, partition) {
+        let size = first.incoming.size_bytes();
+        if first.incoming.is_ready() && scan_bound::holds(core, partition, size) {
             let (core, partition, turn) =
                 (Rc::clone(core), Rc::downgrade(partition), queue.begin());
             drop(queue);
-            tasks::spawn(
-                Task::Step,
-                async move { append_first_later(&core, partition, turn).await },
-            );
+            tasks::spawn(Task::Step, async move {
+                append_first_later(&core, partition, size, turn).await
+            });
             return;
         }
         if !first.incoming.is_ready() {
@@ -181,8 +181,8 @@ fn run_queue(core: &Rc<Core>, partition: &Rc<Partition>) {
 }
 
 /// Appends the first in the queue once the checkpoints have caught up, and goes on.
-async fn append_first_later(core: &Rc<Core>, partition: Weak<Partition>, turn: Turn) {
-    scan_bound::wait(core, &partition).await;
+async fn append_first_later(core: &Rc<Core>, partition: Weak<Partition>, size: usize, turn: Turn) {
+    scan_bound::wait(core, &partition, size).await;
     let Some(partition) = partition.upgrade() else { return };
     let first = partition.queue.borrow_mut().finished(turn);
     if let Some(QueuedAppend { incoming: Incoming::Batch(batch), acks, target }) = first {
@@ -199,8 +199,8 @@ fn take_growth(partition: &Partition, bytes: usize) -> bool {
 
 /// Makes a batch of what is the first in the queue, appends it, and goes on.
 async fn finish_first(core: &Rc<Core>, partition: Weak<Partition>, incoming: Incoming, turn: Turn) {
-    scan_bound::wait(core, &partition).await;
     let size = incoming.size_bytes();
+    scan_bound::wait(core, &partition, size).await;
     let codec = match &incoming {
         Incoming::Batch(batch) => batch.header.attributes.codec(),
         Incoming::Messages { .. } => None,

@@ -29,7 +29,7 @@ use crate::runtime::tasks;
 const FIRST_PASS_DELAY: Duration = Duration::from_secs(4);
 /// The replicas that a core passes over before it serves requests again.
 const REPLICAS_A_STEP: usize = 1_024;
-/// How often a pass adapts its rate to the size of the data, and checks the logs opened since.
+/// How often the scrubber adapts its rate to the size of the data, and checks the logs opened since.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The part of one replica that is verified in one go.
@@ -75,7 +75,13 @@ pub(crate) async fn run(core: Rc<Core>) {
         let metrics = &core.shared.metrics.scrub;
         metrics.passes.inc();
         metrics.last_pass.set(core.wall_clock().0 / 1000);
-        tasks::pause(interval).await;
+        let mut rest = interval;
+        while rest > SURVEY_INTERVAL {
+            tasks::pause(SURVEY_INTERVAL).await;
+            check_opened(&core, &mut pace).await;
+            rest -= SURVEY_INTERVAL;
+        }
+        tasks::pause(rest).await;
     }
 }
 

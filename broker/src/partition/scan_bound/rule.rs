@@ -1,143 +1,197 @@
-//! How many unscanned bytes a core may have, and what it does near that bound. It does no IO.
+//! How many unscanned bytes a core may have in a log directory, and what it does near that bound.
+//! It does no IO.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 /// The bound is what the core appends in this many seconds at its highest rate, within these limits.
 const SECONDS: u64 = 30;
 const BYTES_MIN: u64 = 512 << 20;
 const BYTES_MAX: u64 = 2 << 30;
-/// In sixteenths of the bound: urgent checkpoints end below the first and begin at the second, and
-/// appends wait from the third. The rest is for the small logs, whose appends never wait.
+/// In sixteenths of the bound: urgent checkpoints end below the first and begin at the second. From
+/// the third on, each log gets an equal share of the rest, and its further appends wait.
 const RESUME: u64 = 11;
 const URGENT: u64 = 12;
 const HOLD: u64 = 14;
-/// At least so many logs are checkpointed at a time, or this fraction of them.
-const LOGS_MIN: usize = 64;
+/// At most so many logs are checkpointed at a time, or this fraction of them if that is more.
+const LOGS_MAX: usize = 64;
 const LOGS_DIVISOR: usize = 64;
-/// After this many visits in a row, every log whose appends wait is checkpointed. The largest logs
-/// may be on a disk that hangs.
-const PATIENCE: u32 = 250;
 
+/// How fast a core has appended.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Bound {
-    /// The most bytes that were appended in a second.
-    peak_rate: u64,
+pub(super) struct Rate {
+    /// The most bytes in a second.
+    peak: u64,
     /// When the current measurement began, and the appended bytes then.
     since: Option<(Instant, u64)>,
-    is_behind: bool,
-    holding_visits: u32,
 }
 
-#[derive(PartialEq, Eq, Debug)]
-pub(super) enum Verdict<T> {
-    /// The next visit is due after so many bytes.
-    Within { room: u64 },
-    /// These logs need a checkpoint. Appends wait in logs with at least `held_from` unscanned bytes.
-    Behind { due: Vec<T>, held_from: Option<u64> },
-}
-
-impl Bound {
+impl Rate {
     /// Takes the number of bytes that were ever appended.
     pub(super) fn note(&mut self, appended: u64, now: Instant) {
         let (start, before) = *self.since.get_or_insert((now, appended));
         let elapsed = now.saturating_duration_since(start).max(Duration::from_secs(1));
         let rate = u128::from(appended - before) * 1000 / elapsed.as_millis();
-        self.peak_rate = self.peak_rate.max(rate.try_into().unwrap_or(u64::MAX));
+        self.peak = self.peak.max(rate.try_into().unwrap_or(u64::MAX));
         if start + elapsed <= now {
             self.since = Some((now, appended));
         }
     }
 
-    fn bytes(&self) -> u64 {
-        self.peak_rate.saturating_mul(SECONDS).clamp(BYTES_MIN, BYTES_MAX)
+    pub(super) fn bound(&self) -> u64 {
+        self.peak.saturating_mul(SECONDS).clamp(BYTES_MIN, BYTES_MAX)
+    }
+}
+
+/// A log directory whose checkpoints are behind.
+#[derive(Debug, Default)]
+pub(super) struct Backlog {
+    /// The shares apply once the core has appended this many bytes in all.
+    shares_from: u64,
+    share: u64,
+    /// The unscanned bytes of each log when the shares began to apply to it, or after its checkpoint.
+    baselines: BTreeMap<u32, u64>,
+    has_waits: bool,
+}
+
+impl Backlog {
+    /// Whether an append of `bytes` to a log must wait, when the core has appended so much.
+    pub(super) fn holds(
+        &mut self,
+        appended: u64,
+        (log, unscanned): (u32, u64),
+        bytes: u64,
+    ) -> bool {
+        if appended < self.shares_from {
+            return false;
+        }
+        let baseline = self.baselines.entry(log).or_insert(unscanned);
+        *baseline = unscanned.min(*baseline);
+        let holds = unscanned + bytes > *baseline + self.share;
+        self.has_waits |= holds;
+        holds
     }
 
-    /// Judges the logs of a core by their unscanned bytes, against a bound divided by `divisor`.
-    pub(super) fn judge<T>(&mut self, mut logs: Vec<(u64, T)>, divisor: u64) -> Verdict<T> {
-        let (part, total) = (self.bytes() / divisor / 16, logs.iter().map(|it| it.0).sum::<u64>());
-        self.is_behind = total >= part * if self.is_behind { RESUME } else { URGENT };
-        let held_from =
-            (total >= part * HOLD).then(|| part * (16 - HOLD) / logs.len().max(1) as u64);
-        self.holding_visits = if held_from.is_some() { self.holding_visits + 1 } else { 0 };
-        if !self.is_behind {
-            return Verdict::Within { room: (part * URGENT - total).min(2 * part) };
-        }
-        let count = LOGS_MIN.max(logs.len() / LOGS_DIVISOR);
-        if let Some(bytes) = held_from.filter(|_| self.holding_visits.is_multiple_of(PATIENCE)) {
-            logs.retain(|it| it.0 >= bytes);
-        } else if count < logs.len() {
-            logs.select_nth_unstable_by_key(count, |it| Reverse(it.0));
-            logs.truncate(count);
-        }
-        // A checkpoint of a much smaller log would cost as much, and gain little.
-        let least = held_from.unwrap_or(u64::MAX).min(total / 2 / logs.len().max(count) as u64 / 8);
-        let due = logs.into_iter().filter(|it| it.0 >= least).map(|it| it.1).collect();
-        Verdict::Behind { due, held_from }
+    /// Whether an append has waited since the shares began to apply.
+    pub(super) fn has_waits(&self) -> bool {
+        self.has_waits
+    }
+}
+
+#[derive(Debug)]
+pub(super) enum Verdict<T> {
+    /// The next visit is due after so many bytes.
+    Within { room: u64 },
+    /// These logs need a checkpoint.
+    Behind { due: Vec<T>, backlog: Backlog },
+}
+
+/// The bytes after which a directory with `total` unscanned bytes must be judged again.
+pub(super) fn room(bound: u64, total: u64) -> u64 {
+    (bound / 16 * URGENT).saturating_sub(total).min(bound / 8)
+}
+
+/// Judges the logs of a directory by their unscanned bytes.
+pub(super) fn judge<T>(
+    earlier: Option<Backlog>,
+    (bound, appended): (u64, u64),
+    mut logs: Vec<(u64, T)>,
+) -> Verdict<T> {
+    let (part, total) = (bound / 16, logs.iter().map(|it| it.0).sum::<u64>());
+    if total < part * if earlier.is_some() { RESUME } else { URGENT } {
+        return Verdict::Within { room: room(bound, total) };
+    }
+    let backlog = Backlog {
+        shares_from: appended + (part * HOLD).saturating_sub(total),
+        share: part * (16 - HOLD) / logs.len().max(1) as u64,
+        ..earlier.filter(|_| total >= part * HOLD).unwrap_or_default()
+    };
+    let count = LOGS_MAX.max(logs.len() / LOGS_DIVISOR);
+    if count < logs.len() {
+        logs.select_nth_unstable_by_key(count, |it| Reverse(it.0));
+        logs.truncate(count);
+    }
+    // The first checkpoints end sooner if no more share the disk than are needed.
+    logs.sort_unstable_by_key(|it| Reverse(it.0));
+    let mut covered = 0;
+    let is_needed = |(bytes, _): &(u64, T)| {
+        covered += bytes;
+        covered - bytes < part
+    };
+    Verdict::Behind {
+        due: logs.into_iter().take_while(is_needed).map(|it| it.1).collect(),
+        backlog,
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::VecDeque;
+
     use super::*;
 
-    /// Offers `rate` bytes a second to logs of which the disk checkpoints 20 a second. Returns the
-    /// most bytes that were unscanned, the bound, and the bytes that were appended.
-    fn run(count: usize, rate: u64) -> (u64, u64, u64) {
-        let (mut bound, start, mut logs) = (Bound::default(), Instant::now(), vec![0; count]);
-        let (mut appended, mut peak, mut queue) = (0, 0, std::collections::VecDeque::new());
+    /// Offers `bytes_per_second` in batches to logs of which the disk checkpoints 20 a second, beside
+    /// a light log that must never wait. Returns the most bytes that were unscanned, the bound, and
+    /// the bytes that were appended.
+    fn run(count: u32, bytes_per_second: u64, batch: u64) -> (u64, u64, u64) {
+        let (mut rate, start, mut logs) =
+            (Rate::default(), Instant::now(), vec![0; count as usize + 1]);
+        let (mut appended, mut peak, mut queue, mut backlog) = (0, 0, VecDeque::new(), None);
+        let mut turns = (0..count).cycle();
         for tick in 0..3000 {
-            bound.note(appended, start + Duration::from_millis(20 * tick));
-            let mut held = u64::MAX;
-            if let Verdict::Behind { due, held_from } =
-                bound.judge(logs.iter().copied().zip(0..).collect(), 1)
+            rate.note(appended, start + Duration::from_millis(20 * tick));
+            let all = logs.iter().copied().zip(0_usize..).collect();
+            if let Verdict::Behind { due, backlog: next } =
+                judge(backlog.take(), (rate.bound(), appended), all)
             {
-                held = held_from.unwrap_or(held);
-                let new = Vec::from_iter(due.into_iter().filter(|at: &usize| !queue.contains(at)));
-                queue.extend(new);
+                backlog = Some(next);
+                queue.extend(Vec::from_iter(due.into_iter().filter(|at| !queue.contains(at))));
             }
-            if tick % 5 < 2
-                && let Some(at) = queue.pop_front()
-            {
+            if let Some(at) = queue.pop_front_if(|_| tick % 5 < 2) {
                 logs[at] = 0;
             }
-            for bytes in logs.iter_mut().filter(|bytes| **bytes < held) {
-                *bytes += rate / 50 / count as u64;
-                appended += rate / 50 / count as u64;
+            let batches = usize::try_from(bytes_per_second / 50 / batch).expect("few");
+            for (log, bytes) in
+                turns.by_ref().take(batches).map(|log| (log, batch)).chain([(count, 200)])
+            {
+                let unscanned = &mut logs[log as usize];
+                let holds = |it: &mut Backlog| it.holds(appended, (log, *unscanned), bytes);
+                if backlog.as_mut().is_some_and(holds) {
+                    assert_ne!(log, count, "the light log waits at tick {tick}");
+                } else {
+                    (*unscanned, appended) = (*unscanned + bytes, appended + bytes);
+                }
             }
             peak = peak.max(logs.iter().sum());
         }
-        (peak, bound.bytes(), appended)
+        (peak, rate.bound(), appended)
     }
 
     #[test]
     fn the_bound_holds_when_the_checkpoints_cannot_keep_up_and_appends_go_on() {
-        for (count, rate) in [(4, 1 << 30), (600, 1 << 30), (600, 40 << 20), (3000, 200 << 20)] {
-            let (peak, bound, appended) = run(count, rate);
-            assert!(peak <= bound, "{count} logs at {rate}: {peak} of {bound}");
+        let loads = [
+            (4, 1 << 30, 1 << 20),
+            (600, 1 << 30, 100_000),
+            (600, 40 << 20, 16_000),
+            (3000, 200 << 20, 1 << 20),
+        ];
+        for load @ (count, bytes_per_second, batch) in loads {
+            let (peak, bound, appended) = run(count, bytes_per_second, batch);
             assert!(
-                bound <= BYTES_MAX.min(rate * (SECONDS + 1)),
-                "{count} logs at {rate}: {bound}"
+                peak <= bound && appended > bound,
+                "{load:?}: {peak} of {bound}, {appended} appended"
             );
-            assert!(appended > bound, "{count} logs at {rate}: {appended} appended");
+            assert!(bound <= BYTES_MAX.min(bytes_per_second * (SECONDS + 1)), "{load:?}: {bound}");
         }
     }
 
     #[test]
-    fn a_small_log_beside_large_ones_neither_waits_nor_is_checkpointed() {
-        let logs = vec![(BYTES_MIN / 2, 'a'), (BYTES_MIN / 2, 'b'), (100_000, 'c')];
-        let Verdict::Behind { due, held_from } = Bound::default().judge(logs, 1) else {
-            panic!("the bound is reached");
-        };
-        assert_eq!(due, ['a', 'b']);
-        assert!(held_from.is_some_and(|bytes| (100_001..BYTES_MIN / 2).contains(&bytes)));
-    }
-
-    #[test]
-    fn logs_that_wait_get_their_turn_although_the_largest_never_shrink() {
-        let (mut bound, hung) = (Bound::default(), (0..LOGS_MIN).map(|at| (BYTES_MIN, at)));
-        let logs = Vec::from_iter(hung.chain([(BYTES_MIN / 100, LOGS_MIN)]));
-        let is_due = |_: &u32| matches!(bound.judge(logs.clone(), 1), Verdict::Behind { due, .. } if due.contains(&LOGS_MIN));
-        assert_eq!((1..=PATIENCE).find(is_due), Some(PATIENCE));
+    fn only_the_largest_logs_are_checkpointed() {
+        let small = std::iter::repeat_n((BYTES_MIN / 100, 'c'), 80);
+        let logs = small.chain([(BYTES_MIN / 25, 'b'), (BYTES_MIN / 20, 'a')]).collect();
+        assert!(
+            matches!(judge(None, (BYTES_MIN, 0), logs), Verdict::Behind { due, .. } if due == ['a', 'b'])
+        );
     }
 }

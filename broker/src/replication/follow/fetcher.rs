@@ -453,12 +453,12 @@ impl<'a> Fetcher<'a> {
     /// Leaves out the partitions that have used up their rate, or that wait for a checkpoint.
     fn hold_back(&self) {
         let is_throttled = self.core.shared.throttles.follower.is_used_up(self.core.now());
-        if !is_throttled && !scan_bound::is_holding(self.core) {
+        if !is_throttled && !scan_bound::is_behind(self.core) {
             return;
         }
         let changed = self.feed.session.borrow().changed();
         let must_wait = |it: &Rc<Partition>| {
-            scan_bound::holds(self.core, it)
+            scan_bound::holds(self.core, it, 0)
                 || (is_throttled && !held_back(self.core, it).is_zero())
         };
         for place in changed {
@@ -466,7 +466,7 @@ impl<'a> Fetcher<'a> {
                 // It may be closed meanwhile.
                 let (core, partition) = (Rc::clone(self.core), Rc::downgrade(&partition));
                 self.pause(place, async move {
-                    scan_bound::wait(&core, &partition).await;
+                    scan_bound::wait(&core, &partition, 0).await;
                     let left = || partition.upgrade().map(|it| held_back(&core, &it));
                     while let Some(wait) = left().filter(|wait| !wait.is_zero()) {
                         sleep(wait.min(RATE_LOOK)).await;
