@@ -76,7 +76,10 @@ fn is_over_share(core: &Core, partition: &Partition, bytes: usize) -> bool {
     let had_waits = backlog.has_waits();
     let holds = partition.topic.rules.low_space == LowSpace::RefusesAll
         && backlog.holds(state.appended.get(), (partition.slot, unscanned), bytes as u64);
-    core.shared.metrics.checkpoint_stalls.inc_by((holds && !had_waits).into());
+    if holds && !had_waits {
+        core.shared.metrics.checkpoint_stalls.inc();
+        tracing::debug!(directory = %partition.directory, "appends wait for checkpoints");
+    }
     holds
 }
 

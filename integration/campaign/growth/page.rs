@@ -86,7 +86,8 @@ fn stored(results: &Results) -> String {
     });
     let head = Vec::from_iter(["Operation"].into_iter().chain(COLUMNS.map(|it| it.0)));
     let sizes = first.gib.map(|gib| figure(gib as f64)).join(" → ");
-    format!("Each cell has the cost with {sizes} GiB in one replica.\n\n{}", table(&head, rows))
+    let (table, run) = (table(&head, rows), &first.run);
+    format!("Each cell has the cost with {sizes} GiB in one replica. Run: {run}.\n\n{table}")
 }
 
 fn dimensions(results: &Results) -> String {

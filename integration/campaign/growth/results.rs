@@ -107,7 +107,9 @@ fn describe_run() -> Result<String> {
     let model = model.map_or("CPU", |(_, model)| model);
     let count = std::thread::available_parallelism()?;
     let kernel = fs::read_to_string("/proc/sys/kernel/osrelease")?;
-    Ok(format!("{}, {}, {count} x {model}, Linux {}", date.trim(), version.trim(), kernel.trim()))
+    let is_debug = build_kelda().parent().is_some_and(|it| it.ends_with("debug"));
+    let version = format!("{}{}", version.trim(), if is_debug { " (unoptimised)" } else { "" });
+    Ok(format!("{}, {version}, {count} x {model}, Linux {}", date.trim(), kernel.trim()))
 }
 
 impl Results {

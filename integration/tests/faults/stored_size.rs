@@ -12,6 +12,8 @@ use super::support::{configure, execute, name, produce, start, until};
 
 const TIB: u64 = 1024;
 
+type Count = fn(&Cost) -> u64;
+
 #[test]
 fn a_log_of_a_tebibyte_costs_what_a_log_of_a_gibibyte_does() -> Result<()> {
     let (small, large) = (measure(1)?, measure(TIB.cast_signed())?);
@@ -20,7 +22,7 @@ fn a_log_of_a_tebibyte_costs_what_a_log_of_a_gibibyte_does() -> Result<()> {
         println!("{}\n  {small:?}\n  {large:?}", operation.name);
         // Kafka's directory has no manifest, so each time index must give its largest timestamp.
         let each = u64::from(operation.name == "first-start");
-        let limits: [(&str, fn(&Cost) -> u64, u64); 4] = [
+        let limits: [(&str, Count, u64); 4] = [
             ("opens", |it| it.opens, 16 + each * TIB),
             // Idle work reads a little too, and a loaded machine takes longer.
             ("reads", |it| it.reads, TIB / 2 + each * TIB),

@@ -91,8 +91,7 @@ impl View {
                     segment.max_timestamp.map_or(0, |(_, offset)| segment.relative(offset))
                 }
             };
-            let position = index.floor(relative).map(|point| point.position);
-            position.or((index.unread_points == 0).then_some(0))
+            index.start(index.floor(relative))
         });
         Self {
             files: segment.files.clone(),

@@ -153,6 +153,11 @@ impl MemoryIndex {
         after.checked_sub(1).map(|at| &self.points[at])
     }
 
+    /// Where to begin after a search of the points in memory. `None` if the file has better ones.
+    pub(super) fn start(&self, found: Option<&IndexPoint>) -> Option<u32> {
+        found.map(|point| point.position).or_else(|| (self.unread_points == 0).then_some(0))
+    }
+
     /// The last point that begins at or before `position`.
     pub(super) fn before_position(&self, position: u64) -> Option<&IndexPoint> {
         let after = self.points.partition_point(|point| u64::from(point.position) <= position);

@@ -334,10 +334,7 @@ impl Loader<'_> {
         offset: Offset,
     ) -> Result<Option<u64>, LogError> {
         let relative = segment.relative(offset).saturating_sub(1);
-        let in_memory = segment.memory().and_then(|index| {
-            let position = index.floor(relative).map(|point| point.position);
-            position.or((index.unread_points == 0).then_some(0))
-        });
+        let in_memory = segment.memory().and_then(|index| index.start(index.floor(relative)));
         let found = self.read_log(&segment.files, |file| {
             let indexed = || segment.files.position_before(file, segment.size, offset);
             find_batch(

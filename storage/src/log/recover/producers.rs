@@ -271,7 +271,7 @@ impl Loader<'_> {
             let upto = match end {
                 Some(end) => end,
                 None if segment.end <= snapshot => segment.size.into(),
-                None => self.position_of(segment, snapshot)?.unwrap_or(segment.size.into()),
+                None => self.position_of(segment, snapshot)?.unwrap_or_else(|| segment.size.into()),
             };
             if !producers.lack_older_from(first) {
                 reach = Some(reach.map_or_else(|| self.reach(unread, upto, budget), Ok)?);
@@ -293,7 +293,7 @@ impl Loader<'_> {
     fn reach(&self, segments: &[Segment], end: u64, mut bytes: u64) -> Result<Offset, LogError> {
         let mut end = Some(end);
         for segment in segments.iter().rev() {
-            let end = end.take().unwrap_or(segment.size.into());
+            let end = end.take().unwrap_or_else(|| segment.size.into());
             if let Some(position) = end.checked_sub(bytes) {
                 return self.read_log(&segment.files, |file| {
                     let start = indexed_start(segment, file, position);
@@ -311,10 +311,7 @@ impl Loader<'_> {
 
 /// The start of a batch at or before `position`.
 fn indexed_start(segment: &Segment, file: &dyn File, position: u64) -> u64 {
-    let in_memory = segment.memory().and_then(|index| {
-        let found = index.before_position(position).map(|point| point.position);
-        found.or((index.unread_points == 0).then_some(0))
-    });
+    let in_memory = segment.memory().and_then(|index| index.start(index.before_position(position)));
     let in_file = || {
         segment.files.indexed_position(file, segment.size, |it| u64::from(it.position) <= position)
     };
