@@ -87,12 +87,14 @@ impl Loader<'_> {
         }
         let entry = self.evidence.entry(segment.base);
         let entry = entry.filter(|it| (it.end, it.size) == (segment.end, segment.size));
-        let differs = |it: SegmentEntry| {
-            IndexKind::ALL
-                .iter()
-                .any(|kind| self.listed(segment, *kind) != Some(it.checksum(*kind).len))
+        let differs = |kind| {
+            entry.is_some_and(|it| self.listed(segment, kind) != Some(it.checksum(kind).len))
         };
-        if entry.is_some_and(differs) {
+        // Its rebuild can fail, which must be known while another replica still has the records.
+        if differs(IndexKind::Transaction) {
+            return Ok(None);
+        }
+        if IndexKind::ALL.into_iter().any(differs) {
             segment.files.note_bad_index();
         }
         Ok(entry)

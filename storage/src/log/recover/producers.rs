@@ -6,7 +6,7 @@ use std::sync::Arc;
 use protocol_compat::batch::BatchHeader;
 use protocol_compat::ids::{Offset, Timestamp};
 
-use crate::disk::File;
+use crate::disk::{File, OpenMode};
 use crate::failure::is_disk_full;
 use crate::format::names::{self, LOG_SUFFIX, SNAPSHOT_SUFFIX};
 use crate::format::{marker, producer_snapshot};
@@ -61,6 +61,7 @@ impl Loader<'_> {
         if from < segments[0].base || !self.snapshots().contains(&from) {
             self.lacks_remote_state(&segments[0], "producers")?;
         }
+        let snapshot = from;
         if producers.first_unstable().is_none() && !self.evidence.is_repair {
             let relevant = self.first_relevant(segments, (from, limit))?;
             if relevant > from {
@@ -87,6 +88,7 @@ impl Loader<'_> {
                 self.replay(&mut segments[at], &mut producers, epochs, epochs_dirty, from)?;
             }
         }
+        self.complete_skipped(segments, (snapshot, from))?;
         // A replay of compacted records does not give the producers as they were.
         if self.config.cleanup_policy.compact
             && let Some(newest) = self.snapshots().last().copied().filter(|it| *it > from)
@@ -121,6 +123,34 @@ impl Loader<'_> {
             // The log must open, so that retention can free space.
             Err(cause) if is_disk_full(&cause) => {}
             Err(cause) => return Err(self.failed("writing of", &path, cause)),
+        }
+        Ok(())
+    }
+
+    /// Writes snapshots without producers for the rolls in the range that the replay has skipped, as
+    /// [`Self::complete_roll`] would. None precedes an abort, because the rebuild of a transaction
+    /// index would believe it. They are not synced: a lost one is only missing again.
+    fn complete_skipped(
+        &mut self,
+        segments: &[Segment],
+        (after, upto): (Offset, Offset),
+    ) -> Result<(), LogError> {
+        if after == upto || self.config.cleanup_policy.compact {
+            return Ok(());
+        }
+        let has_abort = |it: &Segment| {
+            it.has_aborted_file() || it.memory().is_some_and(|index| !index.aborted.is_empty())
+        };
+        let bases = segments.iter().rev().take_while(|it| it.base > after && !has_abort(it));
+        let empty = [producer_snapshot::encode(&[]).into()];
+        for base in bases.map(|it| it.base).filter(|base| *base <= upto) {
+            let path = self.dir.join(names::file_name(base, SNAPSHOT_SUFFIX));
+            let write = || self.fs.open(&path, OpenMode::Truncate)?.write_all_at(&empty, 0);
+            match self.proceed().and_then(|()| write()) {
+                Ok(()) => self.note_snapshot(base),
+                Err(cause) if is_disk_full(&cause) => return self.forget_snapshot(base),
+                Err(cause) => return Err(self.failed("writing of", &path, cause)),
+            }
         }
         Ok(())
     }

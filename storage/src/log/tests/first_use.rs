@@ -151,12 +151,13 @@ fn on_a_full_disk_a_segment_without_indexes_is_served_and_reindexed_later() {
     let disk = Node::filled().stop(Stop::Clean);
     let intact = files(&disk, "index");
     let lost = intact.keys().filter(|it| it.with_extension("log") == path(14, "log"));
-    assert_eq!(lost.inspect(|path| Harm::Remove.apply(&disk, path)).count(), 3);
+    let lost = lost.filter(|it| it.extension().is_some_and(|it| it != "txnindex"));
+    assert_eq!(lost.inspect(|path| Harm::Remove.apply(&disk, path)).count(), 2);
     let mut node = Node::start(&disk, config()).expect("started");
     disk.set_capacity(Some(disk.used_bytes()));
     assert_eq!(node.view().expect("readable"), expected);
     disk.set_capacity(None);
-    assert_eq!(node.check_deferred().expect("intact"), 3);
+    assert_eq!(node.check_deferred().expect("intact"), 2);
     assert_eq!((node.view().expect("readable"), files(&disk, "index")), (expected, intact));
 }
 

@@ -266,7 +266,8 @@ fn the_snapshot_or_the_index_keeps_the_abort_of_a_remote_transaction() {
         let disk = sealed_marker().stop(Stop::Clean);
         lose_first(&disk, lost);
         let node = restart(&disk);
-        assert!(node.check_deferred().expect("no damage") > 0);
+        assert_eq!(files(&node.disk, ".txnindex"), expected, "{lost:?}");
+        node.check_deferred().expect("no damage");
         assert_eq!(files(&node.disk, ".txnindex"), expected, "{lost:?}");
     }
 }
@@ -279,12 +280,7 @@ fn the_loss_of_both_the_snapshot_and_the_index_is_damage_until_a_repair() {
 
     let disk = sealed_marker().stop(Stop::Clean);
     lose_first(&disk, &[".snapshot", ".txnindex"]);
-    let node = restart(&disk);
-    let failure = node.check_deferred().expect_err("damaged");
-    node.dir.mark_damaged(&partition(), failure.damage().expect("damage")).expect("marked");
-    let disk = disk.kill();
-    let failure = open_tiered(&disk).map(drop).expect_err("damaged");
-    assert!(failure.to_string().contains("of the remote records"));
+    assert!(open_tiered(&disk).expect_err("damaged").to_string().contains("of the remote records"));
     let disk = disk.kill();
     let tool = OfflineDir::lock(Arc::new(disk.clone()), ROOT.as_ref()).expect("locked");
     let (found, _) = tool.repair(node.log.dir(), UNIQUE).expect("repaired");
