@@ -118,6 +118,16 @@ impl LogCopy {
         Ok(self.log.run_blocking()?)
     }
 
+    /// Writes what the copy has taken to the disk now, instead of in one burst later.
+    ///
+    /// # Errors
+    /// The copy is of no use any more.
+    #[doc(hidden)]
+    pub fn sync(&mut self) -> Result<(), CopyError> {
+        self.log.request_sync();
+        Ok(self.log.run_blocking()?)
+    }
+
     /// Takes all that is left of a log that nobody writes to.
     ///
     /// # Errors

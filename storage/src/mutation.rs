@@ -97,6 +97,8 @@ pub enum Protection {
     CommitFloor,
     /// A write that found the disk full is repeated, and does not count as written.
     RewriteAfterFullDisk,
+    /// A log changes its journal only after its segment has all that the first one holds.
+    JournalHandover,
 }
 
 thread_local! {

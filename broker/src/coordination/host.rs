@@ -598,7 +598,7 @@ async fn load<S: Kind>(
             reader::reload_once(replica.log(), slice.as_ref(), &mut is_reloaded)?;
             Ok((slice, replica.log().high_watermark()))
         };
-        match reader::read(core, &Rc::downgrade(partition), attempt).await {
+        match reader::read(core, &Rc::downgrade(partition), None, attempt).await {
             Ok((None, high_watermark)) => return Ok(Some((loading, high_watermark))),
             // Records that this replica fetched as a follower are still staged. They will be
             // committed, so the shard needs them.

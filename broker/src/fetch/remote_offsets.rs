@@ -195,7 +195,7 @@ async fn header_slice(
         // Records that retention has deleted were at least as old as the first one that is left.
         log.read(offset.max(log.log_start_offset()), 1, log.high_watermark(), true)
     };
-    let slice = reader::read(core, &Rc::downgrade(partition), first_batch).await.ok()?;
+    let slice = reader::read(core, &Rc::downgrade(partition), None, first_batch).await.ok()?;
     let len = u32::try_from(BATCH_OVERHEAD_BYTES).ok()?;
     (slice.len >= len).then_some(LogSlice { len, ..slice })
 }

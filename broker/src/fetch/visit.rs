@@ -22,6 +22,7 @@ use crate::remote_log::read::windows::{self, Served, Wanted};
 use crate::replica::Replica;
 use crate::replica::waiters::{FollowerSession, PollRef};
 use crate::replication::alter_partition;
+use crate::runtime::device::Priority;
 use crate::runtime::tasks::{self, Task};
 
 /// Where a visit leaves a partition.
@@ -152,7 +153,7 @@ fn visit(
         Err(ReadError::Cold(_)) => attempt(None),
         result => result,
     };
-    core.partitions.reads.start(core, partition);
+    core.partitions.reads.start(core, partition, |it| priority(it, rules));
     let (read, mut state) = result.unwrap_or_else(|error| failed(report(core, partition, &error)));
     let is_accepted = read.error == ErrorCode::None && read.diverging_epoch.is_none();
     if let Some(follower @ (id, epoch)) = rules.follower.filter(|_| is_accepted) {
@@ -180,7 +181,7 @@ async fn read_cold(
     rules: ReadRules,
     watch: Option<&Watch>,
 ) -> Read {
-    let weak = Rc::downgrade(&partition);
+    let (weak, priority) = (Rc::downgrade(&partition), priority(&partition, rules));
     drop(partition);
     let mut is_reloaded = false;
     let attempt = |partition: &Partition| {
@@ -194,7 +195,16 @@ async fn read_cold(
         )?;
         Ok(read)
     };
-    reader::read(core, &weak, attempt).await.unwrap_or_else(Read::failed)
+    reader::read(core, &weak, priority, attempt).await.unwrap_or_else(Read::failed)
+}
+
+/// `None` for a follower that producers wait for: it is in the ISR, or the ISR is below its minimum.
+fn priority(partition: &Partition, rules: ReadRules) -> Option<Priority> {
+    let Some((follower, _)) = rules.follower else { return Some(Priority::CatchUp) };
+    let replica = partition.replica.borrow();
+    let is_in_sync = replica.isr().is_some_and(|isr| isr.members().contains(&follower));
+    let is_awaited = is_in_sync || partition.isr_count.get() < partition.min_isr();
+    (!is_awaited).then_some(Priority::Replication)
 }
 
 /// Whether the replication quota withholds records from a follower.

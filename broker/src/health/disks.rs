@@ -1,4 +1,4 @@
-//! What a broker reports about disks that are full or filling.
+//! What a broker reports about disks that are full, filling or at their limits.
 
 use std::time::Duration;
 
@@ -7,6 +7,7 @@ use kelda_client::units::readable_bytes;
 
 use crate::core::shared::Shared;
 use crate::log_dirs::space::Shortage;
+use crate::runtime::device::Resource;
 
 /// The number of topics that a finding names.
 const TOPICS_MAX: usize = 3;
@@ -38,6 +39,21 @@ pub(super) fn findings(shared: &Shared) -> impl Iterator<Item = Finding> {
             false => format!("; its largest topics are {}", largest.join(", ")),
         };
         Some(condition.finding(format!("log directory {directory} {text}{topics}")))
+    })
+}
+
+/// One finding for each device whose limit has bound producers for a while.
+pub(super) fn saturated(shared: &Shared) -> impl Iterator<Item = Finding> {
+    shared.directories.volumes.all().filter_map(|volume| {
+        let directory = shared.directories.on(volume).find(|it| !it.is_offline())?.path().display();
+        let view = volume.space.device.view();
+        let limit = view.limits[view.saturated? as usize]?;
+        let limit = match view.saturated? {
+            Resource::Bytes => format!("bandwidth of {} a second", readable_bytes(limit as u64)),
+            Resource::Operations => format!("{limit:.0} operations a second"),
+        };
+        let text = format!("the disk of log directory {directory} is limited by its {limit}");
+        Some(Condition::DiskSaturated.finding(text))
     })
 }
 

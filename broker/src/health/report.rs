@@ -86,6 +86,7 @@ fn warnings(shared: &Shared) -> Vec<Finding> {
         let text = format!("a pass of the scrubber takes {hours} hours, but its goal is 48");
         lines.push(Condition::ScrubTooSlow.finding(text));
     }
+    lines.extend(super::disks::saturated(shared));
     if shared.remote_storage.as_ref().is_some_and(|storage| storage.is_locked_out()) {
         lines.push(Condition::StoreLockedOut.into());
     }

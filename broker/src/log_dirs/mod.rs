@@ -6,6 +6,7 @@ pub(crate) mod confirm;
 mod cordon;
 pub(crate) mod descriptors;
 mod full;
+pub(crate) mod journals;
 pub(crate) mod maintenance;
 pub(crate) mod replicas;
 pub(crate) mod set_aside;
@@ -24,12 +25,12 @@ use storage::copy::{CopyError, LogCopy};
 use storage::dirs::{DirError, FoundPartition, LogDir, QueuedJob};
 use storage::disk::FileSystem;
 use storage::format::names::{PartitionDirKind, future_partition_dir};
-use storage::journal::Journal;
 use storage::log::{DirectoryFailed, Log, LogConfig, LogError};
 use storage::set_aside::Reason;
 use tokio::sync::Notify;
 use uuid::Uuid;
 
+use self::journals::DirectoryJournals;
 use self::space::volume::{Volume, Volumes};
 use self::space::{Cost, Space};
 use crate::core::Core;
@@ -67,6 +68,8 @@ pub struct Directories {
 pub struct Directory {
     pub(crate) log_dir: LogDir,
     pub(crate) volume: Arc<Volume>,
+    /// Made by the core that starts first.
+    pub(crate) journals: OnceLock<Arc<DirectoryJournals>>,
     /// Partitions opened here, for placing new ones.
     partitions: AtomicUsize,
     /// Deleted partitions whose directories are not renamed yet.
@@ -128,10 +131,6 @@ impl OpenError {
 }
 
 impl Directory {
-    pub(crate) fn new_journal<O>(&self, max_bytes: u64) -> Journal<O> {
-        Journal::new(&self.log_dir, max_bytes, Uuid::new_v4())
-    }
-
     /// Its id.
     #[must_use]
     pub fn id(&self) -> DirectoryId {
@@ -214,6 +213,7 @@ impl Directories {
                 undeleted: Mutex::default(),
                 abandoned: Mutex::default(),
                 needs_sweep: AtomicBool::default(),
+                journals: OnceLock::new(),
                 is_cordoned: AtomicBool::default(),
             });
         }

@@ -19,6 +19,7 @@ use tokio::sync::Notify;
 
 use self::books::{Books, LAST_PIECES};
 pub(crate) use self::books::{Need, Shortage};
+use crate::runtime::device::Device;
 use crate::runtime::disks::Reading;
 use crate::runtime::lock;
 
@@ -92,6 +93,7 @@ pub struct Space {
     failures: AtomicU64,
     changed: Notify,
     pub(crate) writes: DirectoryWrites,
+    pub(crate) device: Box<Device>,
 }
 
 /// The writes of one file system, by which its logs pace their large ones.
@@ -142,6 +144,7 @@ impl Default for Space {
             failures: AtomicU64::new(0),
             changed: Notify::new(),
             writes: DirectoryWrites::default(),
+            device: Box::default(),
         }
     }
 }

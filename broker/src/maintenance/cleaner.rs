@@ -23,6 +23,7 @@ use crate::log_dirs::space::{Need, Space};
 use crate::partition::Partition;
 use crate::runtime::budget::Kind;
 use crate::runtime::clock::monotonic;
+use crate::runtime::device::PIECE_BYTES;
 use crate::runtime::lock;
 use crate::runtime::placement::CoreId;
 use crate::runtime::tasks;
@@ -166,6 +167,11 @@ struct Budget {
 impl Pace for Budget {
     fn took(&self, bytes: u64, stop: &AtomicBool) {
         self.cleaner.took(bytes, stop);
+        self.space.device.pace_thread(|| stop.load(Ordering::Relaxed));
+    }
+
+    fn unsynced_bytes_max(&self) -> u64 {
+        if self.space.device.is_pacing() { PIECE_BYTES / 2 } else { u64::MAX }
     }
 
     fn reserve(&self, bytes: u64) -> bool {

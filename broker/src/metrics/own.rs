@@ -6,6 +6,7 @@ use protocol_compat::api_table;
 
 use super::view::Scrape;
 use crate::core::shared::Shared;
+use crate::runtime::device::{Resource, View};
 use crate::runtime::stats::counters::FOLLOWER_FETCH;
 use crate::runtime::stats::latency::BOUNDS_US;
 #[doc(hidden)]
@@ -46,6 +47,47 @@ fn groups(text: &mut Text, scrape: &Scrape) {
 
 fn or_infinity(value: Option<u64>) -> String {
     value.map_or_else(|| "+Inf".to_owned(), |value| value.to_string())
+}
+
+/// The limits of each log directory's disk, and how near it is to them.
+fn devices(text: &mut Text, shared: &Shared) {
+    let devices = Vec::from_iter(shared.directories.all().map(|directory| {
+        let labels = Labels::new(&[("logDirectory", &directory.path().display().to_string())]);
+        let is_shared = directory.journals.get().is_some_and(|it| it.is_shared());
+        (labels, (directory.space().device.view(), is_shared))
+    }));
+    let limit =
+        |view: &View, of: Resource| or_infinity(view.limits[of as usize].map(|it| it as u64));
+    text.each(
+        "kelda_log_dir_bandwidth_limit_bytes",
+        "Bytes a second that the log directory's disk sustains; +Inf while unknown.",
+        &devices,
+        |(view, _)| limit(view, Resource::Bytes),
+    );
+    text.each(
+        "kelda_log_dir_operations_limit",
+        "Operations a second that the log directory's disk sustains; +Inf while unknown.",
+        &devices,
+        |(view, _)| limit(view, Resource::Operations),
+    );
+    text.each(
+        "kelda_log_dir_bandwidth_usage_ratio",
+        "Part of the bandwidth limit that the last second has used.",
+        &devices,
+        |(view, _)| view.usage[Resource::Bytes as usize],
+    );
+    text.each(
+        "kelda_log_dir_operations_usage_ratio",
+        "Part of the operations limit that the last second has used.",
+        &devices,
+        |(view, _)| view.usage[Resource::Operations as usize],
+    );
+    text.each(
+        "kelda_log_dir_shared_journal",
+        "Whether all cores share one journal in the log directory.",
+        &devices,
+        |(_, is_shared)| u8::from(*is_shared),
+    );
 }
 
 /// Writes what the cores tell.
@@ -89,6 +131,7 @@ pub fn write(text: &mut Text, shared: &Shared, scrape: &Scrape) {
         &directories,
         |volume| volume.space.ballast_bytes(),
     );
+    devices(text, shared);
     let set_aside = shared.directories.set_aside_usage().into_iter().map(|(path, usage)| {
         (Labels::new(&[("logDirectory", &path.display().to_string())]), usage)
     });

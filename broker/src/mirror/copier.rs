@@ -22,6 +22,7 @@ use super::rules::marks::Named;
 use crate::core::Core;
 use crate::log_dirs::space::Need;
 use crate::partition::{Partition, mirrored, origin, place, reader, scan_bound};
+use crate::runtime::device::Priority;
 use crate::runtime::lock;
 
 /// An outdated leader of the source is replaced within this time.
@@ -465,7 +466,7 @@ pub(super) async fn read_local(
         let end = replica.log().high_watermark();
         replica.log_mut().read(offset, max_bytes.try_into().unwrap_or(u32::MAX), end, true)
     };
-    let bytes = reader::read_bytes(core, partition, None, read).await;
+    let bytes = reader::read_bytes(core, partition, Some(Priority::CatchUp), read).await;
     bytes.map_err(|code| {
         format!("reading offset {offset} of the local log failed with {}", code.name())
     })

@@ -1,4 +1,5 @@
-//! Runs the reads that logs have planned on the core's disk engine, a few at a time.
+//! Runs the reads that logs have planned on the core's disk engine, a few at a time, the
+//! most urgent first, and each in its turn at the device.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -14,6 +15,10 @@ use tokio::sync::Notify;
 use super::Partition;
 use crate::core::Core;
 use crate::health::watchdog::DiskActivity;
+use crate::log_dirs::space::Space;
+use crate::runtime::clock::monotonic;
+use crate::runtime::device::{Priority, Turn};
+use crate::runtime::tasks::{self, Task};
 
 /// The bit that marks the tickets of reads.
 const READ: u64 = 1 << 63;
@@ -35,9 +40,20 @@ struct Read {
     done: Rc<Notify>,
 }
 
+/// The reads of one priority. Only the first has a turn, so that other cores get theirs in between.
 #[derive(Debug, Default)]
+struct Waiting {
+    reads: VecDeque<(Read, Op)>,
+    turn: Option<Turn>,
+}
+
+#[derive(Debug)]
 struct Queue {
-    waiting: VecDeque<(Read, Op)>,
+    space: Arc<Space>,
+    /// Reads without a priority come first, and take no turns.
+    waiting: BTreeMap<Option<Priority>, Waiting>,
+    /// When a timer submits the waiting reads.
+    wakes_at: Option<Instant>,
     in_flight_bytes: usize,
     limit_bytes: usize,
     /// The time of the last check, and the directory's syncs by then.
@@ -56,9 +72,18 @@ struct State {
 pub(crate) struct DiskReads(RefCell<State>);
 
 impl DiskReads {
-    /// Takes the reads that the partition's log has planned.
-    pub(crate) fn start(&self, core: &Core, partition: &Rc<Partition>) {
-        while let Some((pending, op)) = partition.replica.borrow_mut().log_mut().next_read() {
+    /// Takes the reads that the partition's log has planned. They have no `priority` if an
+    /// acknowledgement or a coordinator waits for them.
+    pub(crate) fn start(
+        &self,
+        core: &Rc<Core>,
+        partition: &Rc<Partition>,
+        priority: impl Fn(&Partition) -> Option<Priority>,
+    ) {
+        let next_read = || partition.replica.borrow_mut().log_mut().next_read();
+        while let Some((pending, op)) = next_read() {
+            let is_paced = partition.space.device.is_pacing() && !is_cached(&op);
+            let priority = priority(partition).filter(|_| is_paced);
             let read = Read {
                 partition: Rc::downgrade(partition),
                 directory: partition.directory,
@@ -68,7 +93,15 @@ impl DiskReads {
                 done: partition.read_done(),
             };
             let mut state = self.0.borrow_mut();
-            state.queues.entry(partition.directory).or_default().waiting.push_back((read, op));
+            let queue = state.queues.entry(partition.directory).or_insert_with(|| Queue {
+                space: Arc::clone(&partition.space),
+                waiting: BTreeMap::new(),
+                wakes_at: None,
+                in_flight_bytes: 0,
+                limit_bytes: 0,
+                checked: None,
+            });
+            queue.waiting.entry(priority).or_default().reads.push_back((read, op));
             state.submit(core, partition.directory);
             // Ticks release the memory once the reader has gone.
             core.partitions.activate(partition);
@@ -76,12 +109,12 @@ impl DiskReads {
     }
 
     /// Takes the completion of a read, or gives back the completion of another operation.
-    pub(crate) fn io_done(&self, core: &Core, completion: Completion) -> Option<Completion> {
+    pub(crate) fn io_done(&self, core: &Rc<Core>, completion: Completion) -> Option<Completion> {
         let mut state = self.0.borrow_mut();
         let Some(read) = state.in_flight.remove(&completion.ticket) else {
             return Some(completion);
         };
-        state.queues.entry(read.directory).or_default().in_flight_bytes -= read.weight();
+        state.queues.entry(read.directory).and_modify(|it| it.in_flight_bytes -= read.weight());
         state.submit(core, read.directory);
         read.disk.bulk.complete();
         core.shared.metrics.cold_read_bytes.inc_by(read.bytes as u64);
@@ -93,24 +126,65 @@ impl DiskReads {
     }
 }
 
+fn is_cached(op: &Op) -> bool {
+    matches!(op, Op::Read { file, pos, len } if file.is_cached(*pos, u32::try_from(*len).unwrap_or(u32::MAX)))
+}
+
 impl Read {
     fn weight(&self) -> usize {
         self.bytes.max(READ_BYTES_MIN)
     }
 }
 
+impl Queue {
+    /// The next read that may start, or else the time until any may.
+    fn pop(&mut self) -> Result<(Read, Op), Option<Duration>> {
+        let (device, mut shortest) = (&self.space.device, None::<Duration>);
+        for (priority, Waiting { reads, turn }) in &mut self.waiting {
+            let Some((read, _)) = reads.front() else { continue };
+            *turn = turn.or_else(|| device.join((*priority)?, read.bytes as u64));
+            match turn.and_then(|turn| device.delay(turn)) {
+                Some(delay) => shortest = Some(shortest.map_or(delay, |it| it.min(delay))),
+                None => {
+                    *turn = None;
+                    return reads.pop_front().ok_or(None);
+                }
+            }
+        }
+        Err(shortest)
+    }
+
+    fn wake_after(&mut self, core: &Rc<Core>, directory: DirectoryId, delay: Duration) {
+        let at = monotonic() + delay;
+        if self.wakes_at.is_some_and(|earlier| earlier <= at) {
+            return;
+        }
+        self.wakes_at = Some(at);
+        let core = Rc::clone(core);
+        tasks::spawn(Task::Step, async move {
+            tokio::time::sleep(delay).await;
+            let mut state = core.partitions.reads.0.borrow_mut();
+            state.queues.entry(directory).and_modify(|it| _ = it.wakes_at.take_if(|it| *it == at));
+            state.submit(&core, directory);
+        });
+    }
+}
+
 impl State {
-    fn submit(&mut self, core: &Core, directory: DirectoryId) {
-        let queue = self.queues.entry(directory).or_default();
+    fn submit(&mut self, core: &Rc<Core>, directory: DirectoryId) {
+        let Some(queue) = self.queues.get_mut(&directory) else { return };
         if queue.checked.is_none_or(|(at, _)| core.now() >= at + CHECK_INTERVAL) {
             let syncs = core.shared.progress.completed_syncs(directory);
             let before = queue.checked.replace((core.now(), syncs));
             let is_unwritten = before.is_some_and(|(_, before)| before == syncs);
             queue.limit_bytes = IN_FLIGHT_BYTES_MAX * if is_unwritten { 2 } else { 1 };
         }
-        while let Some((read, op)) =
-            queue.waiting.pop_front_if(|_| queue.in_flight_bytes < queue.limit_bytes)
-        {
+        while queue.in_flight_bytes < queue.limit_bytes {
+            let (read, op) = match queue.pop() {
+                Ok(next) => next,
+                Err(Some(delay)) => return queue.wake_after(core, directory, delay),
+                Err(None) => return,
+            };
             queue.in_flight_bytes += read.weight();
             read.disk.bulk.start();
             self.count += 1;

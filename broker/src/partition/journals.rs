@@ -1,8 +1,11 @@
-//! The shell around a core's journals, of which each log directory has one.
+//! The shell around the journals that a core uses: its own in each log directory, and the one that
+//! all cores share there when the disk is short of operations.
+//!
+//! Any core starts the work of a shared journal and gets its result, and then tells the others.
 
-use std::cell::RefCell;
-use std::rc::{Rc, Weak};
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::{Arc, MutexGuard};
 
 use protocol_compat::ids::DirectoryId;
 use storage::disk::{Completion, Op, Ticket};
@@ -14,28 +17,128 @@ use crate::core::Core;
 use crate::core::shared::Shared;
 use crate::health::watchdog::DiskActivity;
 use crate::log_dirs::Directory;
-use crate::log_dirs::space::{Need, Urgency};
+use crate::log_dirs::journals::{DirectoryJournals, Owner};
+use crate::log_dirs::space::{Need, Space, Urgency};
 use crate::runtime::budget::Kind;
 use crate::runtime::placement::CoreId;
 
-/// A ticket holds a write id in this many bits, and above them the journal's index plus one.
-const ID_BITS: u32 = 48;
+/// A ticket holds a write id in this many bits, above them whether the journal is the shared one,
+/// and then the index of its directory plus one.
+const ID_BITS: u32 = 47;
 
 #[derive(Debug)]
 struct Hosted {
+    index: usize,
+    core: CoreId,
     directory: DirectoryId,
+    space: Arc<Space>,
     activity: Arc<DiskActivity>,
-    journal: RefCell<Journal<Weak<Partition>>>,
+    journals: Arc<DirectoryJournals>,
 }
 
 impl Hosted {
-    fn submit(&self, core: &Core, index: usize, (id, write): (u64, Op)) {
+    #[inline]
+    fn journal(&self, is_shared: bool) -> MutexGuard<'_, Journal<Owner>> {
+        self.journals.lock(self.core, is_shared)
+    }
+
+    /// The journal for a log's next batches; `None` while the log changes to the shared one.
+    #[inline]
+    fn journal_for(
+        &self,
+        partition: &Partition,
+        log: &mut Log,
+    ) -> Option<MutexGuard<'_, Journal<Owner>>> {
+        if !partition.shares_journal.get() && self.journals.is_shared() {
+            partition.shares_journal.set(log.leave_journal().then_some(true)?);
+        }
+        Some(self.journal(partition.shares_journal.get()))
+    }
+
+    fn submit(&self, core: &Core, is_shared: bool, (id, write): (u64, Op)) {
+        if let Op::Write { chunks, .. } = &write {
+            self.space.device.note_write(chunks.iter().map(|chunk| chunk.len()).sum(), 1);
+        }
         self.activity.syncs.start();
-        core.submit_now(Ticket(((index as u64 + 1) << ID_BITS) | id), write);
+        let journal = (self.index as u64 + 1) << 1 | u64::from(is_shared);
+        core.submit_now(Ticket(journal << ID_BITS | id), write);
+    }
+
+    /// Returns false if the journal had no work.
+    fn start(&self, core: &Core, is_shared: bool) -> bool {
+        let (next_io, mut any) = (|| self.journal(is_shared).next_io(), false);
+        while let Some(io) = next_io() {
+            any = true;
+            match io {
+                JournalIo::Write(id, write) => self.submit(core, is_shared, (id, write)),
+                JournalIo::Release(Owner { core: owner, slot }) if owner == core.id => {
+                    release(core, slot);
+                }
+                JournalIo::Release(Owner { core: owner, slot }) => {
+                    core.shared.mailbox(owner).answer(move |core| release(core, slot));
+                }
+                JournalIo::Grow(job) => self.grow(core, is_shared, job),
+            }
+        }
+        any
+    }
+
+    fn grow(&self, core: &Core, is_shared: bool, job: GrowJob) {
+        let (mailbox, index) = (core.shared.mailbox(core.id).clone(), self.index);
+        let has_room = self.space.has_room(Need::Data, job.bytes())
+            && self.space.take_for(Need::Data, job.bytes());
+        core.shared.pool.spawn_first(move || {
+            let grown = if has_room { job.run() } else { job.refuse() };
+            mailbox.answer(move |core| {
+                let hosted = &core.journals.0[index];
+                let result = hosted.journal(is_shared).grown(grown);
+                result.unwrap_or_else(|error| hosted.fail(core, &error));
+                core.turn.wake();
+            });
+        });
+    }
+
+    /// Tells logs of this core which frames are durable.
+    fn acknowledge(&self, core: &Rc<Core>, owners: &[Owner]) {
+        let partitions = owners.iter().filter_map(|owner| core.partitions.in_slot(owner.slot));
+        let partitions = Vec::from_iter(partitions);
+        let is_served = |it: &&Rc<Partition>| {
+            it.directory == self.directory && !it.replica.borrow().is_offline()
+        };
+        for partition in prefetch::each(&partitions).filter(is_served) {
+            let journal = self.journal(partition.shares_journal.get());
+            journal.acknowledge(partition.replica.borrow_mut().log_mut());
+            drop(journal);
+            progress(core, partition);
+            partition.stepped.notify_waiters();
+        }
+    }
+
+    /// Passes on the logs of other cores, with one message for each core.
+    fn forward(&self, core: &Core, owners: &mut Vec<Owner>) {
+        let mut by_core = BTreeMap::<_, Vec<_>>::new();
+        for owner in owners.extract_if(.., |owner| owner.core != core.id) {
+            by_core.entry(owner.core).or_default().push(owner);
+        }
+        for (other, owners) in by_core {
+            let index = self.index;
+            let acknowledge =
+                move |core: &Rc<Core>| core.journals.0[index].acknowledge(core, &owners);
+            core.shared.mailbox(other).answer(acknowledge);
+        }
     }
 
     fn fail(&self, core: &Core, error: &DirectoryFailed) {
         core.shared.take_directory_offline(self.directory, error);
+    }
+}
+
+/// Asks a log for the sync that frees its frames. An offline log is synced by its last job.
+fn release(core: &Core, slot: u32) {
+    let partition = core.partitions.in_slot(slot).filter(|it| !it.replica.borrow().is_offline());
+    if let Some(partition) = partition {
+        partition.replica.borrow_mut().log_mut().release_journal();
+        core.partitions.mark_dirty(core, &partition);
     }
 }
 
@@ -44,19 +147,20 @@ pub(crate) struct Journals(Vec<Hosted>);
 
 impl Journals {
     pub(crate) fn new(core: CoreId, shared: &Shared) -> Self {
-        let total = shared.config.settings.int("kelda.journal.bytes").unsigned_abs();
-        let max_bytes = total / shared.placement.count() as u64;
-        let journals = shared.placement.count() * shared.directories.all().count().max(1);
-        let new_journal = |directory: &Directory| {
-            let mut journal = directory.new_journal(max_bytes);
-            journal.wait_for_space();
-            journal.limit_memory(shared.memory.limit(Kind::WriteBuffer) / journals);
-            journal
+        let max_bytes = shared.config.settings.int("kelda.journal.bytes").unsigned_abs();
+        let memory =
+            shared.memory.limit(Kind::WriteBuffer) / shared.directories.all().count().max(1);
+        let new = |directory: &Directory| {
+            DirectoryJournals::new(&directory.log_dir, shared.placement.count(), max_bytes, memory)
         };
-        let hosted = shared.directories.all().filter(|_| total > 0).map(|directory| Hosted {
+        let directories = shared.directories.all().filter(|_| max_bytes > 0);
+        let hosted = directories.enumerate().map(|(index, directory)| Hosted {
+            index,
+            core,
             directory: directory.id(),
+            space: Arc::clone(directory.space()),
             activity: shared.progress.disk(core, directory.id()),
-            journal: RefCell::new(new_journal(directory)),
+            journals: Arc::clone(directory.journals.get_or_init(|| Arc::new(new(directory)))),
         });
         Self(hosted.collect())
     }
@@ -68,10 +172,13 @@ impl Journals {
     }
 
     /// Journals the write that a partition's log has just completed.
-    pub(super) fn append(&self, partition: &Rc<Partition>, log: &mut Log) {
-        if let Some(index) = self.index_of(partition) {
-            let mut journal = self.0[index].journal.borrow_mut();
-            journal.append(log, || Rc::downgrade(partition));
+    pub(super) fn append(&self, partition: &Partition, log: &mut Log) {
+        let Some(hosted) = self.of(partition) else { return };
+        match hosted.journal_for(partition, log) {
+            Some(mut journal) => {
+                journal.append(log, || Owner { core: hosted.core, slot: partition.slot });
+            }
+            None => log.bypass_journal(),
         }
     }
 
@@ -80,13 +187,13 @@ impl Journals {
     pub(super) fn take_staged(
         &self,
         core: &Core,
-        partition: &Rc<Partition>,
+        partition: &Partition,
         log: &mut Log,
         (may_defer, is_alone): (bool, bool),
     ) {
-        let Some(index) = self.index_of(partition) else { return };
-        let (hosted, owner) = (&self.0[index], || Rc::downgrade(partition));
-        let mut journal = hosted.journal.borrow_mut();
+        let Some(hosted) = self.of(partition) else { return };
+        let Some(mut journal) = hosted.journal_for(partition, log) else { return };
+        let owner = || Owner { core: core.id, slot: partition.slot };
         let is_taken = partition.space.has_room_for_write_buffers()
             && ((may_defer && journal.defer(log, owner))
                 || journal.buffer_in_pass(log, owner, is_alone));
@@ -94,62 +201,59 @@ impl Journals {
             && is_alone
             && let Some(frame) = journal.lone_frame(log)
         {
-            hosted.submit(core, index, frame);
+            drop(journal);
+            hosted.submit(core, partition.shares_journal.get(), frame);
         }
     }
 
-    fn index_of(&self, partition: &Partition) -> Option<usize> {
-        self.0.iter().position(|it| it.directory == partition.directory)
+    fn of(&self, partition: &Partition) -> Option<&Hosted> {
+        self.0.iter().find(|it| it.directory == partition.directory)
     }
 
     /// Starts the work of all journals. Returns false if there was none.
     pub(crate) fn start_all(&self, core: &Core) -> bool {
-        let mut any = false;
-        for (index, hosted) in self.0.iter().enumerate() {
-            while let Some(io) = hosted.journal.borrow_mut().next_io() {
-                any = true;
-                match io {
-                    JournalIo::Write(id, write) => hosted.submit(core, index, (id, write)),
-                    JournalIo::Release(partition) => {
-                        // An offline log is synced by its last job.
-                        let is_online = |it: &Rc<Partition>| !it.replica.borrow().is_offline();
-                        let Some(partition) = partition.upgrade().filter(is_online) else {
-                            continue;
-                        };
-                        partition.replica.borrow_mut().log_mut().release_journal();
-                        core.partitions.mark_dirty(core, &partition);
-                    }
-                    JournalIo::Grow(job) => grow(core, index, job),
-                }
-            }
-        }
-        any
+        let start =
+            |it: &Hosted| it.start(core, false) | (it.journals.is_shared() && it.start(core, true));
+        self.0.iter().fold(false, |any, hosted| start(hosted) | any)
     }
 
     /// Takes the completion of a journal write, or gives back the completion of another operation.
     pub(crate) fn io_done(&self, core: &Rc<Core>, completion: Completion) -> Option<Completion> {
         let Ticket(ticket) = completion.ticket;
-        let index = usize::try_from(ticket >> ID_BITS).ok().and_then(|it| it.checked_sub(1));
+        let index = usize::try_from(ticket >> (ID_BITS + 1)).ok().and_then(|it| it.checked_sub(1));
         let Some(hosted) = index.map(|index| &self.0[index]) else { return Some(completion) };
         hosted.activity.syncs.complete();
-        let id = ticket & ((1 << ID_BITS) - 1);
-        let done = hosted.journal.borrow_mut().write_done(id, completion.result.map(drop));
-        let stall = hosted.journal.borrow_mut().take_space_error();
+        let (id, is_shared) = (ticket & ((1 << ID_BITS) - 1), ticket >> ID_BITS & 1 == 1);
+        let mut journal = hosted.journal(is_shared);
+        let done = journal.write_done(id, completion.result.map(drop));
+        let stall = journal.take_space_error();
+        drop(journal);
         stall.inspect(|error| core.shared.work_failed(hosted.directory, error, Urgency::Append));
-        let owners = done.inspect_err(|error| hosted.fail(core, error)).ok()?;
-        let owners: Vec<_> = owners.into_iter().filter_map(|owner| owner.upgrade()).collect();
-        for partition in prefetch::each(&owners).filter(|it| !it.replica.borrow().is_offline()) {
-            hosted.journal.borrow().acknowledge(partition.replica.borrow_mut().log_mut());
-            progress(core, partition);
-            partition.stepped.notify_waiters();
+        let mut owners = done.inspect_err(|error| hosted.fail(core, error)).ok()?;
+        // The shared journal is also the last core's own, so `is_shared` may be false for it.
+        if hosted.journals.is_shared() {
+            hosted.forward(core, &mut owners);
         }
+        hosted.acknowledge(core, &owners);
         None
     }
 
     /// Call every [`storage::journal::STEP`].
     pub(crate) fn step(&self, core: &Core) {
         for hosted in &self.0 {
-            if hosted.journal.borrow_mut().step() {
+            if core.id == CoreId(0)
+                && !hosted.journals.is_shared()
+                && hosted.space.device.policy().shares_journal
+            {
+                hosted.journals.share();
+                let directory = core.shared.directories.get(hosted.directory);
+                let path = directory.map(|it| tracing::field::display(it.path().display()));
+                tracing::info!(
+                    path,
+                    "the disk is short of operations: all cores now share one journal"
+                );
+            }
+            if hosted.journal(false).step() {
                 core.turn.wake();
             }
         }
@@ -158,29 +262,13 @@ impl Journals {
     /// Call about once a second.
     pub(crate) fn tick(&self, core: &Core) {
         for hosted in &self.0 {
-            core.shared.metrics.journal.add(hosted.journal.borrow_mut().tick());
-            let space = core.shared.directories.space(hosted.directory);
-            if !space.has_room_for_write_buffers() {
-                let share = space.usable_bytes() / core.shared.placement.count() as u64;
-                hosted.journal.borrow_mut().note_low_space(share);
+            let mut journal = hosted.journal(false);
+            core.shared.metrics.journal.add(journal.tick());
+            if !hosted.space.has_room_for_write_buffers() {
+                let share = hosted.space.usable_bytes() / core.shared.placement.count() as u64;
+                journal.note_low_space(share);
             }
             core.turn.wake();
         }
     }
-}
-
-fn grow(core: &Core, index: usize, job: GrowJob) {
-    let mailbox = core.shared.mailbox(core.id).clone();
-    let space = core.shared.directories.space(core.journals.0[index].directory);
-    let has_room =
-        space.has_room(Need::Data, job.bytes()) && space.take_for(Need::Data, job.bytes());
-    core.shared.pool.spawn_first(move || {
-        let grown = if has_room { job.run() } else { job.refuse() };
-        mailbox.answer(move |core| {
-            let hosted = &core.journals.0[index];
-            let result = hosted.journal.borrow_mut().grown(grown);
-            result.unwrap_or_else(|error| hosted.fail(core, &error));
-            core.turn.wake();
-        });
-    });
 }

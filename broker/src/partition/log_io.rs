@@ -8,11 +8,13 @@ use std::time::Duration;
 use storage::disk::{Completion, Op, Ticket};
 use storage::log::{DirectoryFailed, Durability, LogIo, LogJob, LogJobDone};
 
+use super::sync_queue::QUEUED_BYTES_MIN;
 use super::{Partition, Partitions, deliver, fail, progress};
 use crate::core::Core;
 use crate::core::events::PartitionEvent;
 use crate::log_dirs::space::{Cost, Urgency};
 use crate::runtime::background::Background;
+use crate::runtime::device::SYNC_OPERATIONS;
 use crate::runtime::host;
 use crate::runtime::tasks::{self, Task};
 
@@ -28,8 +30,18 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(200);
 /// How long such jobs may delay a shutdown.
 const SHUTDOWN_RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Starts the work of a partition's log. It `is_alone` if no other partition has work in this pass.
-pub(super) fn start_io(core: &Rc<Core>, partition: &Rc<Partition>, is_alone: bool) {
+/// Why a log is asked for work.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Visit {
+    /// No other partition has work in this pass.
+    Alone,
+    OneOfSeveral,
+    /// It has reached the front of the [queue of syncs](super::sync_queue).
+    TurnToSync,
+}
+
+/// Starts the work of a partition's log.
+pub(super) fn start_io(core: &Rc<Core>, partition: &Rc<Partition>, visit: Visit) {
     let mut replica = partition.replica.borrow_mut();
     if replica.is_offline() {
         return;
@@ -38,12 +50,23 @@ pub(super) fn start_io(core: &Rc<Core>, partition: &Rc<Partition>, is_alone: boo
     let (written, was_cleaning) = (replica.log().written(), replica.log().is_cleaning());
     let may_defer = core.partitions.blocking_jobs.get() >= host::blocking_jobs_max();
     let size_bytes = replica.log().size_bytes();
-    core.journals.take_staged(core, partition, replica.log_mut(), (may_defer, is_alone));
+    let (pacing, writes, device) =
+        (&partition.pacing, &partition.space.writes, &partition.space.device);
+    let policy = device.policy();
+    replica.log_mut().set_sync_bytes(policy.sync_bytes);
+    if policy.prefers_page_cache {
+        replica.log_mut().pause_direct_writes();
+    }
+    core.journals.take_staged(
+        core,
+        partition,
+        replica.log_mut(),
+        (may_defer, visit == Visit::Alone),
+    );
     let ticket = |kind: u16| Ticket(u64::from(partition.slot) << KIND_BITS | u64::from(kind));
     let (rounds, is_small) =
         (&core.partitions.write_rounds, replica.log().has_small_direct_write());
     let may_write = !is_small || rounds.borrow_mut().admit(partition.directory, partition.slot);
-    let (pacing, writes) = (&partition.pacing, &partition.space.writes);
     while may_write
         && let Some((id, op)) = replica.log_mut().next_direct_piece(pacing.piece_bytes(writes))
     {
@@ -53,6 +76,7 @@ pub(super) fn start_io(core: &Rc<Core>, partition: &Rc<Partition>, is_alone: boo
         if let Op::Write { chunks, .. } = &op {
             let bytes = chunks.iter().map(|chunk| chunk.len()).sum();
             pacing.note_write(writes, bytes);
+            device.note_write(bytes, SYNC_OPERATIONS);
             core.shared.metrics.direct_written_bytes.inc_by(bytes as u64);
         }
         partition.in_flight.update(|count| count + 1);
@@ -64,12 +88,20 @@ pub(super) fn start_io(core: &Rc<Core>, partition: &Rc<Partition>, is_alone: boo
     {
         partition.space.refund(direct_bytes);
     }
+    let gathered_bytes = policy.sync_bytes[0].map_or(0, |_| replica.log().gathered_bytes());
+    let is_queued = gathered_bytes >= QUEUED_BYTES_MIN;
+    let is_held = is_queued && visit != Visit::TurnToSync;
+    replica.log_mut().hold_sync(is_held);
+    if is_held {
+        core.partitions.sync_queue.push(partition);
+    }
     while let Some(io) = replica.log_mut().next_io() {
         partition.in_flight.update(|count| count + 1);
         match io {
             LogIo::Write { file, pos, chunks } => {
                 let bytes = chunks.iter().map(|chunk| chunk.len()).sum();
                 pacing.note_write(writes, bytes);
+                device.note_write(bytes, 0);
                 partition.activity(core).writes.start();
                 let (ticket, op) = (ticket(WRITE), Op::Write { file, pos, chunks });
                 match pacing.delay(writes, bytes) {
@@ -83,6 +115,10 @@ pub(super) fn start_io(core: &Rc<Core>, partition: &Rc<Partition>, is_alone: boo
                     .set(replica.log().config().durability == Durability::Fsync);
                 partition.sync_activity(core).start();
                 pacing.note_sync_start();
+                device.note_write(0, SYNC_OPERATIONS);
+                if is_queued {
+                    core.partitions.sync_queue.started(partition, gathered_bytes);
+                }
                 core.submit(ticket(SYNC), Op::SyncData { file });
             }
             LogIo::Job(job) => start_job(core, partition, job),
@@ -227,6 +263,7 @@ impl Partitions {
             } else if kind == u64::from(SYNC) {
                 partition.sync_activity(core).complete();
                 partition.pacing.note_sync_end();
+                self.sync_queue.ended(&partition);
                 log.sync_done(result)
             } else {
                 partition.activity(core).writes.complete();
@@ -237,9 +274,7 @@ impl Partitions {
     }
 
     fn job_done(&self, core: &Rc<Core>, slot: u32, mut done: LogJobDone) {
-        let Some(partition) = self.slots.borrow().get(slot as usize).cloned().flatten() else {
-            return;
-        };
+        let Some(partition) = self.in_slot(slot) else { return };
         if let Some(job) = done.take_retry() {
             if self.has_shutdown_waited(core) {
                 // The journal stays, and the next start replays it.

@@ -33,6 +33,7 @@ pub(crate) mod scan_bound;
 mod schema_ids;
 pub(crate) mod scrubber;
 pub(crate) mod steps;
+mod sync_queue;
 pub mod topic;
 mod write_pacing;
 mod write_rounds;
@@ -60,6 +61,7 @@ use storage::mutation::Protection;
 
 pub use self::append::{append, refuse_queue, trusted_batch};
 use self::append_queue::AppendQueue;
+use self::log_io::Visit;
 use self::moves::Move;
 use self::outcome::AppendTarget;
 use self::schema_ids::UsedIds;
@@ -74,6 +76,7 @@ use crate::replica::isr::Isr;
 use crate::replica::{Acks, Released, Replica};
 use crate::runtime::budget::Kind;
 use crate::runtime::clock::monotonic;
+use crate::runtime::device::Turn;
 use crate::runtime::stats::counters::TrafficView;
 use crate::runtime::tasks::{self, Task};
 
@@ -188,6 +191,11 @@ pub struct Partition {
     /// Whether the high watermark waits for the sync in flight.
     is_sync_awaited: Cell<bool>,
     pacing: write_pacing::Pacing,
+    queued_sync: sync_queue::Entry,
+    /// The log uses the journal of all cores.
+    shares_journal: Cell<bool>,
+    /// The turn at the disk for which a follower outside the ISR waits before its next Fetch request.
+    pub(crate) disk_turn: Cell<Option<Turn>>,
     /// The log was closed cleanly, or the replica has been in the ISR since the log was opened.
     pub(crate) is_confirmed: Cell<bool>,
     /// The follower stays out of the ISR until it has accepted another Fetch response.
@@ -384,6 +392,7 @@ pub struct Partitions {
     pub(crate) attempts: reopen::Attempts,
     pub(crate) reads: disk_reads::DiskReads,
     write_rounds: RefCell<write_rounds::WriteRounds>,
+    sync_queue: sync_queue::SyncQueue,
 }
 
 impl Partitions {
@@ -481,6 +490,9 @@ impl Partitions {
             new_files: RefCell::default(),
             is_sync_awaited: Cell::new(false),
             pacing: write_pacing::Pacing::default(),
+            queued_sync: sync_queue::Entry::default(),
+            shares_journal: Cell::new(false),
+            disk_turn: Cell::default(),
             is_confirmed: Cell::new(false),
             is_withdrawn: Cell::new(false),
             refused_fetches: Cell::new(0),
@@ -494,6 +506,10 @@ impl Partitions {
         drop(slots);
         topic.set_place(index, Place::Following(Rc::clone(&partition)));
         partition
+    }
+
+    fn in_slot(&self, slot: u32) -> Option<Rc<Partition>> {
+        self.slots.borrow().get(slot as usize)?.clone()
     }
 
     fn free_slot(&self, partition: &Partition) {
@@ -524,13 +540,19 @@ impl Partitions {
                 self.poll_log(core, partition);
             }
         }
+        let mut any = false;
+        while let Some(partition) = self.sync_queue.pop() {
+            log_io::start_io(core, &partition, Visit::TurnToSync);
+            any = true;
+        }
         if self.dirty.borrow().is_empty() {
-            return false;
+            return any;
         }
         let mut dirty = self.dirty.take();
+        let visit = if dirty.len() == 1 { Visit::Alone } else { Visit::OneOfSeveral };
         for partition in prefetch::each(&dirty) {
             partition.dirty.set(false);
-            log_io::start_io(core, partition, dirty.len() == 1);
+            log_io::start_io(core, partition, visit);
         }
         if self.dirty.borrow().is_empty() {
             // The next pass reuses the memory.

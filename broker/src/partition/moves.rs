@@ -28,6 +28,7 @@ use crate::log_dirs;
 use crate::quota::bucket::Bucket;
 use crate::runtime::background::Background;
 use crate::runtime::clock::monotonic;
+use crate::runtime::device::{PIECE_BYTES, Priority};
 use crate::runtime::tasks::{self, Task};
 
 /// Unused rate that a copy may catch up with.
@@ -212,15 +213,17 @@ async fn copy(
             _ if moving.is_cancelled.get() => Ok(Err(Ended::Cancelled)),
             Err(ended) => Ok(Err(ended)),
             Ok(()) if !copy.follows(partition.replica.borrow().log()) => Ok(Err(Ended::Cut)),
-            Ok(()) => next_slice(partition, copy.end()).map(Ok),
+            Ok(()) => next_slice(partition, copy.end(), space.device.is_pacing()).map(Ok),
         };
-        let read = reader::read(core, partition, next).await.unwrap_or_else(|code| {
-            Err(match partition.strong_count() {
-                0 => Ended::Gone,
-                _ if core.shared.is_stopping() => Ended::Stopping,
-                _ => CopyError::Source(code.name().to_owned()).into(),
-            })
-        });
+        let read = reader::read(core, partition, Some(Priority::Maintenance), next)
+            .await
+            .unwrap_or_else(|code| {
+                Err(match partition.strong_count() {
+                    0 => Ended::Gone,
+                    _ if core.shared.is_stopping() => Ended::Stopping,
+                    _ => CopyError::Source(code.name().to_owned()).into(),
+                })
+            });
         let step = match read {
             // The switch needs the controller, and the partition is closed until that responds.
             Ok(None) if core.shared.is_unheard() => {
@@ -232,8 +235,11 @@ async fn copy(
             Ok(Some(slice)) => {
                 let now = core.wall_clock();
                 rate.charge(monotonic(), slice.len.into());
+                let turn = space.device.join(Priority::Maintenance, slice.len.into());
+                space.device.wait(turn).await;
                 let take = move || {
                     let taken = copy.take(&slice, now);
+                    let taken = taken.and_then(|()| turn.map_or(Ok(()), |_| copy.sync()));
                     (copy, taken)
                 };
                 let (back, taken) = core
@@ -270,15 +276,20 @@ fn check_target(core: &Core, to: DirectoryId) -> Result<(), Ended> {
 }
 
 /// None when so little is left that the partition may be closed for it.
-fn next_slice(partition: &Partition, from: Offset) -> Result<Option<LogSlice>, ReadError> {
+fn next_slice(
+    partition: &Partition,
+    from: Offset,
+    is_paced: bool,
+) -> Result<Option<LogSlice>, ReadError> {
+    let step_bytes = if is_paced { PIECE_BYTES as u32 } else { STEP_BYTES };
     let mut replica = partition.replica.borrow_mut();
     let log = replica.log_mut();
     // Retention may have been faster than the copy.
     let (from, end) = (from.max(log.local_log_start_offset()), log.written());
-    let slice = log.read(from, STEP_BYTES, end, true)?;
+    let slice = log.read(from, step_bytes, end, true)?;
     // A slice ends with its segment: a short one says little unless it is of the last.
     let is_last = from >= log.active_segment_offset();
-    let is_little = slice.len == 0 || is_last && slice.len < STEP_BYTES / 4;
+    let is_little = slice.len == 0 || is_last && slice.len < step_bytes / 4;
     Ok((!is_little).then_some(slice))
 }
 

@@ -13,6 +13,7 @@ use super::Partition;
 use super::read_error::{report, report_io};
 use crate::core::Core;
 use crate::runtime::background::Background;
+use crate::runtime::device::Priority;
 
 /// A smaller slice is assumed to be in the page cache, as that of a consumer at the tail always is.
 const PROBE_BYTES_MIN: u32 = 32 << 10;
@@ -23,10 +24,12 @@ const ENGINE_WAITS_MAX: usize = 64;
 
 /// Calls `attempt` until it no longer needs the disk. Damage takes the replica offline.
 ///
-/// The reference is weak, so that closing the partition does not wait for the disk.
+/// The reference is weak, so that closing the partition does not wait for the disk. Reads with a
+/// `priority` yield to acknowledgements.
 pub(crate) async fn read<T>(
     core: &Rc<Core>,
     partition: &Weak<Partition>,
+    priority: Option<Priority>,
     mut attempt: impl FnMut(&Partition) -> Result<T, ReadError>,
 ) -> Result<T, ErrorCode> {
     let open = || partition.upgrade().ok_or(ErrorCode::NotLeaderOrFollower);
@@ -35,7 +38,7 @@ pub(crate) async fn read<T>(
         let result = attempt(&*open()?);
         let cold = match result {
             Ok(value) => {
-                core.partitions.reads.start(core, &open()?);
+                core.partitions.reads.start(core, &open()?, |_| priority);
                 return Ok(value);
             }
             Err(ReadError::Cold(cold)) => cold,
@@ -43,7 +46,7 @@ pub(crate) async fn read<T>(
         };
         if engine_waits.next().is_some() && open()?.replica.borrow_mut().log_mut().start_read(&cold)
         {
-            core.partitions.reads.start(core, &open()?);
+            core.partitions.reads.start(core, &open()?, |_| priority);
             let done = open()?.read_done();
             done.notified().await;
             continue;
@@ -62,23 +65,23 @@ pub(crate) async fn read<T>(
     }
 }
 
-/// As [`read`], and copies the slice on the pool, as `background` work if that is given. An I/O error
-/// takes the replica offline.
+/// As [`read`], and copies the slice on the pool, or in the background if the read is for
+/// maintenance. An I/O error takes the replica offline.
 pub(crate) async fn read_bytes(
     core: &Rc<Core>,
     partition: &Weak<Partition>,
-    background: Option<Background>,
+    priority: Option<Priority>,
     mut attempt: impl FnMut(&Partition) -> Result<LogSlice, ReadError>,
 ) -> Result<Bytes, ErrorCode> {
     loop {
-        let slice = read(core, partition, &mut attempt).await?;
+        let slice = read(core, partition, priority, &mut attempt).await?;
         if slice.len == 0 {
             return Ok(Bytes::new());
         }
         let (pool, copy) = (&core.shared.pool, move || bytes_of(&slice));
-        let copied = match background {
-            Some(kind) => pool.call_in(kind, copy).await,
-            None => pool.call_long(copy).await,
+        let copied = match priority {
+            Some(Priority::Maintenance) => pool.call_in(Background::Transfer, copy).await,
+            _ => pool.call_long(copy).await,
         };
         let open = || partition.upgrade().ok_or(ErrorCode::NotLeaderOrFollower);
         match copied.map_err(|_| ErrorCode::NotLeaderOrFollower)? {

@@ -23,6 +23,7 @@ use crate::core::Core;
 use crate::log_dirs::Directories;
 use crate::runtime::background::Background;
 use crate::runtime::clock::monotonic;
+use crate::runtime::device::{PIECE_BYTES, Priority};
 use crate::runtime::tasks;
 
 /// The time from the start of the broker to the first pass.
@@ -201,8 +202,10 @@ fn online(core: &Core, (topic, index): Key) -> Option<Rc<Partition>> {
 async fn step(core: &Rc<Core>, stage: &mut Stage, pace: &mut Pace) -> Option<()> {
     let Stage { key, is_quick, .. } = *stage;
     stage.end.is_none_or(|end| stage.cursor.offset() < end).then_some(())?;
-    let (job, directory) = online(core, key).and_then(|it| {
-        Some((it.replica.borrow().log().scrub(&stage.cursor, STEP_BYTES)?, it.directory))
+    let (job, directory, space) = online(core, key).and_then(|it| {
+        let bytes = if it.space.device.is_pacing() { PIECE_BYTES } else { STEP_BYTES };
+        let job = it.replica.borrow().log().scrub(&stage.cursor, bytes)?;
+        Some((job, it.directory, Arc::clone(&it.space)))
     })?;
     let (is_busy, began) = (core.shared.progress.is_busy(directory), monotonic());
     let (metrics, directories) = (&core.shared.metrics.scrub, Arc::clone(&core.shared.directories));
@@ -230,7 +233,9 @@ async fn step(core: &Rc<Core>, stage: &mut Stage, pace: &mut Pace) -> Option<()>
             return None;
         }
     };
+    let turn = space.device.join(Priority::Maintenance, bytes);
     tasks::pause(pace.pause(bytes, monotonic() - began, is_busy)).await;
+    tasks::idle(space.device.wait(turn)).await;
     if !is_quick {
         pace.note_progress(bytes, monotonic() - began);
         publish(core, pace);

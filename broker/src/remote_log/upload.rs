@@ -15,9 +15,12 @@ use super::handle::{Handle, local_segments};
 use super::replicas::{Tiered, retry};
 use super::stats::{Count, count};
 use super::{backup, deletion, lock, metadata};
+use crate::log_dirs::space::Space;
 use crate::partition::read_error::report_io;
 use crate::runtime::background::Background;
 use crate::runtime::concurrent;
+use crate::runtime::device::PIECE_BYTES;
+use crate::runtime::host;
 
 /// The concurrent uploads of one partition, so that small segments keep up despite the latency.
 const CONCURRENT: usize = 8;
@@ -209,8 +212,8 @@ impl Upload {
         };
         let is_direct = core.config().settings.int("kelda.direct.io.min.bytes") > 0;
         let reader = self.read(handle, move |it| it.reader(is_direct)).await?;
-        let failure = Arc::default();
-        let records = payload(reader, size, Arc::clone(&failure));
+        let (failure, space) = (Arc::default(), Arc::clone(&handle.partition()?.space));
+        let records = payload((reader, space), size, Arc::clone(&failure));
         let store = storage.store();
         let [records_key, indexes_key, manifest_key] = layout::keys(store.prefix(), name, &segment);
         let manifest = Manifest::new(name, &segment, &indexes, storage.chunk_size).encode();
@@ -274,9 +277,21 @@ impl Upload {
 }
 
 /// Every replica deletes its copy after the upload, so the put of a damaged one must fail.
-fn payload(reader: SegmentReader, size: u64, failure: Arc<Mutex<Option<io::Error>>>) -> Payload {
+fn payload(
+    (reader, space): (SegmentReader, Arc<Space>),
+    size: u64,
+    failure: Arc<Mutex<Option<io::Error>>>,
+) -> Payload {
     let reader = Mutex::new(reader);
     Payload::reader(size, move |range| {
-        lock(&reader).read(range).map_err(|cause| lock(&failure).insert(cause).kind().into())
+        // This thread's earlier transfers were for other work.
+        host::take_thread_bytes();
+        let mut pieces = Vec::new();
+        for start in range.clone().step_by(PIECE_BYTES as usize) {
+            let read = lock(&reader).read(start..range.end.min(start + PIECE_BYTES));
+            pieces.extend(read.map_err(|cause| lock(&failure).insert(cause).kind())?);
+            space.device.pace_thread(|| false);
+        }
+        Ok(pieces)
     })
 }

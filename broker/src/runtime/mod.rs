@@ -9,6 +9,7 @@ pub(crate) mod clock;
 pub(crate) mod cluster_clock;
 pub(crate) mod concurrent;
 pub(crate) mod core_share;
+pub(crate) mod device;
 pub(crate) mod disks;
 pub(crate) mod file_limit;
 pub(crate) mod host;

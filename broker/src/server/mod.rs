@@ -272,6 +272,7 @@ impl Server {
             return Ok(None);
         };
         directories.refresh_space(config.low_space_bytes);
+        directories.volumes.start_devices(&config.settings, cores);
         let monitors = directories.volumes.monitor(config.low_space_bytes)?;
         let (mailboxes, inboxes): (Vec<_>, Vec<_>) = (0..cores).map(|_| mailbox()).unzip();
         let metrics =

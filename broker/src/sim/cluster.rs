@@ -176,6 +176,10 @@ impl Cluster {
             format!("kelda.cores={}", random::within(if self.is_tiered { 1..3 } else { 1..5 })),
             format!("kelda.journal.bytes={}", random::pick(&[0, 128 << 10, 512 << 10, 512 << 10])),
         ]);
+        // Nodes with three cores soon share a journal, and their other work takes turns.
+        if settings.iter().any(|it| it == "kelda.cores=3") {
+            settings.push("kelda.disk.operations.per.second=200".to_owned());
+        }
         for setting in &self.overrides {
             settings.retain(|it| it.split('=').next() != setting.split('=').next());
             settings.push(setting.clone());

@@ -40,6 +40,7 @@ mod registry;
 mod runner;
 mod scenario;
 mod scripts;
+mod shared_journal;
 mod slow_syncs;
 mod tasks;
 mod tests;

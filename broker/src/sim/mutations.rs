@@ -77,6 +77,7 @@ const TABLE: &[Row] = &[
     (S(StallDetection), RandomFaults, OnRequest, &["a hung disk keeps leading"]),
     (S(JournalAcknowledgement), PowerFailure, Always, &["is lost", "below the high watermark", "is damaged"]),
     (P(DirectAcknowledgement), CrashModel, Always, &["record is lost"]),
+    (P(JournalHandover), CrashModel, Always, &["record is lost"]),
     (P(UniqueIds), RandomFaults, OnRequest, &["Restore: issued twice", "LostMetadata: issued twice"]),
     (P(UniqueIds), Registry, Always, &["has two schemas"]),
     (P(ProofOfDeletion), RandomFaults, OnRequest, &["ForeignDirectory: deleted without proof"]),

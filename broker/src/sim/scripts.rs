@@ -14,6 +14,7 @@ use super::peer_clock::wrong_clock_of_the_only_peer;
 use super::pushes::followers_on_other_cores;
 use super::runner::Runner;
 use super::scenario::power_failure;
+use super::shared_journal::stops_after_sharing;
 use super::write_ahead::lone_appends;
 
 #[test]
@@ -57,6 +58,11 @@ fn background_checkpoints_pause_while_space_is_low() {
 #[test]
 fn no_stop_loses_a_record_in_the_buffer_of_a_direct_write() {
     Runner::new(stops_with_direct_buffers).run_all(seeds(0..2));
+}
+
+#[test]
+fn no_stop_loses_a_record_while_the_cores_move_to_one_journal() {
+    Runner::new(stops_after_sharing).run_all(seeds(0..3));
 }
 
 #[test]

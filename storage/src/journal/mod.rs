@@ -1,7 +1,7 @@
-//! The write-ahead journal of one core in one log directory (docs/journal.md).
+//! A write-ahead journal of a log directory, for one core or for all (docs/journal.md).
 //!
 //! A log writes its batches to the segment without a sync, and hands them to [`Journal::append`].
-//! One durable write of a frame then covers every log of the core. [`Journal`] is a state machine:
+//! One durable write of a frame then covers all of its logs. [`Journal`] is a state machine:
 //! its shell performs what [`Journal::next_io`] returns, and reports the results.
 
 mod backlog;
@@ -15,6 +15,7 @@ mod waiting;
 
 use std::collections::VecDeque;
 use std::io;
+use std::path::Path;
 
 use bytes::Bytes;
 use protocol_compat::ids::Uuid;
@@ -168,6 +169,19 @@ impl<O> Journal<O> {
         self.frame_bytes_max =
             (bytes / 4).clamp(SMALL_FRAME_BYTES, FRAME_BYTES_MAX) / BLOCK * BLOCK;
         self.frames_max = (bytes / 2 / self.frame_bytes_max).clamp(2, FRAMES_MAX);
+    }
+
+    /// Changes how far the file may grow. Returns that limit, which is never below its size.
+    #[doc(hidden)]
+    pub fn set_max_bytes(&mut self, max_bytes: u64) -> u64 {
+        self.regions.set_max_bytes(max_bytes)
+    }
+
+    /// The journals of a log directory are replayed in the order of their paths.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        self.regions.path()
     }
 
     /// Makes a write that finds the disk full wait for the next [`Journal::tick`], instead of failing.

@@ -46,6 +46,8 @@ pub(super) struct Regions {
     layout: Layout,
     file: Option<FileRef>,
     count_max: usize,
+    /// The file cannot grow until a restart.
+    is_frozen: bool,
     free: Vec<usize>,
     /// The index and the first sequence of each region in use, oldest first.
     used: VecDeque<(usize, u64)>,
@@ -71,6 +73,7 @@ impl Regions {
             layout,
             file: None,
             count_max: usize::try_from(max_bytes / region_bytes as u64).unwrap_or(usize::MAX),
+            is_frozen: false,
             free: Vec::new(),
             used: VecDeque::new(),
             frame: (region_bytes, region_bytes),
@@ -112,6 +115,16 @@ impl Regions {
     pub(super) fn capacity_bytes(&self) -> u64 {
         let count = if self.growth == Growth::Postponed { self.count() } else { self.count_max };
         count as u64 * self.layout.region_bytes as u64
+    }
+
+    /// Returns the new limit, which includes the regions that exist or are being added.
+    pub(super) fn set_max_bytes(&mut self, max_bytes: u64) -> u64 {
+        let region_bytes = self.layout.region_bytes as u64;
+        if !self.is_frozen {
+            let count = usize::try_from(max_bytes / region_bytes).unwrap_or(usize::MAX);
+            self.count_max = count.max(self.count() + usize::from(self.growth == Growth::Running));
+        }
+        self.count_max as u64 * region_bytes
     }
 
     /// The position of a new frame of at least `size` bytes, and the room that it has.
@@ -190,7 +203,7 @@ impl Regions {
             // The blocks of a failed sync cannot be trusted again.
             Err(error) if cannot_grow(&error.cause) => {
                 tracing::warn!(%error, "the journal keeps its size until the broker restarts");
-                self.count_max = self.count();
+                (self.count_max, self.is_frozen) = (self.count(), true);
             }
             Err(error) => return Err(error),
         }

@@ -29,7 +29,8 @@ type Key = (TopicId, PartitionIndex);
 /// With this many logs, one pass over the file system is quicker than a sync of each segment.
 const WRITE_BACK_FROM_LOGS: usize = 200;
 
-/// The names of the journals in a log directory.
+/// The names of the journals in a log directory, in order. A log that has changed its journal
+/// has its later entries in the later one.
 pub(crate) fn find(fs: &dyn FileSystem, dir: &Path) -> Result<Vec<String>> {
     let files = evidence::list(fs, dir)?.into_iter().filter(|entry| !entry.is_dir);
     Ok(files.map(|entry| entry.name).filter(|name| name.starts_with(journal::PREFIX)).collect())

@@ -17,6 +17,8 @@ pub(super) struct SyncState {
     is_sync_deferred: bool,
     /// The same for reopening the segment that is written to.
     is_open_deferred: bool,
+    /// The shell lets no sync start.
+    pub(super) is_held: bool,
     /// Records since the last sync was asked for, for `flush.messages`.
     unflushed_records: u64,
     /// When the oldest unsynced data was staged, for `flush.ms`.
@@ -71,6 +73,7 @@ impl SyncState {
     pub(super) fn take_turn(&mut self, flushed: Offset, written: Offset) -> bool {
         self.wanted.is_some_and(|(low, _)| written >= low)
             && self.target.is_none()
+            && !self.is_held
             && written > flushed
             && !std::mem::take(&mut self.is_sync_deferred)
     }

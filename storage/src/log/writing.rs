@@ -2,6 +2,7 @@
 //! for the shell, and moves the log's offsets with the results.
 
 use std::io;
+use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -95,6 +96,7 @@ impl Log {
             (true, _) => None,
             (false, false) => self.next_roll(),
             (false, true) if how == Strategy::Direct => self.start_direct_writes(),
+            (false, true) if self.writer.has_gathered_enough(self.written) => None,
             (false, true) => {
                 let Some(file) = self.writing.1.log_for_write() else { return self.next_open() };
                 let (pos, chunks) = self.writer.start_write(self.written, how)?;
@@ -332,6 +334,12 @@ impl Log {
         }
     }
 
+    /// Keeps appends in the page cache for the next few ticks, so that readers find them there.
+    #[doc(hidden)]
+    pub fn pause_direct_writes(&mut self) {
+        self.writer.pause_direct_writes();
+    }
+
     /// Whether appends go into space that was preallocated for direct writes.
     #[doc(hidden)]
     #[must_use]
@@ -445,6 +453,44 @@ impl Log {
         self.writer.journaled.is_enabled = self.tracker().is_some();
     }
 
+    /// On a disk with known limits, sets the size from which a sync of the segment costs less than
+    /// a second copy in the journal, and the size from which writes wait for that sync.
+    #[doc(hidden)]
+    #[inline]
+    pub fn set_sync_bytes(&mut self, bytes: [Option<NonZeroU32>; 2]) {
+        self.writer.set_sync_bytes(bytes);
+    }
+
+    /// The bytes that producers wait for, if the sync that makes them durable could start now.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn gathered_bytes(&self) -> usize {
+        let is_due = self.sync.is_wanted() && self.sync.in_flight().is_none();
+        if is_due { self.writer.journaled.bypassed_bytes() } else { 0 }
+    }
+
+    /// While a sync is held, [`Log::next_io`] does not start it, and appends gather for it.
+    #[doc(hidden)]
+    #[inline]
+    pub fn hold_sync(&mut self, is_held: bool) {
+        self.sync.is_held = is_held;
+    }
+
+    /// Returns whether the log may continue in a journal that is [replayed later]. Until then the
+    /// shell must give it to no journal, and call [`Log::bypass_journal`] after each write.
+    ///
+    /// [replayed later]: crate::journal::Journal::path
+    #[doc(hidden)]
+    pub fn leave_journal(&mut self) -> bool {
+        if self.writer.journaled.is_pinned() && !Protection::JournalHandover.is_disabled() {
+            self.release_journal();
+            return false;
+        }
+        // The next journal has its own sequences.
+        self.writer.journaled.set_durable_frames(0);
+        true
+    }
+
     fn is_journaling(&self) -> bool {
         self.writer.journaled.is_enabled && self.config.durability == Durability::Fsync
     }
@@ -516,9 +562,13 @@ impl Log {
         self.sync.in_flight().or_else(|| self.writer.direct_target())
     }
 
-    pub(crate) fn bypass_journal(&mut self) {
-        self.writer.journaled.add_pending(None, self.written, self.flush_target());
-        self.want_sync(self.written);
+    /// Makes the write that has just completed durable by a sync of its segment.
+    #[doc(hidden)]
+    pub fn bypass_journal(&mut self) {
+        if self.writer.journaled.completed(self.written).is_some() {
+            self.writer.journaled.add_pending(None, self.written, self.flush_target());
+            self.want_sync(self.written);
+        }
     }
 
     /// The completed write is in this frame. Returns whether it is the log's first entry there.

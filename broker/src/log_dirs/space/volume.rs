@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use kelda_config::Settings;
 use storage::ballast::{Ballast, PIECES};
 use storage::disk::{FileSystem, with_relief};
 
@@ -288,6 +289,16 @@ impl Volumes {
     /// Measures all file systems. Blocks for a moment.
     pub(crate) fn refresh(&self, mark: Option<u64>) {
         self.0.iter().for_each(|volume| volume.refresh(mark, || 0));
+    }
+
+    /// Gives the device of each log directory its settings. Blocks for a moment.
+    pub(crate) fn start_devices(&self, settings: &Settings, cores: u16) {
+        let stated = ["kelda.disk.bytes.per.second", "kelda.disk.operations.per.second"]
+            .map(|name| settings.optional_int(name).map(i64::unsigned_abs));
+        for volume in self.0.iter().filter(|volume| volume.has_log_dirs) {
+            let number = host::device(volume.path()).map(|(number, _)| number);
+            volume.space.device.start(number, stated, cores);
+        }
     }
 
     /// Starts a thread for each file system, so that a hung disk delays no other.

@@ -25,6 +25,7 @@ use crate::partition::{Partition, reader};
 use crate::remote_log::{RemoteStorage, may_write};
 use crate::runtime::background::Background;
 use crate::runtime::clock::monotonic;
+use crate::runtime::device::Priority;
 use crate::runtime::tasks;
 
 const CHUNK_BYTES: usize = 2 << 20;
@@ -218,7 +219,7 @@ impl Source for Leader<'_> {
                 it.replica.borrow_mut().log_mut().read(next, READ_BYTES, end, true)
             };
             let bytes =
-                reader::read_bytes(self.core, &self.partition, Some(Background::Transfer), read);
+                reader::read_bytes(self.core, &self.partition, Some(Priority::Maintenance), read);
             let bytes = bytes.await.map_err(|_| self.unreadable(next))?;
             // A chunk must not have a record whose tombstone or marker was removed during the read.
             if next > from && self.with_log(|log| log.removed_deletes().count)? != removed {

@@ -95,7 +95,7 @@ async fn find_local(
             .then(|| log.aborted_transactions(next, until))
             .transpose()
     };
-    let found = reader::read(&handle.core, &handle.partition, read).await;
+    let found = reader::read(&handle.core, &handle.partition, None, read).await;
     handle.partition()?;
     let entry = |it: storage::log::AbortedTransaction| AbortedTxn {
         producer_id: it.producer_id,

@@ -29,6 +29,7 @@ use crate::partition::place::note_room;
 use crate::partition::{self, Partition, Place, scan_bound};
 use crate::remote_log::rebuild::after_remote_segments;
 use crate::runtime::budget::{Kind, LocalCharge, Owner};
+use crate::runtime::device::Priority;
 use crate::runtime::tasks::{self, Task};
 
 const FETCH: i16 = 1;
@@ -49,6 +50,8 @@ const TROUBLE_RETRY: Duration = Duration::from_secs(1);
 const FULL_PAUSE_SECONDS: u8 = 4;
 /// How often a partition that waits for its rate looks whether that is another.
 const RATE_LOOK: Duration = Duration::from_secs(1);
+/// A follower that gets less is near the leader's log end, and must not wait in order to reach it.
+const CATCH_UP_BYTES_MIN: usize = 64 << 10;
 /// What an answer may have beside its records.
 const ANSWER_EXTRA_BYTES: usize = 64 << 20;
 
@@ -136,6 +139,8 @@ struct Fetcher<'a> {
     /// The memory of the response that is arriving, once its size is known.
     charge: Option<LocalCharge>,
     is_late: bool,
+    /// A partition of the last response has taken a turn at its disk.
+    has_turns: bool,
     correlation_id: i32,
     rounds: Rounds,
 }
@@ -153,6 +158,7 @@ impl<'a> Fetcher<'a> {
             since: Instant::now(),
             charge: None,
             is_late: false,
+            has_turns: false,
             correlation_id: 0,
             rounds: Rounds::default(),
         }
@@ -354,6 +360,7 @@ impl<'a> Fetcher<'a> {
                 // The leader's log start still counts: it may free space.
                 fetched.records.clear();
             }
+            self.has_turns |= take_turn(self.core, &partition, fetched.records.len());
             let is_accepted = fetched.diverging_epoch.is_none();
             let now = self.core.wall_clock();
             let outcome = self.rounds.take(&mut partition.replica.borrow_mut(), fetched, now);
@@ -450,22 +457,28 @@ impl<'a> Fetcher<'a> {
         });
     }
 
-    /// Leaves out the partitions that have used up their rate, or that wait for a checkpoint.
-    fn hold_back(&self) {
+    /// Leaves out the partitions that have used up their rate, or that wait for a checkpoint or for
+    /// their turn at the disk.
+    fn hold_back(&mut self) {
         let is_throttled = self.core.shared.throttles.follower.is_used_up(self.core.now());
-        if !is_throttled && !scan_bound::is_behind(self.core) {
+        let has_turns = std::mem::take(&mut self.has_turns);
+        if !is_throttled && !has_turns && !scan_bound::is_behind(self.core) {
             return;
         }
         let changed = self.feed.session.borrow().changed();
         let must_wait = |it: &Rc<Partition>| {
-            scan_bound::holds(self.core, it, 0)
+            it.disk_turn.update(|turn| turn.filter(|turn| it.space.device.delay(*turn).is_some()));
+            it.disk_turn.get().is_some()
+                || scan_bound::holds(self.core, it, 0)
                 || (is_throttled && !held_back(self.core, it).is_zero())
         };
         for place in changed {
             if let Some(partition) = self.following(place).filter(must_wait) {
+                let (space, turn) = (Arc::clone(&partition.space), partition.disk_turn.take());
                 // It may be closed meanwhile.
                 let (core, partition) = (Rc::clone(self.core), Rc::downgrade(&partition));
                 self.pause(place, async move {
+                    space.device.wait(turn).await;
                     scan_bound::wait(&core, &partition, 0).await;
                     let left = || partition.upgrade().map(|it| held_back(&core, &it));
                     while let Some(wait) = left().filter(|wait| !wait.is_zero()) {
@@ -544,6 +557,23 @@ fn take_room(core: &Core, partition: &Partition, records: &[u8]) -> bool {
         // A reassignment must not fill the disk until the broker's other partitions reject producers.
         (false, false) => !image.adding_replicas.contains(&me) && take(Need::Data),
     }
+}
+
+/// Queues the records of a replica that is catching up at its disk, unless producers wait for it.
+/// Returns whether its next Fetch request may have to wait.
+fn take_turn(core: &Core, partition: &Partition, bytes: usize) -> bool {
+    let device = &partition.space.device;
+    if bytes < CATCH_UP_BYTES_MIN || !device.is_pacing() {
+        return false;
+    }
+    let (metadata, me) = (core.image(), core.shared.node_id());
+    let image = metadata.topics().partition(partition.topic.id, partition.index);
+    let may_wait =
+        image.is_some_and(|it| !it.isr.contains(&me) && it.isr.len() >= partition.min_isr());
+    if may_wait {
+        partition.disk_turn.set(device.join(Priority::Replication, bytes as u64));
+    }
+    may_wait
 }
 
 /// Reserves the space with which a truncation sets committed records aside.

@@ -33,6 +33,7 @@ pub(crate) use tokio::spawn;
 pub(crate) use crate::runtime::bind::bind;
 #[cfg(not(test))]
 pub(crate) use crate::runtime::budget::machine::memory_bytes;
+pub(crate) use crate::runtime::device::counters::take_thread_bytes;
 pub(crate) use crate::runtime::disks::{device, engine, measure};
 
 /// A low-priority thread gets a tenth of a contended CPU.

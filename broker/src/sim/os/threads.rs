@@ -55,6 +55,11 @@ pub(crate) async fn run_blocking<T: Send + 'static>(
     result.await.ok()
 }
 
+/// A simulated thread must not sleep, and transfers nothing to a real disk.
+pub(crate) fn take_thread_bytes() -> u64 {
+    if is_simulated() { 0 } else { system::take_thread_bytes() }
+}
+
 pub(crate) fn serves_http() -> bool {
     !is_simulated() && system::serves_http()
 }

@@ -30,6 +30,7 @@ pub(super) struct Output {
     same_as: Option<FileRef>,
     file: Option<FileRef>,
     written: u64,
+    synced: u64,
     buffer: Vec<u8>,
     buffer_bytes: usize,
 }
@@ -73,6 +74,7 @@ impl Output {
             same_as: only,
             file: None,
             written: 0,
+            synced: 0,
             buffer: Vec::new(),
             buffer_bytes,
         }
@@ -117,6 +119,11 @@ impl Output {
             Halt::of("writing of", &path(&self.segment.files, LOG_SUFFIX), cause)
         })?;
         self.written += size;
+        if meter.is_sync_due(self.written - self.synced) {
+            let path = path(&self.segment.files, LOG_SUFFIX);
+            file.sync_data().map_err(|cause| Halt::of("sync of", &path, cause))?;
+            self.synced = self.written;
+        }
         meter.wrote(size)
     }
 

@@ -30,6 +30,12 @@ pub trait Pace: std::fmt::Debug + Send + Sync {
     /// So many bytes were read or written. May wait, but not on once `stop` is set.
     fn took(&self, bytes: u64, stop: &AtomicBool);
 
+    /// The output is synced whenever this much of it is not, so that it reaches the disk at the pace.
+    #[doc(hidden)]
+    fn unsynced_bytes_max(&self) -> u64 {
+        u64::MAX
+    }
+
     /// Reserves disk space for a write. Without it, the segment stays as it is for now.
     fn reserve(&self, _bytes: u64) -> bool {
         true
@@ -153,6 +159,10 @@ impl Meter {
             return Ok(());
         }
         Err(Halt::NoSpace("the output would use the space that other partitions need".to_owned()))
+    }
+
+    pub(super) fn is_sync_due(&self, unsynced_bytes: u64) -> bool {
+        unsynced_bytes >= self.pace.unsynced_bytes_max()
     }
 
     pub(super) fn wrote(&mut self, bytes: u64) -> Result<(), Halt> {

@@ -8,6 +8,7 @@
 mod deferred;
 mod direct_buffer;
 mod full_disk;
+mod shared;
 mod write_ahead;
 mod write_buffer;
 
@@ -79,6 +80,9 @@ struct Process<'a> {
     engine: SimEngine,
     submitted: BTreeMap<Ticket, Submitted>,
     jobs: Vec<Job>,
+    /// The journal of each log. While `shares` is set, the logs move to the last one.
+    lanes: [usize; LOGS],
+    shares: bool,
 }
 
 fn name(log: usize) -> TopicPartition {
@@ -134,10 +138,22 @@ impl World {
         let dir = open_dir(&self.disk)?;
         let logs = (0..LOGS).map(|at| self.open(&dir, at)).collect::<Fallible<_>>()?;
         dir.recovered();
-        let journals =
-            (0..cores).map(|_| Journal::new(&dir, journal_bytes, self.unique())).collect();
+        let mut journals =
+            Vec::from_iter((0..cores).map(|_| Journal::new(&dir, journal_bytes, self.unique())));
+        journals.sort_by(|a, b| a.path().cmp(b.path()));
+        let lanes = std::array::from_fn(|at| at % cores);
         let (engine, (submitted, jobs)) = (self.disk.engine(), Default::default());
-        Ok(Process { world: self, dir, logs, journals, engine, submitted, jobs })
+        Ok(Process {
+            world: self,
+            dir,
+            logs,
+            journals,
+            engine,
+            submitted,
+            jobs,
+            lanes,
+            shares: false,
+        })
     }
 
     /// Plans a fault within about `calls` calls.
@@ -187,10 +203,20 @@ impl Process<'_> {
         self.engine.submit(ticket, op);
     }
 
+    /// The journal that may take a log's batches now.
+    fn lane(&mut self, at: usize) -> Option<usize> {
+        let last = self.journals.len() - 1;
+        if self.shares && self.lanes[at] != last {
+            self.lanes[at] = self.logs[at].leave_journal().then_some(last)?;
+        }
+        Some(self.lanes[at])
+    }
+
     fn start_work(&mut self) {
-        let cores = self.journals.len();
-        for (at, log) in self.logs.iter_mut().enumerate() {
-            let (journal, percent) = (&mut self.journals[at % cores], self.world.deferred_percent);
+        for at in 0..LOGS {
+            let Some(lane) = self.lane(at) else { continue };
+            let (journal, log) = (&mut self.journals[lane], &mut self.logs[at]);
+            let percent = self.world.deferred_percent;
             let defers = percent > 0 && self.world.dice.chance(percent);
             let writes_ahead = self.world.writes_ahead && self.world.dice.chance(80);
             if journal.buffer(log, || at) || (defers && journal.defer(log, || at)) {
@@ -238,7 +264,7 @@ impl Process<'_> {
     fn turn(&mut self) -> Fallible<bool> {
         self.start_work();
         let is_busy = !self.submitted.is_empty() || !self.jobs.is_empty();
-        let (mut completions, cores) = (Vec::new(), self.journals.len());
+        let mut completions = Vec::new();
         self.engine.flush();
         self.engine.reap(&mut completions);
         for completion in completions {
@@ -253,12 +279,15 @@ impl Process<'_> {
                 Submitted::Direct(at, id) => self.logs[at].direct_write_done(id, result)?,
                 Submitted::Write(at) => {
                     self.logs[at].write_done(result)?;
-                    self.journals[at % cores].append(&mut self.logs[at], || at);
+                    match self.lane(at) {
+                        Some(lane) => self.journals[lane].append(&mut self.logs[at], || at),
+                        None => self.logs[at].bypass_journal(),
+                    }
                 }
                 Submitted::Sync(at) => self.logs[at].sync_done(result)?,
                 Submitted::Frame(at, id) => {
                     for log in self.journals[at].write_done(id, result)? {
-                        self.journals[at].acknowledge(&mut self.logs[log]);
+                        self.journals[self.lanes[log]].acknowledge(&mut self.logs[log]);
                     }
                 }
             }
@@ -444,13 +473,18 @@ fn run_deferring(seed: u64, percent: u64) {
 }
 
 fn run_with(seed: u64, deferred_percent: u64, writes_ahead: bool) {
+    let world = random_world(seed, deferred_percent, writes_ahead);
+    crash_repeatedly(world, seed, 400, |process| process.step());
+}
+
+fn random_world(seed: u64, deferred_percent: u64, writes_ahead: bool) -> World {
     let world = World::new(seed, if seed.is_multiple_of(3) { 6000 } else { 60_000 });
     let mut world = World { deferred_percent, writes_ahead, ..world };
     if seed % 2 == 1 {
         let memory = [20_000, 1 << 20, 1 << 20][world.below(3)];
         world.direct = Some((Limits::new(memory), [1, 400, 800][world.below(3)]));
     }
-    crash_repeatedly(world, seed, 400, |process| process.step());
+    world
 }
 
 /// Each process meets a fault within about `calls` calls of the disk.
@@ -514,6 +548,14 @@ fn appends_after_a_failed_sync_of_recovery_are_durable() {
 fn no_crash_loses_a_journaled_record_or_restores_a_truncated_one() {
     let failed = seeds(0..60).filter(|seed| std::panic::catch_unwind(|| run(*seed)).is_err());
     assert_eq!(failed.take(8).collect::<Vec<_>>(), [0; 0], "failed seeds; run one with KELDA_SEED");
+}
+
+#[test]
+#[cfg(debug_assertions)]
+#[should_panic = "record is lost"]
+fn an_early_acknowledgement_after_a_change_of_the_journal_is_found() {
+    crate::mutation::Protection::JournalHandover.disable();
+    (0..1000).for_each(shared::run);
 }
 
 #[test]

@@ -105,6 +105,11 @@ impl Journaled {
         self.pending.iter().map(|it| it.bytes).sum()
     }
 
+    /// The pending bytes that only a sync of the segment makes durable.
+    pub(in crate::log) fn bypassed_bytes(&self) -> usize {
+        self.pending.iter().filter(|it| it.frame.is_none()).map(|it| it.bytes).sum()
+    }
+
     pub(in crate::log) fn take_pins(&mut self) -> impl Iterator<Item = Pin> + use<> {
         std::mem::take(&mut self.pins).into_iter().map(|(_, pin)| pin)
     }

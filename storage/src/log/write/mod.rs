@@ -12,6 +12,7 @@ pub(super) mod reservation;
 pub(super) mod staging;
 mod strategy;
 
+use std::num::NonZeroU32;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -78,6 +79,9 @@ pub(super) struct Writer {
     /// Batches before this offset are acknowledged without waiting for the disk.
     early_end: Offset,
     mean_write_bytes: usize,
+    /// See [`Facts`].
+    sync_bytes: Option<NonZeroU32>,
+    mean_pending_bytes: u32,
     rate: Rate,
     reader_ticks: u8,
     paused_ticks: u8,
@@ -119,7 +123,19 @@ impl Writer {
             direct_bytes_min: self.direct_bytes_min().filter(|_| self.paused_ticks == 0),
             is_direct: self.direct.is_some(),
             is_fast: self.rate.is_fast(),
+            sync_bytes: self.sync_bytes.map(|it| it.get() as usize),
+            mean_pending_bytes: self.mean_pending_bytes as usize,
         })
+    }
+
+    pub(super) fn set_sync_bytes(&mut self, [least, most]: [Option<NonZeroU32>; 2]) {
+        (self.sync_bytes, self.staging.write_bytes_max) = (least, most);
+    }
+
+    /// Whether the next write must wait for a sync, so that no sync occupies a slow disk for long.
+    pub(super) fn has_gathered_enough(&self, written: Offset) -> bool {
+        let is_full = |most: NonZeroU32| self.journaled.bypassed_bytes() >= most.get() as usize;
+        self.early_end <= written && self.staging.write_bytes_max.is_some_and(is_full)
     }
 
     fn direct_bytes_min(&self) -> Option<usize> {
@@ -133,6 +149,11 @@ impl Writer {
         // One very large append must not decide alone.
         let counted = unit.bytes.min(bytes_min.saturating_mul(2));
         self.mean_write_bytes = (3 * self.mean_write_bytes + counted).div_ceil(4);
+        self.mean_pending_bytes = self.sync_bytes.map_or(0, |sync_bytes| {
+            let pending = (self.journaled.pending_bytes() + unit.bytes).try_into();
+            let counted = pending.unwrap_or(u32::MAX).min(sync_bytes.get().saturating_mul(4));
+            self.mean_pending_bytes / 8 * 7 + counted / 8
+        });
         self.idle_ticks = 0;
         Some(unit)
     }
@@ -161,7 +182,7 @@ impl Writer {
         self.idle_ticks = self.idle_ticks.saturating_add(1);
         self.rate.tick(self.direct_bytes_min().unwrap_or(0));
         if self.is_unused() {
-            self.mean_write_bytes = 0;
+            (self.mean_write_bytes, self.mean_pending_bytes) = (0, 0);
         }
         self.trim_tail(segment);
     }

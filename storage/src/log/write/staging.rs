@@ -4,6 +4,7 @@
 //! network read, not copied. Small batches are copied behind one another: a piece costs more than 4 KiB of copying.
 
 use std::collections::VecDeque;
+use std::num::NonZeroU32;
 
 use bytes::Bytes;
 use protocol_compat::ids::Offset;
@@ -44,6 +45,8 @@ pub(in crate::log) struct Staging {
     /// The size of the last copied piece. The next one is likely as large.
     last_copied_bytes: usize,
     bytes: usize,
+    /// Replaces [`WRITE_BYTES_MAX`] on a disk with known limits, if it is lower.
+    pub(super) write_bytes_max: Option<NonZeroU32>,
 }
 
 impl Staging {
@@ -97,6 +100,7 @@ impl Staging {
         let joins = self.units.back().is_some_and(|unit| {
             unit.segment == segment
                 && unit.bytes + size <= WRITE_BYTES_MAX
+                && self.write_bytes_max.is_none_or(|max| unit.bytes + size <= max.get() as usize)
                 // The copied bytes and the rest of this batch, and the copied bytes of the batches to come.
                 && unit.chunks.len() + 3 <= PIECES_MAX
         });

@@ -40,6 +40,19 @@ pub(super) struct Facts {
     pub(super) is_direct: bool,
     /// See [`super::rate`].
     pub(super) is_fast: bool,
+    /// On a disk with known limits: the size from which a sync costs less than a second copy.
+    pub(super) sync_bytes: Option<usize>,
+    /// The mean of `pending_bytes` after each recent append. Only measured on such a disk.
+    pub(super) mean_pending_bytes: usize,
+}
+
+impl Facts {
+    /// Whether a sync would cover enough. While the producers keep that much in flight, the first
+    /// appends after a sync gather for the next one too, instead of being written twice.
+    fn is_worth_a_sync(&self) -> bool {
+        let pending_bytes = (self.pending_bytes + self.staged_bytes).max(self.mean_pending_bytes);
+        pending_bytes >= self.sync_bytes.unwrap_or(JOURNAL_BYTES_END)
+    }
 }
 
 pub(super) fn choose(facts: Facts) -> Strategy {
@@ -49,7 +62,7 @@ pub(super) fn choose(facts: Facts) -> Strategy {
         strategy
     } else if !facts.has_journal {
         Strategy::PageCache
-    } else if facts.pending_bytes + facts.staged_bytes >= JOURNAL_BYTES_END {
+    } else if facts.is_worth_a_sync() {
         Strategy::Sync
     } else if facts.has_early_response {
         Strategy::Journal
@@ -98,6 +111,9 @@ mod tests {
             (Facts { is_lone: true, is_direct: true, ..small }, Strategy::Journal),
             (Facts { is_lone: true, pending_bytes: 50_000, ..small }, Strategy::Sync),
             (Facts { pending_bytes: 50_000, ..small }, Strategy::Sync),
+            (Facts { mean_pending_bytes: 50_000, buffer_room: 101, ..small }, Strategy::Sync),
+            (Facts { pending_bytes: 20_000, sync_bytes: Some(16_000), ..small }, Strategy::Sync),
+            (Facts { pending_bytes: 50_000, sync_bytes: Some(64_000), ..small }, Strategy::Journal),
             (Facts { has_journal: false, ..small }, Strategy::PageCache),
             (Facts { mean_write_bytes: 25_000, ..small }, Strategy::Journal),
             (Facts { mean_write_bytes: 25_000, is_direct: true, ..small }, Strategy::Direct),
