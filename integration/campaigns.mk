@@ -204,6 +204,9 @@ bench-store: bench-binaries setup-clients $(STORE_BEFORE) ## Compare writes and 
 bench-tiered: bench-binaries setup-clients $(BENCH_BEFORE) ## Measure tiered storage against Aiven's plugin and on MinIO [BENCH]
 	$(BENCHMARK) bench --tiered --before "$(BENCH_BEFORE)" $(BENCH)
 
+bench-volume: bench-binaries setup-clients ## Measure Kelda and Kafka on models of cloud volumes; needs root [BENCH PROFILE]
+	$(BENCHMARK) bench --volume $(BENCH)
+
 bench-schemas: bench-binaries $(BENCH_BEFORE) ## Measure the schema registry and id validation [BENCH]
 	$(BENCHMARK) schemabench "$(BENCH_BEFORE)" $(BENCH)
 

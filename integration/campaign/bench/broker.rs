@@ -105,26 +105,22 @@ impl Broker {
 
     /// Prepares an empty directory for each of three brokers that are one cluster.
     pub(crate) fn cluster(options: &Options, kind: Kind) -> anyhow::Result<Vec<Self>> {
+        (1..=3).map(|id| Self::member(options, kind, id)).collect()
+    }
+
+    /// Prepares an empty directory for one of those.
+    pub(crate) fn member(options: &Options, kind: Kind, id: u16) -> anyhow::Result<Self> {
         let port = |id: u16| options.port + 10 * (id - 1);
-        let ids = 1..=3;
-        let voter = |id| format!("{id}@127.0.0.1:{}", port(id) + 1);
-        let voters = ids.clone().map(voter).collect::<Vec<_>>().join(",");
-        let broker = |id| {
-            let port = port(id);
-            let settings = vec![
-                format!("node.id={id}"),
-                format!("controller.quorum.voters={voters}"),
-                format!(
-                    "listeners=PLAINTEXT://127.0.0.1:{port},CONTROLLER://127.0.0.1:{}",
-                    port + 1
-                ),
-                "default.replication.factor=3".to_owned(),
-                "offsets.topic.replication.factor=3".to_owned(),
-            ];
-            let name = format!("{}-{id}", kind.key());
-            Self::with_settings(options, kind, &name, port, settings)
-        };
-        ids.map(broker).collect()
+        let voters = [1, 2, 3].map(|id| format!("{id}@127.0.0.1:{}", port(id) + 1)).join(",");
+        let port = port(id);
+        let settings = vec![
+            format!("node.id={id}"),
+            format!("controller.quorum.voters={voters}"),
+            format!("listeners=PLAINTEXT://127.0.0.1:{port},CONTROLLER://127.0.0.1:{}", port + 1),
+            "default.replication.factor=3".to_owned(),
+            "offsets.topic.replication.factor=3".to_owned(),
+        ];
+        Self::with_settings(options, kind, &format!("{}-{id}", kind.key()), port, settings)
     }
 
     fn with_settings(

@@ -6,21 +6,24 @@ use anyhow::{Context, bail};
 
 use super::broker::{Broker, kafka_script};
 
-pub(crate) fn run(class: &str, arguments: &[&str]) -> anyhow::Result<String> {
+pub(crate) fn command(class: &str) -> anyhow::Result<Command> {
     let fetched = Command::new(kafka_script()).arg("fetch").stderr(Stdio::inherit()).output()?;
     let libraries = String::from_utf8(fetched.stdout)?;
     // As Kafka's own scripts run its tools, and unlike `kafka.sh tool`, whose JVM is made for short runs.
     let log = kafka_script().with_file_name("log4j2-tools.yaml");
-    let output = Command::new("java")
+    let mut command = Command::new("java");
+    command
         .args(["-Xmx512M", "-server", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20"])
         .arg(format!("-Dlog4j2.configurationFile={}", log.display()))
         .arg("-cp")
         .arg(format!("{}/*", libraries.trim()))
         .arg(class)
-        .args(arguments)
-        .stdin(Stdio::null())
-        .output()
-        .context("java")?;
+        .stdin(Stdio::null());
+    Ok(command)
+}
+
+pub(crate) fn run(class: &str, arguments: &[&str]) -> anyhow::Result<String> {
+    let output = command(class)?.args(arguments).output().context("java")?;
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     if !output.status.success() {
         bail!("{class}: {text}{}", String::from_utf8_lossy(&output.stderr));

@@ -10,6 +10,7 @@
 //!   limits.rs   what loopback and disk of the machine can do      bare.rs   the least that a server can do on it
 //!   report.rs   docs/bench/README.md and results.json      plot/   its pictures      curve.rs   p99 against the rate
 //!   store/      `make bench-store`, which `--before` selects      store/tiered/   `make bench-tiered`
+//!   store/volume/   `make bench-volume`
 //! ```
 //!
 //! Rounds are interleaved: each round runs every broker once through all loads, in turn, so that what changes on the
@@ -48,6 +49,7 @@ use broker::Kind;
 struct Options {
     is_quick: bool,
     is_tiered: bool,
+    is_volume: bool,
     rounds: usize,
     brokers: Vec<Kind>,
     loads: Option<Vec<String>>,
@@ -63,7 +65,7 @@ struct Options {
 }
 
 const USAGE: &str =
-    "usage: bench [--quick] [--tiered] [--rounds N] [--brokers kafka,kafka-sync,fsync,plain,page-cache] [--loads NAME,...]
+    "usage: bench [--quick] [--tiered] [--volume] [--rounds N] [--brokers kafka,kafka-sync,fsync,plain,page-cache] [--loads NAME,...]
              [--once NAME,...] [--kelda BINARY] [--before BINARY] [--port N] [--out DIR] [--scratch DIR]";
 
 impl Options {
@@ -71,6 +73,7 @@ impl Options {
         let mut options = Self {
             is_quick: false,
             is_tiered: false,
+            is_volume: false,
             rounds: 0,
             brokers: Vec::new(),
             loads: None,
@@ -92,6 +95,10 @@ impl Options {
             }
             if word == "--tiered" {
                 options.is_tiered = true;
+                continue;
+            }
+            if word == "--volume" {
+                options.is_volume = true;
                 continue;
             }
             let value =
@@ -119,7 +126,7 @@ impl Options {
         if options.rounds == 0 {
             options.rounds = if options.is_quick {
                 1
-            } else if options.before.is_some() {
+            } else if options.before.is_some() && !options.is_volume {
                 10
             } else {
                 3
@@ -152,6 +159,8 @@ pub(crate) fn main() -> anyhow::Result<()> {
     std::fs::create_dir_all(&options.scratch)?;
     let ended = if options.is_tiered {
         store::tiered::run(&options)
+    } else if options.is_volume {
+        store::volume::run(&options)
     } else if options.before.is_some() {
         store::run(&options)
     } else {

@@ -43,6 +43,8 @@ const BATCHES_MAX: u64 = 40;
 const AFTER_ERROR: Duration = Duration::from_secs(3);
 const JOURNAL_BYTES: &str = "kelda_journal_written_bytes_total";
 const DIRECT_BYTES: &str = "kelda_direct_written_bytes_total";
+const SHARED_JOURNAL: &str = "kelda_log_dir_shared_journal";
+const OPERATIONS: &str = "kelda.disk.operations.per.second";
 const LIMIT: Duration = Duration::from_secs(60);
 
 /// What happens to the disk in each round.
@@ -73,6 +75,8 @@ pub struct Summary {
     pub replays: u32,
     /// Rounds in which the metrics showed direct writes.
     pub direct_rounds: u32,
+    /// Rounds in which the cores began to share a journal.
+    pub shared_rounds: u32,
     /// What is wrong. The run ends with the first round that has any.
     pub verdicts: BTreeSet<Verdict>,
 }
@@ -83,7 +87,7 @@ impl fmt::Display for Summary {
             f,
             "{} cuts, {} records acknowledged, {} sectors dropped, {} requests failed, \
              {} restarts before a cut, {} journal replays, {} rounds with direct writes, \
-             {} anomalies",
+             {} with a shared journal, {} anomalies",
             self.cuts,
             self.acked,
             self.lost_sectors,
@@ -91,6 +95,7 @@ impl fmt::Display for Summary {
             self.restarts,
             self.replays,
             self.direct_rounds,
+            self.shared_rounds,
             self.verdicts.len()
         )
     }
@@ -115,7 +120,7 @@ pub fn run(
     while summary.cuts < rounds && summary.verdicts.is_empty() {
         let Some(disk) = VolatileDisk::new(kind, 1024, random.u64(..))? else { return Ok(None) };
         let mut node = Node::start(disk, settings, random.fork())?;
-        if !settings.contains(&("kelda.durability", "page-cache")) {
+        if node.is_durable {
             node.await_both_paths()?;
         }
         let end = rounds.min(summary.cuts + ROUNDS_PER_DISK);
@@ -143,6 +148,9 @@ struct Node {
     lanes: Vec<Lane>,
     acked: Vec<Event>,
     random: fastrand::Rng,
+    is_durable: bool,
+    /// The settings make the cores share a journal.
+    shares_journal: bool,
     /// The faults and the broker's logs of the round. Printed unless the round passes.
     evidence: String,
 }
@@ -173,6 +181,8 @@ impl Node {
             lanes,
             acked: Vec::new(),
             random,
+            is_durable: !settings.contains(&("kelda.durability", "page-cache")),
+            shares_journal: false,
             evidence: String::new(),
         })
     }
@@ -180,8 +190,15 @@ impl Node {
     fn round(&mut self, faults: Faults, summary: &mut Summary) -> Result<()> {
         let round = summary.cuts;
         let is_long = round.is_multiple_of(LONG_EVERY);
-        let mut load = self.load(is_long);
-        let batches = self.random.u64(1..=BATCHES_MAX);
+        let mut load = self.load(is_long || self.shares_journal);
+        let mut batches = self.random.u64(1..=BATCHES_MAX);
+        if self.shares_journal {
+            // The cut follows while the logs change their journals, or soon after.
+            let is_shared = || self.has_counted(SHARED_JOURNAL).then_some(());
+            wait_for(LIMIT, is_shared).context("the cores do not share a journal")?;
+            batches += load.batches();
+            summary.shared_rounds += 1;
+        }
         let end = Instant::now() + LONG_ROUND * u32::from(is_long);
         let loaded = wait_for(LIMIT, || {
             (load.has_ended() || load.batches() >= batches && Instant::now() >= end).then_some(())
@@ -310,7 +327,14 @@ impl Node {
 
     fn change_settings(&mut self) {
         let (broker, random) = (&self.broker, &mut self.random);
-        broker.set("kelda.cores", &random.u8(1..=4).to_string());
+        let cores = random.u8(1..=4);
+        broker.set("kelda.cores", &cores.to_string());
+        self.shares_journal = self.is_durable && cores > 1 && random.u8(..3) == 0;
+        if self.shares_journal {
+            broker.set(OPERATIONS, "20")
+        } else {
+            broker.unset(OPERATIONS)
+        }
         broker.set("kelda.journal.bytes", &(1_u32 << random.u8(18..=25)).to_string());
         broker.set("kelda.engine", ["auto", "auto", "plain"][random.usize(..3)]);
         // No direct writes, only those, or also the write buffers for small batches.

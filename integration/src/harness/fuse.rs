@@ -9,9 +9,16 @@ use std::io::{self, Read, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
+use std::process::Command;
 use std::sync::{Arc, mpsc};
+use std::time::{Duration, Instant};
 
-use super::device::Device;
+use anyhow::{Context, Result};
+
+use super::loop_disk::can_mount;
+use super::{FileSystem, run, skip};
+
+const LIMIT: Duration = Duration::from_secs(60);
 
 const FORGET: u32 = 2;
 const GETATTR: u32 = 3;
@@ -38,16 +45,78 @@ const REQUEST_HEADER: usize = 40;
 const WRITE_HEADER: usize = 40;
 const WRITE_BYTES_MAX: u32 = 1 << 20;
 
+/// The contents and the behaviour of a disk. One thread calls it, and it must use no descriptor.
+pub(super) trait Disk: Send + Sync + 'static {
+    fn size(&self) -> usize;
+
+    /// `None` if the read fails.
+    fn read(&self, position: usize, size: usize) -> Option<Vec<u8>>;
+
+    /// Whether the write succeeded.
+    fn write(&self, position: usize, bytes: &[u8]) -> bool;
+
+    /// Whether the flush succeeded.
+    fn flush(&self) -> bool;
+
+    /// When a read or write of this size completes, if not at once. Never before an earlier one.
+    fn completes_at(&self, _size: usize) -> Option<Instant> {
+        None
+    }
+}
+
+/// Whether this process can mount such a disk. If not, it reports the test as skipped.
+pub(super) fn is_available(kind: FileSystem) -> bool {
+    if !can_mount(kind) {
+        return false;
+    }
+    let opened = File::options().read(true).write(true).open("/dev/fuse");
+    opened.inspect_err(|_| skip("needs /dev/fuse")).is_ok()
+}
+
+/// Runs `action` with a new loop device for `disk`. The device, the FUSE mount in `folder` and its
+/// thread end when their last user does.
+pub(super) fn attach<T>(
+    disk: Arc<dyn Disk>,
+    folder: &Path,
+    action: impl FnOnce(&str) -> Result<T>,
+) -> Result<T> {
+    let file = tempfile::NamedTempFile::new_in(folder)?.into_temp_path();
+    mount(disk, &file).context("failed to mount the FUSE file")?;
+    let mut losetup = Command::new("losetup");
+    let device = run(losetup.args(["--find", "--show", "--direct-io=on"]).arg(&file), LIMIT);
+    run(Command::new("umount").arg("--lazy").arg(&file), LIMIT)?;
+    let device = device?;
+    let result = action(device.trim());
+    run(Command::new("losetup").args(["--detach", device.trim()]), LIMIT)?;
+    result
+}
+
+/// A loop device keeps the cache mode that an earlier user gave it. With `write through`, it drops
+/// flushes.
+pub(super) fn set_cache_mode(device: &str, mode: &str) -> Result<()> {
+    let path = format!("/sys/block/{}/queue/write_cache", device.trim_start_matches("/dev/"));
+    let has_mode = || std::fs::read_to_string(&path).map(|it| it.trim() == mode);
+    if !has_mode()? {
+        std::fs::write(&path, mode)?;
+    }
+    anyhow::ensure!(has_mode()?, "{device} refuses the cache mode {mode:?}");
+    Ok(())
+}
+
 /// Mounts the device on the regular file at `path`. A thread serves it until it is unmounted and
 /// closed.
-pub(super) fn mount(device: Arc<Device>, path: &Path) -> io::Result<()> {
+fn mount(device: Arc<dyn Disk>, path: &Path) -> io::Result<()> {
     let path = CString::new(path.as_os_str().as_bytes())?;
     let (report, mounted) = mpsc::channel();
-    std::thread::Builder::new().name("volatile-disk".to_owned()).spawn(move || {
+    std::thread::Builder::new().name("fuse-disk".to_owned()).spawn(move || {
         match connect(&path) {
             Ok(connection) => {
                 report.send(Ok(())).ok();
-                serve(&connection, &device);
+                let (delay, delayed) = mpsc::channel();
+                std::thread::scope(|scope| {
+                    scope.spawn(|| respond_later(&connection, delayed));
+                    serve(&connection, &*device, delay);
+                });
             }
             Err(error) => drop(report.send(Err(error))),
         }
@@ -71,7 +140,16 @@ fn connect(path: &CString) -> io::Result<File> {
     Ok(connection)
 }
 
-fn serve(mut connection: &File, device: &Device) {
+type Delayed = (Instant, Vec<u8>);
+
+fn respond_later(mut connection: &File, responses: mpsc::Receiver<Delayed>) {
+    for (at, response) in responses {
+        std::thread::sleep(at.saturating_duration_since(Instant::now()));
+        connection.write_all(&response).ok();
+    }
+}
+
+fn serve(mut connection: &File, device: &dyn Disk, delay: mpsc::Sender<Delayed>) {
     let mut buffer = vec![0; WRITE_BYTES_MAX as usize + 4096];
     loop {
         let request = match connection.read(&mut buffer) {
@@ -86,19 +164,24 @@ fn serve(mut connection: &File, device: &Device) {
         if matches!(opcode, FORGET | BATCH_FORGET | INTERRUPT) {
             continue;
         }
+        let size = || u32::from_ne_bytes(field(request, REQUEST_HEADER + 16)) as usize;
+        let due = matches!(opcode, READ | WRITE).then(|| device.completes_at(size())).flatten();
         let (error, body) = match respond(device, opcode, &request[REQUEST_HEADER..]) {
             Ok(body) => (0, body),
             Err(errno) => (-errno, Vec::new()),
         };
         let size = u32::try_from(16 + body.len()).expect("at most one read");
         let response = [&size.to_ne_bytes(), &error.to_ne_bytes(), id, &body].concat();
-        // This fails if the request was aborted meanwhile.
-        connection.write_all(&response).ok();
+        match due {
+            Some(at) => drop(delay.send((at, response))),
+            // This fails if the request was aborted meanwhile.
+            None => drop(connection.write_all(&response)),
+        }
     }
 }
 
 /// The body of the response, or an error number.
-fn respond(device: &Device, opcode: u32, body: &[u8]) -> Result<Vec<u8>, i32> {
+fn respond(device: &dyn Disk, opcode: u32, body: &[u8]) -> Result<Vec<u8>, i32> {
     let position = || usize::try_from(u64::from_ne_bytes(field(body, 8))).expect("in memory");
     let size = || u32::from_ne_bytes(field(body, 16));
     match opcode {

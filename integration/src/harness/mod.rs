@@ -3,9 +3,11 @@
 mod applied;
 pub mod azurite;
 mod broker;
+mod cloud_volume;
 mod cluster;
 pub mod damage;
 pub(crate) mod dns;
+mod fuse;
 pub mod http;
 mod kafka_nodes;
 mod kdc;
@@ -28,6 +30,7 @@ mod volatile_disk;
 mod volume;
 
 pub use broker::{Broker, Kind, kafka_script};
+pub use cloud_volume::CloudVolume;
 pub use cluster::Cluster;
 pub use kafka_nodes::{Controllers, kafka_nodes};
 pub use kdc::Kdc;

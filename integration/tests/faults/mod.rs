@@ -28,4 +28,5 @@ mod stock_clients;
 mod stored_size;
 mod support;
 mod upgrade;
+mod volumes;
 mod workload;

@@ -63,6 +63,11 @@ impl Consumer {
         Ok(consumer)
     }
 
+    pub(super) fn at_start(bootstrap: &str, topic: &'static str, partitions: i32) -> Result<Self> {
+        let offsets = vec![0; partitions.try_into()?];
+        Ok(Self { client: Client::connect(bootstrap)?, topic, offsets })
+    }
+
     fn ends(&mut self, partitions: i32) -> Result<Vec<i64>> {
         (0..partitions).map(|index| self.client.try_offset(self.topic, index, -1)).collect()
     }

@@ -10,6 +10,7 @@ mod loads;
 mod page;
 mod small;
 pub(crate) mod tiered;
+pub(crate) mod volume;
 
 use std::collections::BTreeMap;
 use std::process::{Command, Stdio};

@@ -4,6 +4,7 @@ use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use super::cache::Cache;
+use crate::harness::fuse::Disk;
 
 /// How long a cut waits for a suitable flush. An idle disk gets none.
 const FLUSH_WAIT: Duration = Duration::from_millis(200);
@@ -74,40 +75,6 @@ impl Device {
         Self { size, state: Mutex::new(state), changed: Condvar::new() }
     }
 
-    pub(super) fn size(&self) -> usize {
-        self.size
-    }
-
-    pub(super) fn read(&self, position: usize, size: usize) -> Option<Vec<u8>> {
-        Some(self.await_power(self.lock()).cache.as_ref()?.read(position, size).to_vec())
-    }
-
-    /// Whether the write succeeded.
-    pub(super) fn write(&self, position: usize, bytes: &[u8]) -> bool {
-        let mut state = self.await_power(self.lock());
-        let fails = state.fails(DiskRequest::Write { position, bytes });
-        let Some(cache) = &mut state.cache else { return false };
-        if fails {
-            cache.write_partly(position, bytes);
-        } else {
-            cache.write(position, bytes);
-        }
-        !fails
-    }
-
-    /// Whether the flush succeeded.
-    pub(super) fn flush(&self) -> bool {
-        let mut state = self.lock();
-        if let (Power::Failing(bytes), Some(cache)) = (state.power, &state.cache)
-            && cache.unflushed_bytes() >= bytes
-        {
-            state.power = Power::Off;
-            self.changed.notify_all();
-        }
-        let mut state = self.await_power(state);
-        !state.fails(DiskRequest::Flush) && state.cache.as_mut().map(Cache::flush).is_some()
-    }
-
     pub(super) fn set_fault(&self, fault: Fault) {
         self.lock().fault = Some(fault);
     }
@@ -140,5 +107,39 @@ impl Device {
     fn await_power<'a>(&self, state: MutexGuard<'a, State>) -> MutexGuard<'a, State> {
         let is_off = |state: &mut State| state.power == Power::Off && state.cache.is_some();
         self.changed.wait_while(state, is_off).unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Disk for Device {
+    fn size(&self) -> usize {
+        self.size
+    }
+
+    fn read(&self, position: usize, size: usize) -> Option<Vec<u8>> {
+        Some(self.await_power(self.lock()).cache.as_ref()?.read(position, size).to_vec())
+    }
+
+    fn write(&self, position: usize, bytes: &[u8]) -> bool {
+        let mut state = self.await_power(self.lock());
+        let fails = state.fails(DiskRequest::Write { position, bytes });
+        let Some(cache) = &mut state.cache else { return false };
+        if fails {
+            cache.write_partly(position, bytes);
+        } else {
+            cache.write(position, bytes);
+        }
+        !fails
+    }
+
+    fn flush(&self) -> bool {
+        let mut state = self.lock();
+        if let (Power::Failing(bytes), Some(cache)) = (state.power, &state.cache)
+            && cache.unflushed_bytes() >= bytes
+        {
+            state.power = Power::Off;
+            self.changed.notify_all();
+        }
+        let mut state = self.await_power(state);
+        !state.fails(DiskRequest::Flush) && state.cache.as_mut().map(Cache::flush).is_some()
     }
 }

@@ -1,7 +1,7 @@
 //! A disk that drops, reorders and tears unflushed writes at a power cut, and can fail requests.
 //!
 //! ```text
-//! ext4 or XFS -> loop device -> FUSE file (fuse.rs) -> faults (device.rs) -> memory (cache.rs)
+//! ext4 or XFS -> loop device -> FUSE file (../fuse.rs) -> faults (device.rs) -> memory (cache.rs)
 //! ```
 //!
 //! The loop driver passes a flush on as `fsync`, and a FUA write as a write and a flush. Each
@@ -9,7 +9,6 @@
 
 mod cache;
 mod device;
-mod fuse;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -17,14 +16,13 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, bail};
 use tempfile::TempDir;
 
 use self::cache::Cache;
 use self::device::Device;
 pub use self::device::DiskRequest;
-use super::loop_disk::can_mount;
-use super::{FileSystem, run, skip};
+use super::{FileSystem, fuse, run};
 
 const LIMIT: Duration = Duration::from_secs(60);
 
@@ -57,11 +55,7 @@ impl VolatileDisk {
         seed: u64,
         options: &str,
     ) -> Result<Option<Self>> {
-        if !can_mount(kind) {
-            return Ok(None);
-        }
-        if fs::File::options().read(true).write(true).open("/dev/fuse").is_err() {
-            skip("needs /dev/fuse");
+        if !fuse::is_available(kind) {
             return Ok(None);
         }
         let folder = TempDir::with_prefix("kelda-disk-")?;
@@ -119,19 +113,11 @@ impl VolatileDisk {
         Ok(lost)
     }
 
-    /// Runs `action` with a new loop device. The device, the FUSE mount and its thread end when
-    /// their last user does.
+    /// Runs `action` with a new loop device.
     fn attach(&self, action: impl FnOnce(&str) -> Result<()>) -> Result<()> {
-        let file = tempfile::NamedTempFile::new_in(self.folder.path())?.into_temp_path();
-        fuse::mount(self.device.clone(), &file).context("failed to mount the FUSE file")?;
-        let mut losetup = Command::new("losetup");
-        let device = run(losetup.args(["--find", "--show", "--direct-io=on"]).arg(&file), LIMIT);
-        run(Command::new("umount").arg("--lazy").arg(&file), LIMIT)?;
-        let device = device?;
-        let device = device.trim();
-        let result = check_loop_device(device).and_then(|()| action(device));
-        run(Command::new("losetup").args(["--detach", device]), LIMIT)?;
-        result
+        fuse::attach(self.device.clone(), self.folder.path(), |device| {
+            fuse::set_cache_mode(device, "write back").and_then(|()| action(device))
+        })
     }
 
     fn format(&self, device: &str) -> Result<()> {
@@ -154,14 +140,6 @@ impl VolatileDisk {
         }
         run(mount.args(["-o", &self.options, device]).arg(&self.mount), LIMIT).map(drop)
     }
-}
-
-/// A loop device keeps the cache mode that an earlier user gave it, and may then drop flushes.
-fn check_loop_device(device: &str) -> Result<()> {
-    let name = device.trim_start_matches("/dev/");
-    let mode = fs::read_to_string(format!("/sys/block/{name}/queue/write_cache"))?;
-    ensure!(mode.trim() == "write back", "{device} has the cache mode {mode:?}");
-    Ok(())
 }
 
 impl Drop for VolatileDisk {

@@ -40,6 +40,15 @@ pub(super) fn cases() -> Vec<Case> {
                     && rig.metric("kelda_direct_written_bytes_total") > 0.0
             })
         }),
+        case("kelda.disk.bytes.per.second=1000000000", |rig| {
+            equal(rig.metric("kelda_log_dir_bandwidth_limit_bytes"), 1e9)
+        }),
+        case("kelda.disk.operations.per.second=2", |rig| {
+            until(|| {
+                rig.write([record(1)]).is_ok() && rig.metric("kelda_log_dir_shared_journal") > 0.0
+            })
+        })
+        .given("kelda.cores=2"),
         case("kelda.journal.bytes=65536", |rig| {
             until(|| {
                 rig.write([record(1)]).is_ok()
