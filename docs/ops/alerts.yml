@@ -219,6 +219,13 @@ groups:
         annotations:
           summary: "The cores of {{ $labels.instance }} stalled {{ $value | humanize }} times in 10 minutes"
           description: "Disk writes block, or the process is starved of CPU."
+      - alert: KeldaDiskSaturated
+        expr: kelda_log_dir_saturated == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of {{ $labels.logDirectory }} on {{ $labels.instance }} is at its limit"
+          description: "kelda cluster status names the limit. Raise it, or add brokers."
       - alert: KeldaPlainEngine
         expr: kelda_disk_engine_info{engine="plain", reason!=""} == 1
         for: 1h

@@ -505,6 +505,10 @@ impl Reader<'_> {
         if let Err(valid) = cordon::check(self.settings.text(CORDONED_LOG_DIRS), &log_dirs) {
             self.refuse(CORDONED_LOG_DIRS, valid);
         }
+        let bandwidth = "kelda.disk.bytes.per.second";
+        if self.settings.optional_int(bandwidth).is_some_and(|it| (1..1 << 20).contains(&it)) {
+            self.refuse(bandwidth, "expected 0, or at least 1048576: the unit is bytes");
+        }
         if self.settings.flag(MAINTENANCE) {
             self.refuse(
                 MAINTENANCE,
@@ -741,6 +745,7 @@ mod tests {
     fn contradictions_are_named() {
         for (values, part) in [
             (&["node.id=1", "broker.id=2"][..], "broker.id=2: node.id is 1"),
+            (&["kelda.disk.bytes.per.second=125"], "the unit is bytes"),
             (&["process.roles="], "broker, controller, or both"),
             (&["process.roles=broker"], "expected the controllers"),
             (

@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use protocol_compat::ErrorCode;
 use protocol_compat::hot::fetch_request::FetchPartition;
@@ -24,6 +25,9 @@ use crate::replica::waiters::{FollowerSession, PollRef};
 use crate::replication::alter_partition;
 use crate::runtime::device::Priority;
 use crate::runtime::tasks::{self, Task};
+
+/// A consumer that has some records waits no longer for the reads that take turns at a disk.
+const PACED_WAIT: Duration = Duration::from_millis(100);
 
 /// Where a visit leaves a partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -78,6 +82,7 @@ pub(super) async fn visit_all(
     let mut budget = ResponseBudget::new(rules.max_bytes);
     let mut demand = Demand::new(rules.max_bytes);
     let (mut results, mut cold) = (Vec::with_capacity(parts.len()), None);
+    let mut has_paced_reads = false;
     for (at, part) in parts.iter().enumerate() {
         let partition = match open(core, part, rules) {
             Ok(partition) => partition,
@@ -99,26 +104,83 @@ pub(super) async fn visit_all(
         if let Some(slice) = &read.slice {
             budget.take(slice, limit(&part.asked));
         }
-        if state == State::Deferred && part.grant.is_some() {
-            let (core, part, watch) = (Rc::clone(core), *part, watch.cloned());
-            tasks::spawn_in(cold.get_or_insert_with(JoinSet::new), Task::Request, async move {
-                (at, read_cold(&core, partition, &part, rules, watch.as_ref()).await)
-            });
-            results.push(failed(ErrorCode::UnknownServerError));
-        } else {
+        if state != State::Deferred || part.grant.is_none() {
             results.push((read, state));
+            continue;
         }
+        let is_paced = partition.space.device.is_pacing() && priority(&partition, rules).is_some();
+        if is_paced && rules.follower.is_some() && start_cold(core, &partition, part, rules, watch)
+        {
+            results.push((Read { has_commits: false, ..read }, State::Active));
+            continue;
+        }
+        has_paced_reads |= is_paced && rules.follower.is_none();
+        let (core, part, watch) = (Rc::clone(core), *part, watch.cloned());
+        tasks::spawn_in(cold.get_or_insert_with(JoinSet::new), Task::Request, async move {
+            (at, read_cold(&core, partition, &part, rules, watch.as_ref()).await)
+        });
+        results.push(if is_paced {
+            (read, State::Active)
+        } else {
+            failed(ErrorCode::UnknownServerError)
+        });
     }
     demand.start_loads(core);
-    while let Some(cold) = &mut cold
-        && let Some(joined) = cold.join_next().await
-    {
-        match joined {
-            Ok((at, read)) => results[at] = (read, State::Active),
-            Err(error) => tracing::error!(%error, "a read from the disk did not complete"),
-        }
+    if let Some(cold) = cold {
+        join_cold(cold, &mut results, has_paced_reads).await;
     }
     results
+}
+
+/// Stores the results of reads from the disk. Paced reads that are left over continue in their
+/// logs, where the consumer's next request finds them.
+async fn join_cold(
+    mut cold: JoinSet<(usize, Read)>,
+    results: &mut [(Read, State)],
+    is_paced: bool,
+) {
+    let deadline = is_paced.then(|| tokio::time::Instant::now() + PACED_WAIT);
+    loop {
+        let may_respond = |_: &_| {
+            results.iter().any(|(read, _)| read.slice.is_some())
+                && results.iter().all(|(read, _)| read.error != ErrorCode::UnknownServerError)
+        };
+        let joined = match deadline.filter(may_respond) {
+            Some(at) => tokio::time::timeout_at(at, cold.join_next()).await.ok().flatten(),
+            None => cold.join_next().await,
+        };
+        match joined {
+            Some(Ok((at, read))) => results[at] = (read, State::Active),
+            Some(Err(error)) => tracing::error!(%error, "a read from the disk did not complete"),
+            None => return,
+        }
+    }
+}
+
+/// Starts the paced read of a follower that is catching up. The response does not wait for it,
+/// because its other partitions may be in the ISR. Returns false if the engine cannot read it.
+fn start_cold(
+    core: &Rc<Core>,
+    partition: &Rc<Partition>,
+    part: &Part,
+    rules: ReadRules,
+    watch: Option<&Watch>,
+) -> bool {
+    let mut demand = Demand::new(rules.max_bytes);
+    let read = read_once(core, partition, part, part.grant, rules, None, &mut demand);
+    let mut replica = partition.replica.borrow_mut();
+    let loaded = read
+        .and_then(|(read, _)| reader::reload_once(replica.log(), read.slice.as_ref(), &mut false));
+    if !matches!(loaded, Err(ReadError::Cold(cold)) if replica.log_mut().start_read(&cold)) {
+        return false;
+    }
+    if let Some(watch) = watch {
+        replica.follower_watchers().add(&watch.poll, part.slot);
+        partition.is_read_watched.set(true);
+    }
+    drop(replica);
+    core.partitions.reads.start(core, partition, |_| Some(Priority::Replication));
+    true
 }
 
 pub(super) fn failed(code: ErrorCode) -> (Read, State) {
@@ -198,12 +260,12 @@ async fn read_cold(
     reader::read(core, &weak, priority, attempt).await.unwrap_or_else(Read::failed)
 }
 
-/// `None` for a follower that producers wait for: it is in the ISR, or the ISR is below its minimum.
+/// `None` for a follower that producers wait for: it is in or joins the ISR, or the ISR is below its minimum.
 fn priority(partition: &Partition, rules: ReadRules) -> Option<Priority> {
     let Some((follower, _)) = rules.follower else { return Some(Priority::CatchUp) };
     let replica = partition.replica.borrow();
-    let is_in_sync = replica.isr().is_some_and(|isr| isr.members().contains(&follower));
-    let is_awaited = is_in_sync || partition.isr_count.get() < partition.min_isr();
+    let is_awaited = replica.isr().is_some_and(|isr| isr.waits_for(follower))
+        || partition.isr_count.get() < partition.min_isr();
     (!is_awaited).then_some(Priority::Replication)
 }
 

@@ -47,12 +47,17 @@ pub(super) fn saturated(shared: &Shared) -> impl Iterator<Item = Finding> {
     shared.directories.volumes.all().filter_map(|volume| {
         let directory = shared.directories.on(volume).find(|it| !it.is_offline())?.path().display();
         let view = volume.space.device.view();
-        let limit = view.limits[view.saturated? as usize]?;
-        let limit = match view.saturated? {
-            Resource::Bytes => format!("bandwidth of {} a second", readable_bytes(limit as u64)),
-            Resource::Operations => format!("{limit:.0} operations a second"),
+        let resource = view.saturated?;
+        let (limit, is_stated) =
+            (view.limits[resource as usize]?, view.is_stated[resource as usize]);
+        let limit = match resource {
+            Resource::Bytes => readable_bytes(limit as u64),
+            Resource::Operations => format!("{limit:.0} operations"),
         };
-        let text = format!("the disk of log directory {directory} is limited by its {limit}");
+        let source = if is_stated { resource.setting() } else { "learned" };
+        let text = format!(
+            "the disk of log directory {directory} is at its limit of {limit} a second ({source})"
+        );
         Some(Condition::DiskSaturated.finding(text))
     })
 }

@@ -23,7 +23,6 @@ use crate::log_dirs::space::{Need, Space};
 use crate::partition::Partition;
 use crate::runtime::budget::Kind;
 use crate::runtime::clock::monotonic;
-use crate::runtime::device::PIECE_BYTES;
 use crate::runtime::lock;
 use crate::runtime::placement::CoreId;
 use crate::runtime::tasks;
@@ -171,7 +170,7 @@ impl Pace for Budget {
     }
 
     fn unsynced_bytes_max(&self) -> u64 {
-        if self.space.device.is_pacing() { PIECE_BYTES / 2 } else { u64::MAX }
+        self.space.device.piece_bytes().map_or(u64::MAX, |bytes| bytes / 2)
     }
 
     fn reserve(&self, bytes: u64) -> bool {

@@ -83,6 +83,12 @@ fn devices(text: &mut Text, shared: &Shared) {
         |(view, _)| view.usage[Resource::Operations as usize],
     );
     text.each(
+        "kelda_log_dir_saturated",
+        "Whether producers have kept the log directory's disk at a limit for about 30 s.",
+        &devices,
+        |(view, _)| u8::from(view.saturated.is_some()),
+    );
+    text.each(
         "kelda_log_dir_shared_journal",
         "Whether all cores share one journal in the log directory.",
         &devices,

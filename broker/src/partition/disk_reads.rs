@@ -82,8 +82,8 @@ impl DiskReads {
     ) {
         let next_read = || partition.replica.borrow_mut().log_mut().next_read();
         while let Some((pending, op)) = next_read() {
-            let is_paced = partition.space.device.is_pacing() && !is_cached(&op);
-            let priority = priority(partition).filter(|_| is_paced);
+            // Even a read from the page cache takes a turn: the kernel may read ahead of it.
+            let priority = priority(partition).filter(|_| partition.space.device.is_pacing());
             let read = Read {
                 partition: Rc::downgrade(partition),
                 directory: partition.directory,
@@ -118,16 +118,17 @@ impl DiskReads {
         state.submit(core, read.directory);
         read.disk.bulk.complete();
         core.shared.metrics.cold_read_bytes.inc_by(read.bytes as u64);
+        drop(state);
         if let Some(partition) = read.partition.upgrade() {
-            partition.replica.borrow_mut().log_mut().read_done(read.pending, completion.result);
+            let mut replica = partition.replica.borrow_mut();
+            replica.log_mut().read_done(read.pending, completion.result);
+            if partition.is_read_watched.take() {
+                replica.follower_watchers().wake();
+            }
         }
         read.done.notify_waiters();
         None
     }
-}
-
-fn is_cached(op: &Op) -> bool {
-    matches!(op, Op::Read { file, pos, len } if file.is_cached(*pos, u32::try_from(*len).unwrap_or(u32::MAX)))
 }
 
 impl Read {

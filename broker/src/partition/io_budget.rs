@@ -30,6 +30,10 @@ impl IoBudget for Limits {
     fn take_space(&self, bytes: u64) -> bool {
         self.space.preallocate(bytes)
     }
+
+    fn read_bytes_max(&self) -> Option<u64> {
+        self.space.device.piece_bytes()
+    }
 }
 
 /// Puts a log under the ledger `space`, and lets it use the core's disk engine for segments.

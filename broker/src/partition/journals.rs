@@ -264,6 +264,7 @@ impl Journals {
         for hosted in &self.0 {
             let mut journal = hosted.journal(false);
             core.shared.metrics.journal.add(journal.tick());
+            journal.spread_syncs(hosted.space.device.policy().sync_bytes[0].is_some());
             if !hosted.space.has_room_for_write_buffers() {
                 let share = hosted.space.usable_bytes() / core.shared.placement.count() as u64;
                 journal.note_low_space(share);

@@ -97,6 +97,12 @@ pub(super) fn start_io(core: &Rc<Core>, partition: &Rc<Partition>, visit: Visit)
     }
     while let Some(io) = replica.log_mut().next_io() {
         partition.in_flight.update(|count| count + 1);
+        if matches!(&io, LogIo::Sync { .. }) || matches!(&io, LogIo::Job(job) if job.is_sync()) {
+            device.note_write(0, SYNC_OPERATIONS);
+            if is_queued {
+                core.partitions.sync_queue.started(partition, gathered_bytes);
+            }
+        }
         match io {
             LogIo::Write { file, pos, chunks } => {
                 let bytes = chunks.iter().map(|chunk| chunk.len()).sum();
@@ -115,10 +121,6 @@ pub(super) fn start_io(core: &Rc<Core>, partition: &Rc<Partition>, visit: Visit)
                     .set(replica.log().config().durability == Durability::Fsync);
                 partition.sync_activity(core).start();
                 pacing.note_sync_start();
-                device.note_write(0, SYNC_OPERATIONS);
-                if is_queued {
-                    core.partitions.sync_queue.started(partition, gathered_bytes);
-                }
                 core.submit(ticket(SYNC), Op::SyncData { file });
             }
             LogIo::Job(job) => start_job(core, partition, job),
@@ -275,6 +277,10 @@ impl Partitions {
 
     fn job_done(&self, core: &Rc<Core>, slot: u32, mut done: LogJobDone) {
         let Some(partition) = self.in_slot(slot) else { return };
+        if done.is_sync() {
+            self.sync_queue.ended(&partition);
+            core.turn.wake();
+        }
         if let Some(job) = done.take_retry() {
             if self.has_shutdown_waited(core) {
                 // The journal stays, and the next start replays it.

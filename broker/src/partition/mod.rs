@@ -187,6 +187,8 @@ pub struct Partition {
     stepped: tokio::sync::Notify,
     /// Told when a read of the disk engine has completed.
     read_done: OnceCell<Rc<tokio::sync::Notify>>,
+    /// The next such read also fires the followers' watches.
+    pub(crate) is_read_watched: Cell<bool>,
     activity: OnceCell<Arc<DiskActivity>>,
     /// Whether the high watermark waits for the sync in flight.
     is_sync_awaited: Cell<bool>,
@@ -486,6 +488,7 @@ impl Partitions {
             in_flight: Cell::new(0),
             stepped: tokio::sync::Notify::new(),
             read_done: OnceCell::new(),
+            is_read_watched: Cell::new(false),
             activity: OnceCell::new(),
             new_files: RefCell::default(),
             is_sync_awaited: Cell::new(false),

@@ -23,7 +23,7 @@ use crate::core::Core;
 use crate::log_dirs::Directories;
 use crate::runtime::background::Background;
 use crate::runtime::clock::monotonic;
-use crate::runtime::device::{PIECE_BYTES, Priority};
+use crate::runtime::device::Priority;
 use crate::runtime::tasks;
 
 /// The time from the start of the broker to the first pass.
@@ -203,7 +203,7 @@ async fn step(core: &Rc<Core>, stage: &mut Stage, pace: &mut Pace) -> Option<()>
     let Stage { key, is_quick, .. } = *stage;
     stage.end.is_none_or(|end| stage.cursor.offset() < end).then_some(())?;
     let (job, directory, space) = online(core, key).and_then(|it| {
-        let bytes = if it.space.device.is_pacing() { PIECE_BYTES } else { STEP_BYTES };
+        let bytes = it.space.device.piece_bytes().unwrap_or(STEP_BYTES);
         let job = it.replica.borrow().log().scrub(&stage.cursor, bytes)?;
         Some((job, it.directory, Arc::clone(&it.space)))
     })?;

@@ -343,6 +343,11 @@ impl Isr {
         waited_for.fold(own, |least, follower| least.min(follower.end.unwrap_or(Offset(0))))
     }
 
+    /// Whether the high watermark waits for a follower.
+    pub(crate) fn waits_for(&self, id: BrokerId) -> bool {
+        self.may_count(id) || self.followers.iter().any(|it| it.id == id && self.is_joining(it))
+    }
+
     /// Whether the ISR has `min_isr` members, and all have fetched without a divergence.
     pub(crate) fn is_confirmed(&self, min_isr: usize) -> bool {
         let mut members = self.followers.iter().filter(|it| self.may_count(it.id));

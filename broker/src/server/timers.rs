@@ -64,7 +64,7 @@ async fn run_periodic(core: Rc<Core>) {
         core.journals.step(&core);
         if core.id == CoreId(0) {
             core.shared.memory.purge_if_scarce();
-            core.shared.directories.volumes.all().for_each(|it| it.space.device.measure(now));
+            core.shared.directories.volumes.measure_devices(now);
         }
         if core.shared.is_unheard() {
             crate::replication::alter_partition::give_up(&core);

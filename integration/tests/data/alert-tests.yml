@@ -321,6 +321,22 @@ tests:
     input_series: [{series: 'kelda_core_stalls_total{instance="a"}', values: 50x15 55x5}]
     alert_rule_test: [{alertname: KeldaCoreStalls, eval_time: 20m, exp_alerts: []}]
 
+  - name: KeldaDiskSaturated fires
+    interval: 1m
+    input_series: [{series: 'kelda_log_dir_saturated{instance="a",logDirectory="/d"}', values: 1x16}]
+    alert_rule_test:
+      - alertname: KeldaDiskSaturated
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: {instance: a, logDirectory: /d, severity: warning}
+            exp_annotations:
+              summary: "The disk of /d on a is at its limit"
+              description: "kelda cluster status names the limit. Raise it, or add brokers."
+  - name: KeldaDiskSaturated is quiet
+    interval: 1m
+    input_series: [{series: 'kelda_log_dir_saturated{instance="a",logDirectory="/d"}', values: 1x10 0x6}]
+    alert_rule_test: [{alertname: KeldaDiskSaturated, eval_time: 16m, exp_alerts: []}]
+
   - name: KeldaPlainEngine fires
     interval: 1m
     input_series: [{series: 'kelda_disk_engine_info{instance="a",engine="plain",reason="seccomp"}', values: 1x61}]

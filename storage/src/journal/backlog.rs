@@ -82,6 +82,8 @@ pub(super) struct Backlog<O> {
     forced_syncs: Option<u64>,
     /// The next sync is urgent once the journal has consumed this much.
     urgent_bytes: u64,
+    /// Urgent syncs hardly outpace the frames, so that they leave a steady part of a slow disk.
+    pub(super) is_even: bool,
     pacer: Pacer,
     drain: Drain,
 }
@@ -95,6 +97,7 @@ impl<O> Default for Backlog<O> {
             ticks: 0,
             forced_syncs: None,
             urgent_bytes: 0,
+            is_even: false,
             pacer: Pacer::default(),
             drain: Drain::default(),
         }
@@ -158,7 +161,7 @@ impl<O> Backlog<O> {
         self.pacer.sync_started();
         self.drain.sync_started();
         // A slow disk saves up for one round of concurrent syncs, and a paced sync leaves no debt.
-        let step = target / logs / 2;
+        let step = target / logs * if self.is_even { 7 } else { 4 } / 8;
         let least = consumed_bytes.saturating_sub(SYNCS_MAX * step);
         self.urgent_bytes = self.urgent_bytes.clamp(least, consumed_bytes) + step;
         Some(owner)
@@ -301,9 +304,23 @@ mod tests {
     }
 
     #[test]
-    fn syncs_keep_up_with_a_heavy_load_whatever_came_before() {
-        for logs in [6, 100, 1000, 10_000] {
+    fn even_syncs_come_at_a_steady_rate() {
+        let spread = |is_even| {
             let mut load = Load::default();
+            load.backlog.is_even = is_even;
+            let syncs = Vec::from_iter((0..200).map(|_| load.tick(1000, 40)).skip(100));
+            syncs.iter().max().expect("ticks") - syncs.iter().min().expect("ticks")
+        };
+        assert!(spread(true) < spread(false) * 2 / 3, "{} and {}", spread(true), spread(false));
+    }
+
+    #[test]
+    fn syncs_keep_up_with_a_heavy_load_whatever_came_before() {
+        for (logs, is_even) in
+            [6, 100, 1000, 10_000].into_iter().flat_map(|it| [(it, false), (it, true)])
+        {
+            let mut load = Load::default();
+            load.backlog.is_even = is_even;
             (0..10).for_each(|_| _ = load.tick(1000, 100));
             (0..20).for_each(|_| _ = load.tick(logs, 100));
             let lag_max = (2 * (logs * BYTES_PER_SYNC).max(LAG_BYTES_MIN)).min(CAPACITY / 5 * 4);

@@ -177,6 +177,12 @@ impl<O> Journal<O> {
         self.regions.set_max_bytes(max_bytes)
     }
 
+    /// On a disk with known limits, the syncs of segments should not come in waves.
+    #[doc(hidden)]
+    pub fn spread_syncs(&mut self, is_even: bool) {
+        self.backlog.is_even = is_even;
+    }
+
     /// The journals of a log directory are replayed in the order of their paths.
     #[doc(hidden)]
     #[must_use]

@@ -189,6 +189,13 @@ impl LogJob {
         self.slot == Slot::Front
     }
 
+    /// Whether the job takes the place of a [`LogIo::Sync`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_sync(&self) -> bool {
+        self.slot == Slot::Sync
+    }
+
     /// Gives the result that stands in for this job's own if the job panics. A compaction then leaves
     /// its log uncleanable, and any other job fails the log. `None` if the job may hold acknowledged
     /// records that only a replay of the journal restores.
@@ -274,6 +281,13 @@ pub struct LogJobDone {
 }
 
 impl LogJobDone {
+    /// See [`LogJob::is_sync`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_sync(&self) -> bool {
+        self.slot == Slot::Sync
+    }
+
     /// The job to run after a backoff, in place of reporting this result. The job lacked a
     /// descriptor or the space to write records that only memory and the journal hold.
     pub fn take_retry(&mut self) -> Option<LogJob> {

@@ -29,6 +29,12 @@ pub trait IoBudget: Debug + Send + Sync {
 
     /// Takes disk space that no record needs yet, if it is available.
     fn take_space(&self, bytes: u64) -> bool;
+
+    /// The size to which a cold read is limited now, so that it does not occupy a slow disk for long.
+    #[doc(hidden)]
+    fn read_bytes_max(&self) -> Option<u64> {
+        None
+    }
 }
 
 /// Bytes that hold `charge` until their last slice is dropped, which may be in a response.

@@ -12,13 +12,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use protocol_compat::batch::{BATCH_OVERHEAD_BYTES, BatchHeader, CRC_START};
 use protocol_compat::ids::Offset;
+use rustix::fs::{Advice, fadvise};
 
 use super::files::SegmentFiles;
 use super::pieces::{IoBudget, MemoryCharge, MemoryUse, Pieces, Position, charged};
 use super::verify::Extent;
 use crate::disk::open_files::DirectFile;
 use crate::disk::overlay::index;
-use crate::disk::{Done, Op, aligned};
+use crate::disk::{Done, File, Op, aligned};
 use crate::format::journal::BLOCK;
 use crate::format::manifest::{Checksum, HeaderRules};
 
@@ -31,6 +32,8 @@ const WANTED_BYTES_MAX: u64 = 16 << 20;
 const BOUNDARY_DISTANCE: u64 = 4 << 10;
 /// A scan needs no direct handle if this much at its start is in the page cache.
 const PROBED_BYTES: u32 = 1 << 20;
+/// The same on a paced disk. The kernel's read-ahead fills less, and each read of that prolongs it.
+const PACED_PROBED_BYTES: u32 = 32 << 20;
 const IDLE_TICKS_MAX: u8 = 2;
 const HEADER_BYTES: u64 = BATCH_OVERHEAD_BYTES as u64;
 
@@ -84,6 +87,13 @@ impl ReadAhead {
     pub(super) fn new(budget: Arc<dyn IoBudget>, may_bypass: bool) -> Self {
         let (scans, next_id, bypassed, unstarted) = Default::default();
         Self { budget, may_bypass, scans, next_id, bypassed, unstarted }
+    }
+
+    /// Keeps the kernel from reading ahead while reads take turns at the disk, because it would not.
+    pub(super) fn restrain_kernel(&self, file: &dyn File) {
+        if let Some(fd) = self.budget.read_bytes_max().and_then(|_| file.fd()) {
+            let _ = fadvise(fd, 0, None, Advice::Random);
+        }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -172,11 +182,15 @@ impl ReadAhead {
     ) -> Scan {
         let is_shared = self.bypassed.as_ref().is_some_and(|it| it.contains(&(files.base, start)));
         let file = files.log().filter(|_| self.may_bypass && !is_shared);
+        let left = u32::try_from(u64::from(extent.size).saturating_sub(start)).unwrap_or(0);
+        let probed =
+            self.budget.read_bytes_max().map_or(PROBED_BYTES, |_| left.min(PACED_PROBED_BYTES));
+        files.log().inspect(|file| self.restrain_kernel(&**file));
         self.next_id += 1;
         Scan {
             id: self.next_id,
             direct: file
-                .filter(|it| !it.is_cached(start, PROBED_BYTES))
+                .filter(|it| !it.is_cached(start, probed))
                 .and_then(|it| files.open_direct(&*it)),
             files: Arc::clone(files),
             extent,
@@ -199,15 +213,23 @@ impl ReadAhead {
     /// Adds the reads up to `end`, as far as memory allows.
     fn request(&mut self, scan: &mut Scan, end: u64) {
         let end = end.min(scan.extent.size.into()).next_multiple_of(BLOCK as u64);
+        let paced_bytes = self.budget.read_bytes_max();
+        let len_max = paced_bytes
+            .unwrap_or(READ_BYTES_MAX)
+            .clamp(1, READ_BYTES_MAX)
+            .next_multiple_of(BLOCK as u64);
         while scan.requested_end < end && !scan.has_failed {
-            let (position, len) =
-                (scan.requested_end, (end - scan.requested_end).min(READ_BYTES_MAX));
+            let (position, len) = (scan.requested_end, (end - scan.requested_end).min(len_max));
             let Some(file) = scan.files.log() else { return };
             let memory =
                 self.budget.take_memory(MemoryUse::ReadAhead, aligned::memory_for(index(len)));
             let Some(charge) = memory else { return };
             let is_cached = || file.is_cached(position, u32::try_from(len).unwrap_or(u32::MAX));
-            let direct = scan.direct.as_ref().filter(|_| !is_cached()).map(DirectFile::handle);
+            let direct = scan
+                .direct
+                .as_ref()
+                .filter(|_| paced_bytes.is_some() || !is_cached())
+                .map(DirectFile::handle);
             if direct.is_some() {
                 let read = (scan.files.base, position)..(scan.files.base, position + len);
                 let all = self.bypassed.get_or_insert_with(|| read.clone());

@@ -167,6 +167,8 @@ impl SegmentReader<'_> {
                 Some(from) if from == at => return Err(self.unverified(position..position + 1)),
                 from => from.unwrap_or(end),
             };
+            // Even a read that does not wait would make the kernel read ahead.
+            self.read_ahead.inspect(|it| it.restrain_kernel(&*self.file));
             match read_nowait(
                 self.segment,
                 &self.file,

@@ -18,7 +18,7 @@ pub(super) struct SyncState {
     /// The same for reopening the segment that is written to.
     is_open_deferred: bool,
     /// The shell lets no sync start.
-    pub(super) is_held: bool,
+    is_held: bool,
     /// Records since the last sync was asked for, for `flush.messages`.
     unflushed_records: u64,
     /// When the oldest unsynced data was staged, for `flush.ms`.
@@ -88,6 +88,11 @@ impl SyncState {
     pub(super) fn finish(&mut self) -> Option<Offset> {
         self.lease = None;
         self.target.take()
+    }
+
+    #[inline]
+    pub(super) fn hold(&mut self, is_held: bool) {
+        self.is_held = is_held;
     }
 
     pub(super) fn defer_sync(&mut self) {

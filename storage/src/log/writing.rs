@@ -473,7 +473,7 @@ impl Log {
     #[doc(hidden)]
     #[inline]
     pub fn hold_sync(&mut self, is_held: bool) {
-        self.sync.is_held = is_held;
+        self.sync.hold(is_held);
     }
 
     /// Returns whether the log may continue in a journal that is [replayed later]. Until then the

@@ -102,8 +102,8 @@ conditions! {
          \"A disk is full\" in docs/runbook.md";
     DiskSaturated: "disk_saturated", Disks, Warning,
         "a disk is at its limit",
-        "producers wait for the disk; raise that limit of the volume, add brokers, or let producers \
-         send larger batches; see docs/volumes.md";
+        "raise that limit of the volume, correct it if it is a setting, or add brokers; see \
+         \"Which limit binds\" in docs/volumes.md";
     OtherHistory: "other_history", Quorum, Outage,
         "a controller belongs to another history of the metadata quorum",
         "to keep the history of the running majority, stop this node, move its log directories \

@@ -16,6 +16,7 @@ use super::forecast::{Estimate, Forecast};
 use super::usage::Usage;
 use super::{Cost, Need, Shortage, Space, Urgency};
 use crate::runtime::clock::monotonic;
+use crate::runtime::device::Resource;
 use crate::runtime::host::{self, EventLoop, Thread};
 use crate::runtime::lock;
 use crate::runtime::tasks::{self, Task};
@@ -293,11 +294,30 @@ impl Volumes {
 
     /// Gives the device of each log directory its settings. Blocks for a moment.
     pub(crate) fn start_devices(&self, settings: &Settings, cores: u16) {
-        let stated = ["kelda.disk.bytes.per.second", "kelda.disk.operations.per.second"]
-            .map(|name| settings.optional_int(name).map(i64::unsigned_abs));
+        let stated =
+            Resource::ALL.map(|it| settings.optional_int(it.setting()).map(i64::unsigned_abs));
         for volume in self.0.iter().filter(|volume| volume.has_log_dirs) {
             let number = host::device(volume.path()).map(|(number, _)| number);
             volume.space.device.start(number, stated, cores);
+        }
+    }
+
+    /// Measures the devices, and logs what an operator should know of them. Never blocks.
+    pub(crate) fn measure_devices(&self, now: Instant) {
+        for volume in &self.0 {
+            let Some([before, after]) = volume.space.device.measure(now) else { continue };
+            let path = volume.path().display();
+            let [bytes, operations] = after.limits.map(|limit| limit.map(|it| it as u64));
+            if before.limits.map(|it| it.is_some()) != after.limits.map(|it| it.is_some()) {
+                tracing::info!(%path, bytes, operations, "the known limits of the disk, for each second, have changed");
+            }
+            match (before.saturated, after.saturated) {
+                (None, Some(limit)) => {
+                    tracing::warn!(%path, ?limit, bytes, operations, "the disk is at its limit")
+                }
+                (Some(_), None) => tracing::info!(%path, "the disk is below its limits again"),
+                _ => {}
+            }
         }
     }
 

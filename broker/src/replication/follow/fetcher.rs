@@ -360,7 +360,7 @@ impl<'a> Fetcher<'a> {
                 // The leader's log start still counts: it may free space.
                 fetched.records.clear();
             }
-            self.has_turns |= take_turn(self.core, &partition, fetched.records.len());
+            let bytes = fetched.records.len();
             let is_accepted = fetched.diverging_epoch.is_none();
             let now = self.core.wall_clock();
             let outcome = self.rounds.take(&mut partition.replica.borrow_mut(), fetched, now);
@@ -381,6 +381,7 @@ impl<'a> Fetcher<'a> {
                 Taken::Asked => {}
                 Taken::Late => self.feed.session.borrow_mut().touch(place),
                 Taken::Changed => {
+                    self.has_turns |= take_turn(self.core, &partition, bytes);
                     self.core.partitions.mark_dirty(self.core, &partition);
                     taken.push(partition);
                 }
@@ -467,18 +468,20 @@ impl<'a> Fetcher<'a> {
         }
         let changed = self.feed.session.borrow().changed();
         let must_wait = |it: &Rc<Partition>| {
-            it.disk_turn.update(|turn| turn.filter(|turn| it.space.device.delay(*turn).is_some()));
-            it.disk_turn.get().is_some()
+            disk_delay(self.core, it).is_some()
                 || scan_bound::holds(self.core, it, 0)
                 || (is_throttled && !held_back(self.core, it).is_zero())
         };
         for place in changed {
             if let Some(partition) = self.following(place).filter(must_wait) {
-                let (space, turn) = (Arc::clone(&partition.space), partition.disk_turn.take());
                 // It may be closed meanwhile.
                 let (core, partition) = (Rc::clone(self.core), Rc::downgrade(&partition));
                 self.pause(place, async move {
-                    space.device.wait(turn).await;
+                    while let Some(delay) =
+                        partition.upgrade().and_then(|it| disk_delay(&core, &it))
+                    {
+                        sleep(delay).await;
+                    }
                     scan_bound::wait(&core, &partition, 0).await;
                     let left = || partition.upgrade().map(|it| held_back(&core, &it));
                     while let Some(wait) = left().filter(|wait| !wait.is_zero()) {
@@ -559,21 +562,32 @@ fn take_room(core: &Core, partition: &Partition, records: &[u8]) -> bool {
     }
 }
 
-/// Queues the records of a replica that is catching up at its disk, unless producers wait for it.
-/// Returns whether its next Fetch request may have to wait.
+/// Queues the records of a replica that is catching up at its disk. Returns whether its next Fetch
+/// request may have to wait.
 fn take_turn(core: &Core, partition: &Partition, bytes: usize) -> bool {
     let device = &partition.space.device;
-    if bytes < CATCH_UP_BYTES_MIN || !device.is_pacing() {
-        return false;
-    }
-    let (metadata, me) = (core.image(), core.shared.node_id());
-    let image = metadata.topics().partition(partition.topic.id, partition.index);
-    let may_wait =
-        image.is_some_and(|it| !it.isr.contains(&me) && it.isr.len() >= partition.min_isr());
-    if may_wait {
+    let takes_turn =
+        bytes >= CATCH_UP_BYTES_MIN && device.is_pacing() && may_yield(core, partition);
+    if takes_turn {
         partition.disk_turn.set(device.join(Priority::Replication, bytes as u64));
     }
-    may_wait
+    takes_turn
+}
+
+/// Whether no producer waits for this follower: it lags outside an ISR that has its minimum.
+fn may_yield(core: &Core, partition: &Partition) -> bool {
+    let (metadata, me) = (core.image(), core.shared.node_id());
+    let image = metadata.topics().partition(partition.topic.id, partition.index);
+    partition.replica.borrow().lag() > 0
+        && image.is_some_and(|it| !it.isr.contains(&me) && it.isr.len() >= partition.min_isr())
+}
+
+/// The time until a follower should check its turn at the disk again; `None` once it may fetch.
+fn disk_delay(core: &Core, partition: &Partition) -> Option<Duration> {
+    let delay = partition.space.device.delay(partition.disk_turn.get()?);
+    let delay = delay.filter(|_| may_yield(core, partition));
+    partition.disk_turn.update(|turn| turn.filter(|_| delay.is_some()));
+    delay
 }
 
 /// Reserves the space with which a truncation sets committed records aside.

@@ -26,9 +26,12 @@ const PEAK_DECAY: f64 = 0.998;
 /// A known limit explains a plateau from this usage on, and is refuted by the higher one.
 pub(super) const BINDING_USAGE: f64 = 0.9;
 const REFUTING_USAGE: f64 = 1.15;
+/// From this sum of both usages on, the two limits may have bound in turn.
+const ALTERNATING_USAGE: f64 = 1.2;
 /// Once a learned limit has delayed work for its time of trust, it rises by this factor in each
 /// interval until the device queues again. The time doubles whenever the limit proves right.
 const PROBE_FACTOR: f64 = 1.004;
+const PROBED_USAGE: f64 = 0.85;
 const TRUST_SECONDS: (f64, f64) = (60.0, 960.0);
 
 /// What a device can run out of.
@@ -39,7 +42,15 @@ pub(crate) enum Resource {
 }
 
 impl Resource {
-    pub(super) const ALL: [Self; 2] = [Self::Bytes, Self::Operations];
+    pub(crate) const ALL: [Self; 2] = [Self::Bytes, Self::Operations];
+
+    /// The setting that states its limit.
+    pub(crate) fn setting(self) -> &'static str {
+        match self {
+            Self::Bytes => "kelda.disk.bytes.per.second",
+            Self::Operations => "kelda.disk.operations.per.second",
+        }
+    }
 }
 
 /// What a device has completed in about a tenth of a second.
@@ -125,6 +136,10 @@ impl Limits {
         }
     }
 
+    pub(super) fn is_stated(&self, resource: Resource) -> bool {
+        matches!(self.limits[resource as usize], Limit::Stated(_))
+    }
+
     /// The part of a limit that an interval has used; 0 if the limit is not known.
     pub(super) fn usage(&self, resource: Resource, interval: &Interval) -> f64 {
         self.get(resource).map_or(0.0, |limit| interval.rate(resource) / limit)
@@ -171,7 +186,7 @@ impl Limits {
                 *limit = Limit::Unknown;
             } else if has_held {
                 learned.held_seconds += interval.seconds;
-                let is_near = second.rate(resource) >= PEAK_SHARE * learned.rate;
+                let is_near = second.rate(resource) >= PROBED_USAGE * learned.rate;
                 if is_near && learned.held_seconds > learned.trust_seconds {
                     learned.rate *= PROBE_FACTOR;
                 }
@@ -194,10 +209,23 @@ impl Limits {
 
     /// Learns from a second of queueing, unless a known limit has caused it.
     fn explain(&mut self, second: &Interval) {
-        let is_binding = |it: &Resource| self.usage(*it, second) >= BINDING_USAGE;
-        let resource = match Resource::ALL.into_iter().find(is_binding) {
-            Some(resource) if self.usage(resource, second) > 1.0 => resource,
-            Some(_) => return,
+        let usage = Resource::ALL.map(|resource| self.usage(resource, second));
+        for resource in Resource::ALL.into_iter().filter(|it| usage[*it as usize] > 1.0) {
+            if let Limit::Learned(learned) = &mut self.limits[resource as usize] {
+                // The highest of many noisy seconds would overstate the limit.
+                learned.rate += (second.rate(resource) - learned.rate) / 16.0;
+            }
+        }
+        if usage.iter().any(|it| *it >= BINDING_USAGE) {
+            return;
+        }
+        let is_probed = |it: &Resource| {
+            matches!(self.limits[*it as usize], Limit::Learned(it) if it.held_seconds > it.trust_seconds)
+                && usage[*it as usize] >= PROBED_USAGE
+        };
+        let resource = match Resource::ALL.into_iter().find(is_probed) {
+            Some(resource) => resource,
+            None if usage.iter().sum::<f64>() >= ALTERNATING_USAGE => return,
             None if second.request_bytes() >= self.balanced_bytes() => Resource::Bytes,
             None => Resource::Operations,
         };
@@ -212,18 +240,18 @@ impl Limits {
         {
             return;
         }
+        let mut intervals = self.recent.iter().take(PLATEAU_INTERVALS);
+        let is_long = intervals.all(|it| it.is_slow(self.idle_seconds(), LARGE_QUEUED));
         let limit = &mut self.limits[resource as usize];
         let first = Learned { rate, trust_seconds: TRUST_SECONDS.0, held_seconds: 0.0 };
         *limit = match *limit {
             Limit::Stated(_) => return,
-            // The highest of many noisy seconds would overstate the limit.
-            Limit::Learned(old) if rate > old.rate => {
-                Limit::Learned(Learned { rate: old.rate + (rate - old.rate) / 16.0, ..old })
-            }
             Limit::Learned(old) if old.held_seconds > old.trust_seconds => {
                 let trust_seconds = TRUST_SECONDS.1.min(2.0 * old.trust_seconds);
                 Limit::Learned(Learned { trust_seconds, ..first })
             }
+            // Kelda's own short queue of syncs must not pass for a lower limit.
+            Limit::Learned(_) if !is_long => return,
             Limit::Learned(_) | Limit::Unknown => Limit::Learned(first),
         };
     }

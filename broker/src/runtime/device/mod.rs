@@ -32,7 +32,7 @@ const QUIET: Duration = Duration::from_secs(10);
 const STEP: Duration = Duration::from_micros(500);
 /// A waiting turn notices after this time that the device is no longer paced.
 const WAIT_MAX: Duration = Duration::from_millis(100);
-/// What background work should transfer at a time while it takes turns.
+/// The most that background work transfers at a time while it takes turns.
 pub(crate) const PIECE_BYTES: u64 = 1 << 20;
 
 #[derive(Debug, Default)]
@@ -90,11 +90,11 @@ impl Device {
         }
     }
 
-    /// Call about twenty times a second.
-    pub(crate) fn measure(&self, now: Instant) {
+    /// Call about twenty times a second. Returns the views before and after a measurement.
+    pub(crate) fn measure(&self, now: Instant) -> Option<[View; 2]> {
         let mut state = lock(&self.state);
         if state.counts.is_some_and(|(at, _)| now < at + INTERVAL) {
-            return;
+            return None;
         }
         if self.is_written.swap(false, Relaxed) {
             state.last_write = Some(now);
@@ -105,12 +105,13 @@ impl Device {
         }
         let newest = state.newest.filter(|_| is_used);
         let before = std::mem::replace(&mut state.counts, newest);
+        let view = before.map(|_| state.model.view())?;
         match before.zip(newest).and_then(|(before, newest)| between(before, newest)) {
             Some(interval) => state.model.add(interval),
-            None if before.is_some() => state.model.interrupt(),
-            None => return,
+            None => state.model.interrupt(),
         }
         self.publish(&state.model);
+        Some([view, state.model.view()])
     }
 
     /// Reads the counters, and lets the waiting work drain.
@@ -172,6 +173,13 @@ impl Device {
     #[inline]
     pub(crate) fn is_pacing(&self) -> bool {
         self.is_pacing.load(Relaxed)
+    }
+
+    /// What background work should transfer at a time, while it takes turns.
+    pub(crate) fn piece_bytes(&self) -> Option<u64> {
+        let [_, queue_bytes] = self.policy().sync_bytes;
+        let bytes = queue_bytes.map_or(PIECE_BYTES, |it| PIECE_BYTES.min(u64::from(it.get()) / 2));
+        self.is_pacing().then_some(bytes)
     }
 
     /// Queues a transfer. A job that learns its size afterwards waits before its next one instead.

@@ -40,6 +40,7 @@ pub(crate) struct Policy {
 #[derive(Clone, Copy, PartialEq, Debug, Default)]
 pub(crate) struct View {
     pub(crate) limits: [Option<f64>; 2],
+    pub(crate) is_stated: [bool; 2],
     /// The part of each limit that the last second has used.
     pub(crate) usage: [f64; 2],
     /// The limit that has bound producers for a while.
@@ -169,6 +170,7 @@ impl Model {
         let binding = if bytes >= operations { Resource::Bytes } else { Resource::Operations };
         View {
             limits: Resource::ALL.map(|resource| self.limits.get(resource)),
+            is_stated: Resource::ALL.map(|resource| self.limits.is_stated(resource)),
             usage,
             saturated: self.is_saturated.then_some(binding),
         }

@@ -22,8 +22,9 @@ const FLOORS: [f64; 3] = [0.25, 0.2, 0.1];
 const FLOOR_SECONDS: f64 = 2.0;
 /// The device is kept below its limit, at which every request would queue.
 const TARGET_USAGE: f64 = 0.94;
-/// The queues drain at full speed with the highest credit, and stop without any.
-const CREDIT_SECONDS: (f64, f64) = (-0.03, 0.02);
+/// The queues stop without credit, and drain at full speed with this much, or with that of so many
+/// pieces of work. The credit and the debt are at most a half more.
+const FULL_CREDIT: (f64, f64) = (0.02, 2.0);
 /// The weight of the newest interval in a mean.
 const WEIGHT: f64 = 0.25;
 /// Work may start this early, so that a timer's granularity loses nothing.
@@ -50,7 +51,9 @@ pub(super) struct Shares {
     queues: [Queue; 3],
     /// What the device has not used of its target, for each resource.
     credits: [f64; 2],
-    /// What has drained in this interval, and the mean usage by anything else.
+    /// The largest of the recent pieces of work.
+    piece_seconds: f64,
+    /// What has drained on credit in this interval, and the mean usage by anything else.
     drained: f64,
     foreground: f64,
     has_held: bool,
@@ -59,15 +62,16 @@ pub(super) struct Shares {
 impl Shares {
     /// Takes the next `seconds`, in which the device has used so many seconds of each limit.
     pub(super) fn advance(&mut self, seconds: f64, used: [f64; 2]) {
-        let (least, most) = CREDIT_SECONDS;
+        let full = FULL_CREDIT.0.max(FULL_CREDIT.1 * self.piece_seconds);
         for (credit, used) in self.credits.iter_mut().zip(used) {
-            *credit = (*credit + TARGET_USAGE * seconds - used).clamp(least, most);
+            *credit = (*credit + TARGET_USAGE * seconds - used).clamp(-1.5 * full, 1.5 * full);
         }
-        let mut spare = seconds * self.credits[0].min(self.credits[1]).max(0.0) / most;
+        let mut spare = seconds * (self.credits[0].min(self.credits[1]) / full).clamp(0.0, 1.0);
         for (queue, floor) in self.queues.iter_mut().zip(FLOORS) {
             let owed = floor * seconds - queue.surplus;
             let drained = spare.max(owed).min(queue.joined - queue.drained);
-            (queue.drained, self.drained) = (queue.drained + drained, self.drained + drained);
+            queue.drained += drained;
+            self.drained += drained.min(spare);
             queue.surplus = (drained - owed).clamp(0.0, floor * FLOOR_SECONDS);
             spare = (spare - drained).max(0.0);
         }
@@ -76,6 +80,7 @@ impl Shares {
     pub(super) fn join(&mut self, priority: Priority, seconds: f64) -> Turn {
         let queue = &mut self.queues[priority as usize];
         let position = queue.joined;
+        self.piece_seconds = seconds.max(self.piece_seconds * (1.0 - WEIGHT));
         queue.joined += seconds;
         Turn { priority, position }
     }
@@ -93,7 +98,7 @@ impl Shares {
     }
 
     /// Ends an interval in which the device had this usage. Returns the recent usage by anything
-    /// but these queues.
+    /// that would not yield: producers, other programs, and the queues within their floors.
     pub(super) fn foreground(&mut self, usage: f64, seconds: f64) -> f64 {
         let own = usage - std::mem::take(&mut self.drained) / seconds;
         self.foreground += WEIGHT * (own - self.foreground);

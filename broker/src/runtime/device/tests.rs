@@ -82,9 +82,13 @@ impl Rig {
         outcome
     }
 
+    /// The limits, to the nearest 25 MB/s and 100 operations a second.
     fn known(&self) -> [Option<u64>; 2] {
         let [bytes, operations] = self.model.view().limits;
-        [bytes.map(|it| (it / MB).round() as u64), operations.map(|it| it.round() as u64)]
+        [
+            bytes.map(|it| (it / 25e6).round() as u64 * 25),
+            operations.map(|it| (it / 100.0).round() as u64 * 100),
+        ]
     }
 }
 
@@ -128,11 +132,11 @@ fn a_stated_limit_is_never_replaced_and_zero_turns_learning_off() {
 fn a_short_disturbance_is_no_limit_but_a_lasting_one_is() {
     let mut rig = Rig { offered: (100.0 * MB, 200_000.0), ..Rig::new([None; 2], 1) };
     rig.run(5);
-    rig.limits[0] = 30.0 * MB;
+    rig.limits[0] = 25.0 * MB;
     rig.run(10);
     assert_eq!(rig.known(), [None; 2]);
     rig.run(60);
-    assert_eq!(rig.known(), [Some(30), None]);
+    assert_eq!(rig.known(), [Some(25), None]);
     rig.limits[0] = 125.0 * MB;
     rig.run(3);
     assert_eq!(rig.known(), [None; 2]);

@@ -555,7 +555,13 @@ fn no_crash_loses_a_journaled_record_or_restores_a_truncated_one() {
 #[should_panic = "record is lost"]
 fn an_early_acknowledgement_after_a_change_of_the_journal_is_found() {
     crate::mutation::Protection::JournalHandover.disable();
-    (0..1000).for_each(shared::run);
+    // Other seeds leave an append that never becomes durable.
+    let mut panics =
+        (0..1000).filter_map(|seed| std::panic::catch_unwind(|| shared::run(seed)).err());
+    let loss = panics.find(|it| it.downcast_ref::<&str>().is_some_and(|it| it.contains("is lost")));
+    if let Some(loss) = loss {
+        std::panic::resume_unwind(loss);
+    }
 }
 
 #[test]

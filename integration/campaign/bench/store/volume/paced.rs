@@ -126,7 +126,7 @@ pub(super) fn beside(options: &Options, job: Job) -> Result<Measures> {
     rig.create(TOPIC, PARTITIONS, |_| vec![1], &[])?;
     rig.create(OLD, OLD_PARTITIONS, |_| vec![holder], &[("segment.bytes", "33554432")])?;
     // The job must outlast the window even if it takes the whole volume.
-    let megabytes = (seconds + 3) * 80 / OLD_PARTITIONS.unsigned_abs();
+    let megabytes = (seconds + 5) * 80 / OLD_PARTITIONS.unsigned_abs();
     std::thread::scope(|scope| {
         let rig = &rig;
         let loads = Vec::from_iter(
@@ -145,7 +145,7 @@ pub(super) fn beside(options: &Options, job: Job) -> Result<Measures> {
     let (report, [bytes, _]) = std::thread::scope(|scope| {
         let running = scope.spawn(|| job.run(&rig, &is_done));
         let measured =
-            produce(options, &rig, HEAVY, 2).and_then(|_| produce(options, &rig, HEAVY, seconds));
+            produce(options, &rig, HEAVY, 5).and_then(|_| produce(options, &rig, HEAVY, seconds));
         is_done.store(true, Ordering::Relaxed);
         running.join().map_err(|_| anyhow!("the job panicked"))?.and(measured)
     })?;

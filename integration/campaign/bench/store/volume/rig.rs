@@ -1,10 +1,10 @@
 //! Brokers that each have a volume of their own.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use anyhow::{Context, Result, anyhow, ensure};
-use integration::harness::CloudVolume;
+use anyhow::{Context, Result, ensure};
+use integration::harness::{CloudVolume, eventually, retry_write};
 use integration::wire::Client;
 use integration::wire::requests::fetch_request;
 use integration::wire::router::Router;
@@ -14,7 +14,6 @@ use crate::bench::broker::{ADMIN, Broker, Kind};
 
 /// Kafka's page cache can hide no more than this of what its volume has not written.
 const DIRTY_BYTES: u64 = 64 << 20;
-const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A volume's gibibytes, mebibytes a second and operations a second.
 pub(super) type Size = (usize, u32, u32);
@@ -71,7 +70,7 @@ impl Rig {
     ) -> Result<()> {
         let assignment = Vec::from_iter((0..partitions).map(replicas));
         let assignment = Vec::from_iter(assignment.iter().map(Vec::as_slice));
-        retry(|| self.router.create(topic, &assignment, configs))?;
+        retry_write(|| self.router.create(topic, &assignment, configs))?;
         self.records(topic, partitions).map(drop)
     }
 
@@ -82,7 +81,7 @@ impl Rig {
         request.topics[0]
             .partitions
             .extend((0..partitions).map(|it| template.clone().with_partition(it)));
-        retry(|| {
+        eventually(|| {
             let mut ends = BTreeMap::new();
             for broker in &self.brokers {
                 // Only a leader responds to this version.
@@ -110,16 +109,5 @@ impl Rig {
         let rates =
             |at: usize| after.iter().zip(&before).map(move |(a, b)| (a[at] - b[at]) / seconds);
         Ok((result, [0, 1].map(|at| rates(at).fold(0.0, f64::max))))
-    }
-}
-
-fn retry<T>(attempt: impl Fn() -> Result<T>) -> Result<T> {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
-        match attempt() {
-            Err(error) if Instant::now() > deadline => return Err(anyhow!("gave up: {error:#}")),
-            Err(_) => std::thread::sleep(Duration::from_millis(50)),
-            found => return found,
-        }
     }
 }

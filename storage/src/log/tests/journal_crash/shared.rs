@@ -42,27 +42,42 @@ fn no_crash_loses_a_record_of_a_log_that_changes_its_journal() {
     assert_eq!(failed.take(8).collect::<Vec<_>>(), [0; 0], "failed seeds; run one with KELDA_SEED");
 }
 
-/// The bytes that the journal takes of 800 appends of 1,000 bytes, `window` of them in flight.
-fn journaled_bytes(sync_bytes: u32, window: i64) -> u64 {
+/// How many small appends skip the journal after a series of appends of `bytes`.
+fn bypassed_appends(sync_bytes: u32, bytes: usize) -> usize {
     let mut world = World::new(1, 8 << 20);
     let mut process = world.start(1, 16 << 20).expect("started");
     process.commit(3);
-    process.world.disk.set_latency(Latency { write: 0..=0, sync: 40..=40, read: 0..=0 });
     process.logs[0].set_sync_bytes([sync_bytes, 0].map(NonZeroU32::new));
-    process.journals[0].tick();
-    while process.logs[0].staged() < Offset(803) {
-        if process.logs[0].staged().0 - process.logs[0].durable().0 < window {
-            process.append(0, 1000);
-        }
-        process.turn().expect("no fault");
-    }
-    process.finish_work().expect("durable");
-    800_000_u64.saturating_sub(process.journals[0].tick().bypassed_bytes)
+    let mut is_bypassed = |bytes| {
+        process.append(0, bytes);
+        process.finish_work().expect("durable");
+        process.journals[0].tick().bypassed_bytes > 0
+    };
+    (0..30).for_each(|_| _ = is_bypassed(bytes));
+    (0..100).take_while(|_| is_bypassed(100)).count()
 }
 
 #[test]
-fn appends_are_written_once_while_enough_of_them_are_in_flight() {
-    let found =
-        [(8000, 30), (8000, 4), (0, 30)].map(|(size, window)| journaled_bytes(size, window));
-    assert!(matches!(found, [..40_000, 800_000, 800_000]), "{found:?}");
+fn a_log_keeps_to_its_own_syncs_for_a_while_after_it_had_enough_in_flight() {
+    let found = [(8000, 30_000), (8000, 4000), (0, 60_000)].map(|(a, b)| bypassed_appends(a, b));
+    assert!(matches!(found, [5..=15, 0, 0]), "{found:?}");
+}
+
+#[test]
+fn writes_wait_while_a_held_sync_has_gathered_enough() {
+    let mut world = World::new(1, 8 << 20);
+    let mut process = world.start(1, 16 << 20).expect("started");
+    process.commit(3);
+    process.logs[0].set_sync_bytes([1000, 5000].map(NonZeroU32::new));
+    process.logs[0].hold_sync(true);
+    (0..20).for_each(|_| process.append(0, 2000));
+    while process.turn().expect("no fault") {}
+    assert_eq!((process.logs[0].written(), process.logs[0].durable()), (Offset(7), Offset(3)));
+    assert!((8000..9000).contains(&process.logs[0].gathered_bytes()));
+    // A producer with `acks=1` does not wait for the disk.
+    process.logs[0].skip_write_buffer();
+    while process.turn().expect("no fault") {}
+    assert_eq!(process.logs[0].written(), Offset(23));
+    process.logs[0].hold_sync(false);
+    process.finish_work().expect("durable");
 }
