@@ -243,7 +243,9 @@ async fn read_cold(
     rules: ReadRules,
     watch: Option<&Watch>,
 ) -> Read {
-    let (weak, priority) = (Rc::downgrade(&partition), priority(&partition, rules));
+    // A follower's response waits for this read, and so do its partitions in the ISR.
+    let priority = rules.follower.is_none().then_some(Priority::CatchUp);
+    let weak = Rc::downgrade(&partition);
     drop(partition);
     let mut is_reloaded = false;
     let attempt = |partition: &Partition| {

@@ -18,19 +18,27 @@ const SETTINGS: &[&str] = &["kelda.journal.bytes=8388608", "kelda.direct.io.min.
 
 /// Stops all nodes in each way while some have acknowledged records only in such a buffer.
 pub(super) async fn stops_with_direct_buffers() -> usize {
-    let (workload, log) = start(QUIET, SETTINGS).await;
+    let buffering = async |nodes: &[Rc<Node>], log: &LogModel| {
+        while !nodes.iter().any(|node| is_buffering(node, log)) {
+            sleep(Duration::from_millis(random::within(1..200))).await;
+        }
+    };
+    stop_each_way(SETTINGS, buffering).await
+}
+
+/// Produces until `moment` has come and then stops all nodes, once in each way.
+pub(super) async fn stop_each_way(
+    settings: &'static [&'static str],
+    moment: impl AsyncFn(&[Rc<Node>], &LogModel),
+) -> usize {
+    let (workload, log) = start(QUIET, settings).await;
     let nodes = &workload.cluster.nodes;
     for how in [Stop::PowerLoss, Stop::Kill, Stop::Terminate] {
         let produce = workload.produce(&log, 100_000);
-        let buffering = async {
-            while !nodes.iter().any(|node| is_buffering(node, &log)) {
-                sleep(Duration::from_millis(random::within(1..200))).await;
-            }
-        };
         tokio::select! {
             biased;
-            result = timeout(Duration::from_secs(20), buffering) => result.expect("a direct buffer"),
-            _ = produce => panic!("no replica has buffered an append for a direct write"),
+            result = timeout(Duration::from_secs(30), moment(nodes, &log)) => result.expect("the moment"),
+            _ = produce => panic!("the records have ended before the moment"),
         }
         drop(join_all(nodes.iter().map(|node| node.stop(how))).await);
         await_health(&workload.cluster).await;

@@ -3,15 +3,12 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
-use super::checks::{self, eventually};
-use super::exhaustion::start;
-use super::node::{Node, Stop};
+use super::direct_buffer::stop_each_way;
+use super::model::LogModel;
+use super::node::Node;
 use super::random;
-use super::scenario::await_health;
-use super::workload::QUIET;
 
 const SETTINGS: &[&str] = &[
     "kelda.cores=4",
@@ -22,31 +19,16 @@ const SETTINGS: &[&str] = &[
 
 /// Stops all nodes in each way, soon after their logs have begun to change their journals.
 pub(super) async fn stops_after_sharing() -> usize {
-    let (workload, log) = start(QUIET, SETTINGS).await;
-    let nodes = &workload.cluster.nodes;
-    for how in [Stop::PowerLoss, Stop::Kill, Stop::Terminate] {
-        let produce = workload.produce(&log, 100_000);
-        let sharing = async {
-            while !nodes.iter().all(|node| is_sharing(node)) {
-                sleep(Duration::from_millis(10)).await;
-            }
-            let wanted = log.committed_count() + random::pick(&[0, 1, 10, 50]);
-            while log.committed_count() < wanted {
-                sleep(Duration::from_millis(1)).await;
-            }
-        };
-        tokio::select! {
-            biased;
-            result = timeout(Duration::from_secs(30), sharing) => result.expect("commits on shared journals"),
-            _ = produce => panic!("the cores do not share their journals"),
+    let sharing = async |nodes: &[Rc<Node>], log: &LogModel| {
+        while !nodes.iter().all(|node| is_sharing(node)) {
+            sleep(Duration::from_millis(10)).await;
         }
-        drop(join_all(nodes.iter().map(|node| node.stop(how))).await);
-        await_health(&workload.cluster).await;
-    }
-    workload.produce(&log, 1).await;
-    workload.share(Rc::clone(&log));
-    eventually("replicas are wrong", async || checks::replicas_are_equal(&workload).await).await;
-    log.committed_count()
+        let wanted = log.committed_count() + random::pick(&[0, 1, 10, 50]);
+        while log.committed_count() < wanted {
+            sleep(Duration::from_millis(1)).await;
+        }
+    };
+    stop_each_way(SETTINGS, sharing).await
 }
 
 fn is_sharing(node: &Node) -> bool {

@@ -7,7 +7,7 @@ use integration::harness::{CloudVolume, Cluster};
 use integration::wire::batch::{Batch, Record, now_ms};
 use integration::wire::router::Router;
 
-use super::support::{produce, unstarted, until, values};
+use super::support::{batch, lead, produce, start, unstarted, until, values, write};
 
 const PARTITIONS: i32 = 16;
 const BANDWIDTH: &str = "kelda_log_dir_bandwidth_limit_bytes";
@@ -35,7 +35,7 @@ fn under_load(
 ) -> Result<Vec<Vec<i64>>> {
     let batch = Batch::of(vec![Record::value(&"x".repeat(value_bytes)).at(now_ms())]).bytes();
     let is_done = AtomicBool::new(false);
-    let write = |index| {
+    let produce_to = |index| {
         let mut offsets = vec![produce(router, "t", index, &batch)?];
         let mut leader = router.leader("t", index)?;
         while !is_done.load(Relaxed) {
@@ -46,8 +46,9 @@ fn under_load(
         Ok(offsets)
     };
     std::thread::scope(|scope| {
-        let write = &write;
-        let producers = Vec::from_iter((0..PARTITIONS).map(|it| scope.spawn(move || write(it))));
+        let produce_to = &produce_to;
+        let producers =
+            Vec::from_iter((0..PARTITIONS).map(|it| scope.spawn(move || produce_to(it))));
         let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(during));
         is_done.store(true, Relaxed);
         result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
@@ -95,5 +96,31 @@ fn cores_that_exhaust_the_operations_share_a_journal_and_a_crash_loses_nothing()
         let stored = values(&router, "t", index)?.len();
         assert_eq!(offsets, Vec::from_iter(0..stored.try_into()?), "partition {index}");
     }
+    Ok(())
+}
+
+#[test]
+fn a_replica_that_catches_up_at_its_pace_holds_up_no_partition_in_the_isr() -> Result<()> {
+    const BATCHES: usize = 60;
+    let (mut cluster, router) = start(3, &[("kelda.cores", "1"), ("min.insync.replicas", "1")]);
+    router.create("old", &[&[1]], &[])?;
+    router.create("hot", &[&[1, 2]], &[("min.insync.replicas", "2")])?;
+    let large = Batch::of(vec![Record::value(&"x".repeat(900_000)).at(now_ms())]).bytes();
+    (0..BATCHES).try_for_each(|_| produce(&router, "old", 0, &large).map(drop))?;
+    // After a restart, the records of `old` are read through the disk engine.
+    cluster.node(1).stop();
+    cluster.node(1).set("kelda.disk.bytes.per.second", "1048576");
+    cluster.node(1).start_again();
+    let router = lead(&mut cluster, 1)?;
+    let read_bytes = || metric(&cluster, "kelda_cold_read_bytes_total");
+    router.reassign("old", 0, &[1, 2])?;
+    until("two batches are read", || {
+        produce(&router, "hot", 0, &batch("beside"))?;
+        Ok(read_bytes() > 2.0 * large.len() as f64)
+    })?;
+    // If each response waited for its batch, these would outlast the copy.
+    write(&router, "hot", 0, "beside", 2 * BATCHES as i32)?;
+    assert!(read_bytes() < (BATCHES * large.len()) as f64);
+    assert_eq!(router.partition("hot", 0)?.isr_nodes.len(), 2);
     Ok(())
 }
