@@ -54,6 +54,7 @@ pub(super) fn start_io(core: &Rc<Core>, partition: &Rc<Partition>, visit: Visit)
         (&partition.pacing, &partition.space.writes, &partition.space.device);
     let policy = device.policy();
     replica.log_mut().set_sync_bytes(policy.sync_bytes);
+    replica.log_mut().gather_appends(policy.gathers);
     if policy.prefers_page_cache {
         replica.log_mut().pause_direct_writes();
     }

@@ -461,6 +461,13 @@ impl Log {
         self.writer.set_sync_bytes(bytes);
     }
 
+    /// While its disk is saturated, a log with enough in flight leaves the journal altogether.
+    #[doc(hidden)]
+    #[inline]
+    pub fn gather_appends(&mut self, gathers: bool) {
+        self.writer.gathers = gathers;
+    }
+
     /// The bytes that producers wait for, if the sync that makes them durable could start now.
     #[doc(hidden)]
     #[must_use]

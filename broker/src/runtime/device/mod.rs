@@ -51,6 +51,7 @@ pub(crate) struct Device {
     state: Mutex<State>,
     /// The fields of the [`Policy`].
     sync_bytes: [AtomicU32; 2],
+    gathers: AtomicBool,
     prefers_page_cache: AtomicBool,
     shares_journal: AtomicBool,
     is_pacing: AtomicBool,
@@ -139,6 +140,7 @@ impl Device {
         for (published, bytes) in self.sync_bytes.iter().zip(policy.sync_bytes) {
             published.store(bytes.map_or(0, NonZeroU32::get), Relaxed);
         }
+        self.gathers.store(policy.gathers, Relaxed);
         self.prefers_page_cache.store(policy.prefers_page_cache, Relaxed);
         self.shares_journal.store(policy.shares_journal, Relaxed);
         self.is_pacing.store(model.is_pacing(), Relaxed);
@@ -148,6 +150,7 @@ impl Device {
     pub(crate) fn policy(&self) -> Policy {
         Policy {
             sync_bytes: self.sync_bytes.each_ref().map(|it| NonZeroU32::new(it.load(Relaxed))),
+            gathers: self.gathers.load(Relaxed),
             prefers_page_cache: self.prefers_page_cache.load(Relaxed),
             shares_journal: self.shares_journal.load(Relaxed),
         }

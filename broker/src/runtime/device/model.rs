@@ -21,6 +21,8 @@ const CORE_BYTES: f64 = (256 << 20) as f64;
 const CORE_OPERATIONS: f64 = 4000.0;
 /// The cores share one journal once they have used this part of the operations for so many seconds.
 const SHARING: (f64, f64) = (0.5, 2.0);
+/// Logs keep gathering for this many seconds after a limit has bound producers.
+const GATHERING_SECONDS: f64 = 2.0;
 /// An operator hears of a limit that has bound producers for about this many seconds.
 const SATURATED_SECONDS: f64 = 30.0;
 
@@ -30,6 +32,8 @@ pub(crate) struct Policy {
     /// The pending bytes from which a log syncs its segment instead of using the journal, and from
     /// which its writes wait for that sync. The first is `None` while the device has no known limit.
     pub(crate) sync_bytes: [Option<NonZeroU32>; 2],
+    /// Producers have just saturated the device. Otherwise the journal's lower latency is worth its bytes.
+    pub(crate) gathers: bool,
     /// The device is so slow that a read from it costs more than a copy to the page cache.
     pub(crate) prefers_page_cache: bool,
     /// All cores use one journal. This is never revoked, because replay depends on it.
@@ -64,6 +68,8 @@ pub(super) struct Model {
     short_seconds: f64,
     saturated_seconds: f64,
     is_saturated: bool,
+    /// For how much longer logs gather their appends.
+    gathering_seconds: f64,
 }
 
 impl Model {
@@ -100,6 +106,8 @@ impl Model {
             self.short_seconds = if is_short { self.short_seconds + seconds } else { 0.0 };
         }
         let is_bound = self.shares.foreground(bytes.max(operations), seconds) >= BINDING_USAGE;
+        self.gathering_seconds =
+            if is_bound { GATHERING_SECONDS } else { self.gathering_seconds - seconds };
         let change = if is_bound { seconds } else { -3.0 * seconds };
         self.saturated_seconds = (self.saturated_seconds + change).clamp(0.0, SATURATED_SECONDS);
         self.is_saturated = self.saturated_seconds >= SATURATED_SECONDS
@@ -114,6 +122,7 @@ impl Model {
     /// No producer waits for the device, or its last interval is not known.
     pub(super) fn interrupt(&mut self) {
         self.limits.interrupt();
+        self.gathering_seconds = 0.0;
         self.shares.release();
         (self.is_pacing, self.saturated_seconds, self.is_saturated) = (false, 0.0, false);
     }
@@ -160,6 +169,7 @@ impl Model {
         Policy {
             sync_bytes: [self.is_limited().then_some(least), most]
                 .map(|bytes| NonZeroU32::new(bytes? as u32)),
+            gathers: self.gathering_seconds > 0.0,
             prefers_page_cache: bandwidth.is_some_and(|it| it <= self.cores * CORE_BYTES),
             shares_journal: self.short_seconds >= SHARING.1,
         }

@@ -112,7 +112,10 @@ fn each_limit_is_learned_within_two_seconds_and_named_after_half_a_minute() {
         assert!(rig.model.policy().sync_bytes[0].is_some());
         assert_eq!(rig.model.policy().prefers_page_cache, resource == Resource::Bytes);
         rig.run(31);
-        assert_eq!(rig.model.view().saturated, Some(resource));
+        assert_eq!(
+            (rig.model.view().saturated, rig.model.policy().gathers),
+            (Some(resource), true)
+        );
         rig.offered.0 = MB;
         rig.run(11);
         assert_eq!((rig.known(), rig.model.view().saturated), (expected, None));
@@ -150,6 +153,7 @@ fn a_job_gets_most_of_what_producers_leave_and_rarely_makes_them_queue() {
         rig.run(5);
         let outcome = rig.run(1000);
         assert!(outcome.granted[at] > 0.8 * 50.0 && outcome.queued < 0.015, "{outcome:?}");
+        assert!(!rig.model.policy().gathers);
     }
 }
 

@@ -82,6 +82,7 @@ pub(super) struct Writer {
     /// See [`Facts`].
     sync_bytes: Option<NonZeroU32>,
     mean_pending_bytes: u32,
+    pub(super) gathers: bool,
     rate: Rate,
     reader_ticks: u8,
     paused_ticks: u8,
@@ -149,11 +150,12 @@ impl Writer {
         // One very large append must not decide alone.
         let counted = unit.bytes.min(bytes_min.saturating_mul(2));
         self.mean_write_bytes = (3 * self.mean_write_bytes + counted).div_ceil(4);
-        self.mean_pending_bytes = self.sync_bytes.map_or(0, |sync_bytes| {
-            let pending = (self.journaled.pending_bytes() + unit.bytes).try_into();
-            let counted = pending.unwrap_or(u32::MAX).min(sync_bytes.get().saturating_mul(4));
-            self.mean_pending_bytes / 8 * 7 + counted / 8
-        });
+        self.mean_pending_bytes =
+            self.sync_bytes.filter(|_| self.gathers).map_or(0, |sync_bytes| {
+                let pending = (self.journaled.pending_bytes() + unit.bytes).try_into();
+                let counted = pending.unwrap_or(u32::MAX).min(sync_bytes.get().saturating_mul(4));
+                self.mean_pending_bytes / 8 * 7 + counted / 8
+            });
         self.idle_ticks = 0;
         Some(unit)
     }

@@ -42,7 +42,7 @@ pub(super) struct Facts {
     pub(super) is_fast: bool,
     /// On a disk with known limits: the size from which a sync costs less than a second copy.
     pub(super) sync_bytes: Option<usize>,
-    /// The mean of `pending_bytes` after each recent append. Only measured on such a disk.
+    /// The mean of `pending_bytes` after each recent append. 0 unless that disk is saturated.
     pub(super) mean_pending_bytes: usize,
 }
 

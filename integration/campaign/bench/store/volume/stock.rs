@@ -79,8 +79,13 @@ pub(super) fn saturate(
     )?;
     let start = |_| producer.start(&rig.brokers[0].bootstrap());
     let mut producers = (0..PRODUCERS).map(start).collect::<Result<Vec<_>>>()?;
-    let [warm_up, window] =
-        if options.is_quick { [8, 8] } else { [12, 20] }.map(Duration::from_secs);
+    let [warm_up, window] = match (producer, nodes) {
+        _ if options.is_quick => [8, 8],
+        // These producers keep 400 MB in flight, and the high watermarks lag by a varying part of that.
+        (Producer::Librdkafka, 3) => [30, 60],
+        _ => [12, 20],
+    }
+    .map(Duration::from_secs);
     std::thread::sleep(warm_up);
     let (before, start) = (rig.records(TOPIC, partitions)?, Instant::now());
     let (after, [bytes, operations]) = rig.measure(nodes.into(), || {
@@ -91,6 +96,7 @@ pub(super) fn saturate(
     for running in &mut producers {
         ensure!(running.0.try_wait()?.is_none(), "a producer has ended");
     }
+    rig.router.all_in_sync()?;
     let limits = rig.volumes[0].limits();
     Ok(vec![
         ("bandwidth", 100.0 * rate / limits[0]),

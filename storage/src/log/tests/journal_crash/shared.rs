@@ -18,6 +18,7 @@ fn step(process: &mut Process<'_>) -> Fallible {
             let sizes = [[0, 0], [300, 300], [300, 5000], [2000, 0]];
             let bytes = sizes[process.world.below(4)].map(NonZeroU32::new);
             process.logs.iter_mut().for_each(|log| log.set_sync_bytes(bytes));
+            process.logs.iter_mut().for_each(|log| log.gather_appends(bytes[1].is_some()));
         }
         2..=5 => {
             let at = process.world.below(LOGS);
@@ -48,6 +49,7 @@ fn bypassed_appends(sync_bytes: u32, bytes: usize) -> usize {
     let mut process = world.start(1, 16 << 20).expect("started");
     process.commit(3);
     process.logs[0].set_sync_bytes([sync_bytes, 0].map(NonZeroU32::new));
+    process.logs[0].gather_appends(true);
     let mut is_bypassed = |bytes| {
         process.append(0, bytes);
         process.finish_work().expect("durable");
