@@ -122,6 +122,8 @@ fn sigterm_interrupts_a_long_recovery_and_the_next_start_serves_everything() -> 
     for path in &lost {
         fs::rename(path, aside.path().join(name(path)))?;
     }
+    // A recovery stops between batches, and each of these has a gibibyte.
+    node.set("kelda.stall.timeout.ms", "60000");
     node.clear_log();
     node.spawn();
     node.await_logged("rebuilding the indexes");
