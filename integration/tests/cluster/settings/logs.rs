@@ -41,11 +41,12 @@ pub(super) fn cases() -> Vec<Case> {
             })
         }),
         case("kelda.disk.bytes.per.second=1000000000", |rig| {
-            equal(rig.metric("kelda_log_dir_bandwidth_limit_bytes"), 1e9)
+            equal(of_directory(rig, "kelda_log_dir_bandwidth_limit_bytes"), 1e9)
         }),
         case("kelda.disk.operations.per.second=2", |rig| {
             until(|| {
-                rig.write([record(1)]).is_ok() && rig.metric("kelda_log_dir_shared_journal") > 0.0
+                rig.write([record(1)]).is_ok()
+                    && of_directory(rig, "kelda_log_dir_shared_journal") > 0.0
             })
         })
         .given("kelda.cores=2"),
@@ -130,6 +131,10 @@ pub(super) fn cases() -> Vec<Case> {
         })
         .unstarted(),
     ]
+}
+
+fn of_directory(rig: &Rig, metric: &str) -> f64 {
+    rig.cluster.scrape(1).of(metric).map(|(_, value)| value).sum()
 }
 
 fn log_start(rig: &Rig) -> i64 {
