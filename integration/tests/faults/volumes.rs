@@ -7,7 +7,7 @@ use integration::harness::{CloudVolume, Cluster};
 use integration::wire::batch::{Batch, Record, now_ms};
 use integration::wire::router::Router;
 
-use super::support::{batch, lead, produce, start, unstarted, until, values, write};
+use super::support::{lead, produce, start, unstarted, until, values, write};
 
 const PARTITIONS: i32 = 16;
 const BANDWIDTH: &str = "kelda_log_dir_bandwidth_limit_bytes";
@@ -115,7 +115,7 @@ fn a_replica_that_catches_up_at_its_pace_holds_up_no_partition_in_the_isr() -> R
     let read_bytes = || metric(&cluster, "kelda_cold_read_bytes_total");
     router.reassign("old", 0, &[1, 2])?;
     until("two batches are read", || {
-        produce(&router, "hot", 0, &batch("beside"))?;
+        write(&router, "hot", 0, "before", 1)?;
         Ok(read_bytes() > 2.0 * large.len() as f64)
     })?;
     // If each response waited for its batch, these would outlast the copy.
