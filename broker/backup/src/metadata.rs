@@ -131,6 +131,8 @@ pub struct Snapshot {
     later: Option<String>,
     /// The time of the snapshot, and that of the oldest state that must stay.
     retention: Option<(Timestamp, Timestamp)>,
+    /// The time of the object that stands for this snapshot. Another broker may have saved it.
+    pub(crate) saved_at: Timestamp,
 }
 
 impl Snapshot {
@@ -152,7 +154,8 @@ impl Snapshot {
         };
         let (at, source) = (image.provenance(), (owner.0.clone(), image.clone(), has_security));
         let name = format!("metadata/{:010}-{:020}", at.epoch.0, at.offset.0);
-        Self { name, source, bytes, stored: None, later: None, retention: None }
+        let (stored, later, retention, saved_at) = Default::default();
+        Self { name, source, bytes, stored, later, retention, saved_at }
     }
 
     /// Dates the snapshot, and keeps the earlier ones that the states from `since` on need.
@@ -194,6 +197,7 @@ impl Snapshot {
         let time = self.retention.map(|(now, _)| format!(".{:020}", now.0)).unwrap_or_default();
         let (key, objects) = (format::key(store, &self.name) + &time, list(store).await?);
         if let Some(newest) = objects.last() {
+            self.saved_at = time_of(&newest.key);
             let was_later = last.as_ref().is_some_and(|it| it.later.as_ref() == Some(&newest.key));
             let known = last.filter(|last| last.stored.as_ref() == Some(newest));
             let content = match known {
@@ -219,6 +223,7 @@ impl Snapshot {
             }
         }
         store.put(&key, self.bytes.clone(), PutMode::Overwrite).await?;
+        self.saved_at = time_of(&key);
         self.prune(store, &objects, &key).await;
         Ok(())
     }

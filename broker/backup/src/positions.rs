@@ -11,6 +11,7 @@ use protocol_compat::ids::{BrokerId, LeaderEpoch, Offset, PartitionIndex, Timest
 use protocol_compat::wire::structures;
 use storage::log::Log;
 
+use crate::metadata::Snapshot;
 use crate::owner::Owner;
 use crate::states::Retention;
 use crate::{Error, format, intact, states};
@@ -62,6 +63,8 @@ pub struct Positions {
     retention: Retention,
     /// The next save does not vouch for the entries that have not changed.
     is_incomplete: bool,
+    /// Earlier states have earlier metadata, which may have topics that are now deleted.
+    metadata_time: Timestamp,
 }
 
 fn key(store: &Store, broker: BrokerId) -> String {
@@ -97,6 +100,12 @@ impl Positions {
     /// have had changes that no entry shows.
     pub fn keep_time(&mut self) {
         self.is_incomplete = true;
+    }
+
+    /// Takes the saved snapshot of the image that the next save gets. Another broker may have dated
+    /// it after that save, which then keeps the entries of deleted topics.
+    pub fn follow(&mut self, snapshot: &Snapshot) {
+        self.metadata_time = snapshot.saved_at;
     }
 
     /// Records who saw the inserted entries, and when.
@@ -146,7 +155,10 @@ impl Positions {
         image: &MetadataImage,
         now: Timestamp,
     ) -> Result<(), Error> {
-        let exists = |(topic, _): &Key, _: &mut Position| image.topics().by_id(*topic).is_some();
+        let keeps_deleted = self.keeps_states && now < self.metadata_time;
+        let exists = |(topic, _): &Key, _: &mut Position| {
+            keeps_deleted || image.topics().by_id(*topic).is_some()
+        };
         let key = key(store, broker);
         if !std::mem::take(&mut self.is_incomplete) {
             self.recent.time = now;
@@ -240,4 +252,39 @@ pub(crate) async fn read_all(
 
 fn broker_of(key: &str) -> Option<&str> {
     key.rsplit('/').next()?.split(['.', '-']).next()
+}
+
+#[cfg(test)]
+mod tests {
+    use kelda_config::BrokerConfig;
+    use kelda_objects::StoreConfig;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_state_before_the_metadata_of_a_deletion_has_the_topics_positions() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = &Store::open(&StoreConfig::directory(directory.path())).unwrap();
+        let (image, config) = (MetadataImage::default(), BrokerConfig::default());
+        let owner = Owner(crate::owner::Claim::default());
+        let save_metadata = async |time| {
+            let snapshot = Snapshot::of(&owner, &config, &image, false, None);
+            let mut snapshot = snapshot.retaining(Timestamp(time), Timestamp(0));
+            snapshot.save(store, None).await.unwrap();
+            snapshot
+        };
+        let mut positions = Positions::default();
+        positions.keep_states();
+        let deleted = (TopicId(controller::restore::new_id()), PartitionIndex(0));
+        positions.recent.partitions.insert(deleted, Position::default());
+
+        // Another broker began its round later, and has saved the metadata first.
+        save_metadata(20).await;
+        for (time, has_topic) in [(19, true), (20, false)] {
+            positions.follow(&save_metadata(time).await);
+            positions.save(store, BrokerId(3), &image, Timestamp(time)).await.unwrap();
+            let state = read_all(store, Some(Timestamp(time)), &mut Vec::new()).await.unwrap();
+            assert_eq!(state.get(deleted, LeaderEpoch(0)).is_some(), has_topic, "at {time}");
+        }
+    }
 }

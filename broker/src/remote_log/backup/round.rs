@@ -241,6 +241,7 @@ impl Job {
         if !core.shared.controller.image().has_same_content(&self.image) {
             positions.keep_time();
         }
+        self.snapshot.iter().for_each(|snapshot| positions.follow(snapshot));
         positions.set_retention(retention::of_state(&self.storage, now));
         positions.save(self.storage.store(), core.shared.node_id(), &self.image, now).await
     }
