@@ -28,6 +28,7 @@ use super::principal::Principal;
 use super::replies::{PlaceId, Replies};
 use super::software::Software;
 use super::transport::{QueueWriter, Reader};
+use super::window::ProduceWindow;
 use crate::core::Core;
 use crate::quota::ClientLimits;
 use crate::runtime::budget::Owner;
@@ -134,6 +135,7 @@ pub(crate) enum PeerKind {
 #[derive(Debug, Default)]
 struct Sending {
     replies: Replies,
+    window: ProduceWindow,
     out: OutQueue,
     /// A task waits until the socket is writable.
     blocked: bool,
@@ -478,7 +480,8 @@ impl Connection {
             && (sending.out.len() + sending.replies.ready_bytes() >= OUT_BYTES_MAX
                 || sending.replies.len() >= PLACES_MAX
                 || self.memory.must_drain()
-                || sending.replies.len() >= PLACES_MIN && self.holds_scarce_state(&sending.replies))
+                || sending.replies.len() >= PLACES_MIN
+                    && (sending.window.is_full() || self.holds_scarce_state(&sending.replies)))
     }
 
     /// Whether the Produce requests that wait for followers hold too much while that memory is short.
@@ -556,7 +559,14 @@ impl Connection {
 
     /// Takes the next place for a Produce request.
     pub fn reserve_produce(&self, pending: Rc<PendingProduce>) {
-        self.sending.borrow_mut().replies.reserve_produce(pending);
+        let mut sending = self.sending.borrow_mut();
+        sending.window.add(pending.size_bytes, pending.began);
+        sending.replies.reserve_produce(pending);
+    }
+
+    /// Call before the response to a Produce request of this size is completed.
+    pub(super) fn end_produce(&self, bytes: usize, now: Instant) {
+        self.sending.borrow_mut().window.remove(bytes, now);
     }
 
     /// How long the peer took from the Produce request before to this one. Nothing where it had more to send as soon as that was answered.

@@ -28,6 +28,7 @@ pub mod software;
 mod tls;
 pub(crate) mod transport;
 pub(crate) mod versions;
+mod window;
 
 #[doc(hidden)]
 pub use crate::runtime::{log_limiter as quiet, out_queue};

@@ -227,6 +227,7 @@ impl PendingProduce {
             self.connection.answered();
         }
         name_leaders(core, &self.connection.peer, self.version, is_told, &mut response);
+        self.connection.end_produce(self.size_bytes, core.now());
         self.connection.complete(core, self.place, |out| {
             let result =
                 encode_response(self.version, self.correlation_id, &response, out.buffer());
