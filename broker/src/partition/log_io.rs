@@ -8,7 +8,6 @@ use std::time::Duration;
 use storage::disk::{Completion, Op, Ticket};
 use storage::log::{DirectoryFailed, Durability, LogIo, LogJob, LogJobDone};
 
-use super::sync_queue::QUEUED_BYTES_MIN;
 use super::{Partition, Partitions, deliver, fail, progress};
 use crate::core::Core;
 use crate::core::events::PartitionEvent;
@@ -90,19 +89,14 @@ pub(super) fn start_io(core: &Rc<Core>, partition: &Rc<Partition>, visit: Visit)
         partition.space.refund(direct_bytes);
     }
     let gathered_bytes = policy.sync_bytes[0].map_or(0, |_| replica.log().gathered_bytes());
-    let is_queued = gathered_bytes >= QUEUED_BYTES_MIN;
-    let is_held = is_queued && visit != Visit::TurnToSync;
+    let sync_queue = &core.partitions.sync_queue;
+    let is_held = sync_queue.holds(partition, gathered_bytes, visit == Visit::TurnToSync);
     replica.log_mut().hold_sync(is_held);
-    if is_held {
-        core.partitions.sync_queue.push(partition);
-    }
     while let Some(io) = replica.log_mut().next_io() {
         partition.in_flight.update(|count| count + 1);
         if matches!(&io, LogIo::Sync { .. }) || matches!(&io, LogIo::Job(job) if job.is_sync()) {
             device.note_write(0, SYNC_OPERATIONS);
-            if is_queued {
-                core.partitions.sync_queue.started(partition, gathered_bytes);
-            }
+            sync_queue.started(partition, gathered_bytes);
         }
         match io {
             LogIo::Write { file, pos, chunks } => {
@@ -244,8 +238,8 @@ fn start_job(core: &Core, partition: &Partition, job: LogJob) {
 impl Partitions {
     /// Takes the end of a disk operation.
     pub fn io_done(&self, core: &Rc<Core>, completion: Completion) {
-        let slot = usize::try_from(completion.ticket.0 >> KIND_BITS).unwrap_or(usize::MAX);
-        let Some(partition) = self.slots.borrow().get(slot).cloned().flatten() else {
+        let slot = u32::try_from(completion.ticket.0 >> KIND_BITS).ok();
+        let Some(partition) = slot.and_then(|slot| self.in_slot(slot)) else {
             tracing::error!(
                 ticket = completion.ticket.0,
                 "disk operation completed for an unknown partition"

@@ -193,10 +193,10 @@ pub struct Partition {
     /// Whether the high watermark waits for the sync in flight.
     is_sync_awaited: Cell<bool>,
     pacing: write_pacing::Pacing,
-    queued_sync: sync_queue::Entry,
+    pub(crate) queued_sync: sync_queue::Entry,
     /// The log uses the journal of all cores.
     shares_journal: Cell<bool>,
-    /// The turn at the disk for which a follower outside the ISR waits before its next Fetch request.
+    /// The turn at the disk for the next records of a follower outside the ISR.
     pub(crate) disk_turn: Cell<Option<Turn>>,
     /// The log was closed cleanly, or the replica has been in the ISR since the log was opened.
     pub(crate) is_confirmed: Cell<bool>,

@@ -13,11 +13,13 @@ use super::Partition;
 use crate::runtime::device::Admitted;
 
 /// A smaller sync delays nobody, and does not wait.
-pub(super) const QUEUED_BYTES_MIN: usize = 8 << 10;
+const QUEUED_BYTES_MIN: usize = 8 << 10;
 
 /// What the queue knows of one partition.
 #[derive(Default)]
-pub(super) struct Entry {
+pub(crate) struct Entry {
+    /// A follower that catches up joins the queue only when its turn at the disk has come.
+    pub(crate) awaits_turn: Cell<bool>,
     is_waiting: Cell<bool>,
     in_flight: Cell<Option<Admitted>>,
 }
@@ -38,7 +40,20 @@ struct Queue {
 pub(super) struct SyncQueue(RefCell<BTreeMap<DirectoryId, Queue>>);
 
 impl SyncQueue {
-    pub(super) fn push(&self, partition: &Rc<Partition>) {
+    /// Whether a log must not start a sync of so many bytes yet. It `has_turn` after [`Self::pop`].
+    #[inline]
+    pub(super) fn holds(&self, partition: &Rc<Partition>, bytes: usize, has_turn: bool) -> bool {
+        if partition.queued_sync.awaits_turn.get() {
+            return true;
+        }
+        let must_queue = bytes >= QUEUED_BYTES_MIN && !has_turn;
+        if must_queue {
+            self.push(partition);
+        }
+        must_queue
+    }
+
+    fn push(&self, partition: &Rc<Partition>) {
         if !partition.queued_sync.is_waiting.replace(true) {
             let mut queues = self.0.borrow_mut();
             queues
@@ -64,6 +79,9 @@ impl SyncQueue {
     }
 
     pub(super) fn started(&self, partition: &Partition, bytes: usize) {
+        if bytes < QUEUED_BYTES_MIN {
+            return;
+        }
         self.0.borrow_mut().entry(partition.directory).or_default().in_flight += 1;
         partition.queued_sync.in_flight.set(Some(partition.space.device.start_sync(bytes as u64)));
     }

@@ -16,9 +16,9 @@ use protocol_compat::{ErrorCode, codec};
 use storage::mutation::Protection;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::Feed;
 use super::backoff::PARTITION_RETRY;
 use super::round::{Rounds, Taken, are_markers, is_compacted_past};
+use super::{Feed, catch_up};
 use crate::core::Core;
 use crate::log_dirs::space::Need;
 use crate::net::dial::{self, Destination};
@@ -29,7 +29,6 @@ use crate::partition::place::note_room;
 use crate::partition::{self, Partition, Place, scan_bound};
 use crate::remote_log::rebuild::after_remote_segments;
 use crate::runtime::budget::{Kind, LocalCharge, Owner};
-use crate::runtime::device::Priority;
 use crate::runtime::tasks::{self, Task};
 
 const FETCH: i16 = 1;
@@ -50,8 +49,6 @@ const TROUBLE_RETRY: Duration = Duration::from_secs(1);
 const FULL_PAUSE_SECONDS: u8 = 4;
 /// How often a partition that waits for its rate looks whether that is another.
 const RATE_LOOK: Duration = Duration::from_secs(1);
-/// A follower that gets less is near the leader's log end, and must not wait in order to reach it.
-const CATCH_UP_BYTES_MIN: usize = 64 << 10;
 /// What an answer may have beside its records.
 const ANSWER_EXTRA_BYTES: usize = 64 << 20;
 
@@ -381,9 +378,14 @@ impl<'a> Fetcher<'a> {
                 Taken::Asked => {}
                 Taken::Late => self.feed.session.borrow_mut().touch(place),
                 Taken::Changed => {
-                    self.has_turns |= take_turn(self.core, &partition, bytes);
                     self.core.partitions.mark_dirty(self.core, &partition);
-                    taken.push(partition);
+                    if catch_up::take_turn(self.core, &partition, bytes) {
+                        // The partitions in the ISR must not wait for this sync.
+                        self.feed.session.borrow_mut().touch(place);
+                        self.has_turns = true;
+                    } else {
+                        taken.push(partition);
+                    }
                 }
                 Taken::Heard => {
                     partition::progress(self.core, &partition);
@@ -468,7 +470,7 @@ impl<'a> Fetcher<'a> {
         }
         let changed = self.feed.session.borrow().changed();
         let must_wait = |it: &Rc<Partition>| {
-            disk_delay(self.core, it).is_some()
+            catch_up::must_wait(self.core, it)
                 || scan_bound::holds(self.core, it, 0)
                 || (is_throttled && !held_back(self.core, it).is_zero())
         };
@@ -477,11 +479,7 @@ impl<'a> Fetcher<'a> {
                 // It may be closed meanwhile.
                 let (core, partition) = (Rc::clone(self.core), Rc::downgrade(&partition));
                 self.pause(place, async move {
-                    while let Some(delay) =
-                        partition.upgrade().and_then(|it| disk_delay(&core, &it))
-                    {
-                        sleep(delay).await;
-                    }
+                    catch_up::wait(&core, &partition).await;
                     scan_bound::wait(&core, &partition, 0).await;
                     let left = || partition.upgrade().map(|it| held_back(&core, &it));
                     while let Some(wait) = left().filter(|wait| !wait.is_zero()) {
@@ -560,34 +558,6 @@ fn take_room(core: &Core, partition: &Partition, records: &[u8]) -> bool {
         // A reassignment must not fill the disk until the broker's other partitions reject producers.
         (false, false) => !image.adding_replicas.contains(&me) && take(Need::Data),
     }
-}
-
-/// Queues the records of a replica that is catching up at its disk. Returns whether its next Fetch
-/// request may have to wait.
-fn take_turn(core: &Core, partition: &Partition, bytes: usize) -> bool {
-    let device = &partition.space.device;
-    let takes_turn =
-        bytes >= CATCH_UP_BYTES_MIN && device.is_pacing() && may_yield(core, partition);
-    if takes_turn {
-        partition.disk_turn.set(device.join(Priority::Replication, bytes as u64));
-    }
-    takes_turn
-}
-
-/// Whether no producer waits for this follower: it lags outside an ISR that has its minimum.
-fn may_yield(core: &Core, partition: &Partition) -> bool {
-    let (metadata, me) = (core.image(), core.shared.node_id());
-    let image = metadata.topics().partition(partition.topic.id, partition.index);
-    partition.replica.borrow().lag() > 0
-        && image.is_some_and(|it| !it.isr.contains(&me) && it.isr.len() >= partition.min_isr())
-}
-
-/// The time until a follower should check its turn at the disk again; `None` once it may fetch.
-fn disk_delay(core: &Core, partition: &Partition) -> Option<Duration> {
-    let delay = partition.space.device.delay(partition.disk_turn.get()?);
-    let delay = delay.filter(|_| may_yield(core, partition));
-    partition.disk_turn.update(|turn| turn.filter(|_| delay.is_some()));
-    delay
 }
 
 /// Reserves the space with which a truncation sets committed records aside.

@@ -10,6 +10,7 @@
 //! under `kelda.durability=fsync`.
 
 mod backoff;
+mod catch_up;
 mod fetcher;
 pub mod round;
 pub mod session;

@@ -1,0 +1,84 @@
+//! Paces a follower outside the ISR by the turns of its disk (docs/volumes.md).
+//!
+//! Each response takes a turn for the next one. The follower fetches shortly before that turn, and
+//! syncs when it comes, so a round trip neither delays the writes nor gathers them into bursts.
+
+use std::rc::{Rc, Weak};
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use crate::core::Core;
+use crate::partition::Partition;
+use crate::runtime::device::{Priority, Turn};
+use crate::runtime::tasks::{self, Task};
+
+/// A follower that gets less is near the leader's log end, and must not wait in order to reach it.
+const BYTES_MIN: usize = 64 << 10;
+/// A follower fetches once the work before its turn takes the disk no longer than this. That also
+/// bounds the records that wait for their sync.
+const FETCH_LEAD: Duration = Duration::from_millis(50);
+const TIMER_RESOLUTION: Duration = Duration::from_millis(1);
+
+/// Takes the size of the records that a follower has just staged. Returns whether it is paced.
+pub(super) fn take_turn(core: &Rc<Core>, partition: &Rc<Partition>, bytes: usize) -> bool {
+    let device = &partition.space.device;
+    if bytes < BYTES_MIN || !device.is_pacing() || !may_yield(core, partition) {
+        partition.disk_turn.set(None);
+        return false;
+    }
+    let own = partition.disk_turn.replace(device.join(Priority::Replication, bytes as u64));
+    if let Some(turn) = own.filter(|it| device.delay(*it).is_some_and(is_near)) {
+        partition.queued_sync.awaits_turn.set(true);
+        tasks::spawn(Task::Step, release_sync(Rc::clone(core), Rc::downgrade(partition), turn));
+    }
+    true
+}
+
+async fn release_sync(core: Rc<Core>, partition: Weak<Partition>, turn: Turn) {
+    while let Some(delay) = partition.upgrade().and_then(|it| delay(&core, &it, turn)) {
+        sleep(delay).await;
+    }
+    if let Some(partition) = partition.upgrade() {
+        partition.queued_sync.awaits_turn.set(false);
+        core.partitions.mark_dirty(&core, &partition);
+    }
+}
+
+/// Whether a follower must [`wait`] before its next Fetch request.
+pub(super) fn must_wait(core: &Core, partition: &Partition) -> bool {
+    partition.disk_turn.get().is_some()
+        && (!partition.replica.borrow().is_settled() || fetch_delay(core, partition).is_some())
+}
+
+/// Returns once a paced follower has synced its records and its next turn is near.
+pub(super) async fn wait(core: &Core, partition: &Weak<Partition>) {
+    if let Some(paced) = partition.upgrade().filter(|it| it.disk_turn.get().is_some()) {
+        paced.settled().await;
+    }
+    while let Some(delay) = partition.upgrade().and_then(|it| fetch_delay(core, &it)) {
+        sleep(delay).await;
+    }
+}
+
+fn is_near(delay: Duration) -> bool {
+    delay <= FETCH_LEAD + TIMER_RESOLUTION
+}
+
+fn fetch_delay(core: &Core, partition: &Partition) -> Option<Duration> {
+    let delay = delay(core, partition, partition.disk_turn.get()?)?;
+    (!is_near(delay)).then(|| delay.saturating_sub(FETCH_LEAD))
+}
+
+/// The time until a follower should check a turn again; `None` once it need not wait.
+fn delay(core: &Core, partition: &Partition, turn: Turn) -> Option<Duration> {
+    partition.space.device.delay(turn).filter(|_| may_yield(core, partition))
+}
+
+/// Whether no producer waits for this follower: it lags outside an ISR that has its minimum.
+fn may_yield(core: &Core, partition: &Partition) -> bool {
+    let (metadata, me) = (core.image(), core.shared.node_id());
+    let image = metadata.topics().partition(partition.topic.id, partition.index);
+    partition.replica.borrow().lag() > 0
+        && image.is_some_and(|it| !it.isr.contains(&me) && it.isr.len() >= partition.min_isr())
+}
