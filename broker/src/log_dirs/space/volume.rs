@@ -298,7 +298,10 @@ impl Volumes {
             Resource::ALL.map(|it| settings.optional_int(it.setting()).map(i64::unsigned_abs));
         for volume in self.0.iter().filter(|volume| volume.has_log_dirs) {
             let number = host::device(volume.path()).map(|(number, _)| number);
-            volume.space.device.start(number, stated, cores);
+            if !volume.space.device.start(number, stated, cores) {
+                let path = volume.path().display();
+                tracing::info!(%path, "the kernel has no counters for this disk: if it has limits, set kelda.disk.bytes.per.second and kelda.disk.operations.per.second");
+            }
         }
     }
 

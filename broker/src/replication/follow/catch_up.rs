@@ -23,16 +23,14 @@ const TIMER_RESOLUTION: Duration = Duration::from_millis(1);
 /// Takes the size of the records that a follower has just staged. Returns whether it is paced.
 pub(super) fn take_turn(core: &Rc<Core>, partition: &Rc<Partition>, bytes: usize) -> bool {
     let device = &partition.space.device;
-    if bytes < BYTES_MIN || !device.is_pacing() || !may_yield(core, partition) {
-        partition.disk_turn.set(None);
-        return false;
-    }
-    let own = partition.disk_turn.replace(device.join(Priority::Replication, bytes as u64));
+    let yields = bytes >= BYTES_MIN && may_yield(core, partition);
+    let next = yields.then(|| device.join(Priority::Replication, bytes as u64)).flatten();
+    let own = partition.disk_turn.replace(next).filter(|_| next.is_some());
     if let Some(turn) = own.filter(|it| device.delay(*it).is_some_and(is_near)) {
         partition.queued_sync.awaits_turn.set(true);
         tasks::spawn(Task::Step, release_sync(Rc::clone(core), Rc::downgrade(partition), turn));
     }
-    true
+    next.is_some()
 }
 
 async fn release_sync(core: Rc<Core>, partition: Weak<Partition>, turn: Turn) {
@@ -78,7 +76,7 @@ fn delay(core: &Core, partition: &Partition, turn: Turn) -> Option<Duration> {
 /// Whether no producer waits for this follower: it lags outside an ISR that has its minimum.
 fn may_yield(core: &Core, partition: &Partition) -> bool {
     let (metadata, me) = (core.image(), core.shared.node_id());
-    let image = metadata.topics().partition(partition.topic.id, partition.index);
+    let image = || metadata.topics().partition(partition.topic.id, partition.index);
     partition.replica.borrow().lag() > 0
-        && image.is_some_and(|it| !it.isr.contains(&me) && it.isr.len() >= partition.min_isr())
+        && image().is_some_and(|it| !it.isr.contains(&me) && it.isr.len() >= partition.min_isr())
 }

@@ -23,6 +23,9 @@ const STEADY_FACTOR: f64 = 1.12;
 /// A plateau below this part of a recent rate is a disturbance. The memory halves in 35 s.
 const PEAK_SHARE: f64 = 0.7;
 const PEAK_DECAY: f64 = 0.998;
+/// A job that waits for each transfer makes the queue come and go. It shows the bandwidth if it has
+/// this part of the bytes, and this part of the kept intervals have queued.
+const JOB_SHARE: f64 = 0.2;
 /// A known limit explains a plateau from this usage on, and is refuted by the higher one.
 pub(super) const BINDING_USAGE: f64 = 0.9;
 const REFUTING_USAGE: f64 = 1.15;
@@ -61,6 +64,8 @@ pub(super) struct Interval {
     pub(super) amounts: [f64; 2],
     /// The sum of the requests' latencies; 0 if that is not measured.
     pub(super) request_seconds: f64,
+    /// What work with a priority has asked for, whether or not it was paced.
+    pub(super) job_bytes: f64,
 }
 
 impl Interval {
@@ -69,6 +74,7 @@ impl Interval {
             seconds: sum.seconds + it.seconds,
             amounts: [0, 1].map(|at| sum.amounts[at] + it.amounts[at]),
             request_seconds: sum.request_seconds + it.request_seconds,
+            job_bytes: sum.job_bytes + it.job_bytes,
         })
     }
 
@@ -108,6 +114,12 @@ struct Learned {
     trust_seconds: f64,
     /// For how long it has delayed work.
     held_seconds: f64,
+}
+
+impl Learned {
+    fn new(rate: f64) -> Self {
+        Self { rate, trust_seconds: TRUST_SECONDS.0, held_seconds: 0.0 }
+    }
 }
 
 /// The limits of one device, each in units a second.
@@ -194,7 +206,29 @@ impl Limits {
         }
         if self.is_queued(&second) {
             self.explain(&second);
+        } else if is_complete && let Some(rate) = self.ceiling_of_job(&all) {
+            self.limits[Resource::Bytes as usize] = Limit::Learned(Learned::new(rate));
         }
+    }
+
+    /// An unknown bandwidth, if a job has kept the device so near it that it has queued at times.
+    /// Without a job, such intervals may be a disturbance, and nothing could be paced anyway.
+    fn ceiling_of_job(&self, all: &Interval) -> Option<f64> {
+        let (bytes, idle) = (Resource::Bytes, self.idle_seconds?);
+        if self.limits[bytes as usize] != Limit::Unknown
+            || all.job_bytes < JOB_SHARE * all.amounts[bytes as usize]
+            || all.request_bytes() < self.balanced_bytes()
+        {
+            return None;
+        }
+        let queued = self.recent.iter().filter(|it| it.is_deep() && it.is_slow(idle, LARGE_QUEUED));
+        let queued = Interval::sum(queued);
+        let (rate, mean) = (queued.rate(bytes), all.rate(bytes));
+        let is_ceiling = queued.seconds >= JOB_SHARE * all.seconds
+            && rate.max(mean) <= STEADY_FACTOR * rate.min(mean)
+            && rate >= PEAK_SHARE * self.peaks[bytes as usize]
+            && self.usage(Resource::Operations, &queued) < BINDING_USAGE;
+        is_ceiling.then_some(rate.max(mean))
     }
 
     /// Writers of small requests wait for each one, so their queue is short and comes and goes.
@@ -243,7 +277,7 @@ impl Limits {
         let mut intervals = self.recent.iter().take(PLATEAU_INTERVALS);
         let is_long = intervals.all(|it| it.is_slow(self.idle_seconds(), LARGE_QUEUED));
         let limit = &mut self.limits[resource as usize];
-        let first = Learned { rate, trust_seconds: TRUST_SECONDS.0, held_seconds: 0.0 };
+        let first = Learned::new(rate);
         *limit = match *limit {
             Limit::Stated(_) => return,
             Limit::Learned(old) if old.held_seconds > old.trust_seconds => {

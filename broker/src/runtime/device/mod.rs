@@ -60,11 +60,14 @@ pub(crate) struct Device {
     /// Without the kernel's counters, stated limits are compared with the broker's own estimate.
     is_estimated: AtomicBool,
     estimate: [AtomicU64; 2],
+    /// What work with a priority has asked for since the last measurement.
+    job_bytes: AtomicU64,
 }
 
 impl Device {
     /// Starts to measure the device with this number. `stated` has a setting for each [`Resource`].
-    pub(crate) fn start(&self, number: Option<u64>, stated: [Option<u64>; 2], cores: u16) {
+    /// Returns false if its limits can neither be learned nor are stated.
+    pub(crate) fn start(&self, number: Option<u64>, stated: [Option<u64>; 2], cores: u16) -> bool {
         let (model, counters) = (Model::new(stated, cores), number.and_then(Counters::open));
         let has_limit = model.view().limits.iter().any(Option::is_some);
         self.is_estimated.store(counters.is_none() && has_limit, Relaxed);
@@ -73,6 +76,7 @@ impl Device {
         let mut state = lock(&self.state);
         *state = State { model, counters, ..State::default() };
         self.publish(&state.model);
+        state.counters.is_some() || stated.iter().any(Option::is_some)
     }
 
     /// Notes a log's write. It has `operations` if it waits for the device.
@@ -106,9 +110,10 @@ impl Device {
         }
         let newest = state.newest.filter(|_| is_used);
         let before = std::mem::replace(&mut state.counts, newest);
+        let job_bytes = self.job_bytes.swap(0, Relaxed) as f64;
         let view = before.map(|_| state.model.view())?;
         match before.zip(newest).and_then(|(before, newest)| between(before, newest)) {
-            Some(interval) => state.model.add(interval),
+            Some(interval) => state.model.add(Interval { job_bytes, ..interval }),
             None => state.model.interrupt(),
         }
         self.publish(&state.model);
@@ -185,8 +190,15 @@ impl Device {
         self.is_pacing().then_some(bytes)
     }
 
-    /// Queues a transfer. A job that learns its size afterwards waits before its next one instead.
+    /// Notes a transfer that has a priority, but takes no turn.
+    pub(crate) fn note_job(&self, bytes: u64) {
+        self.job_bytes.fetch_add(bytes, Relaxed);
+    }
+
+    /// Queues a transfer; `None` if it need not wait. A job that learns its size afterwards waits
+    /// before its next one instead.
     pub(crate) fn join(&self, priority: Priority, bytes: u64) -> Option<Turn> {
+        self.note_job(bytes);
         (self.is_pacing() && bytes > 0).then(|| {
             self.count([bytes, Model::operations(bytes)]);
             let mut state = lock(&self.state);
@@ -228,5 +240,6 @@ fn between(
         seconds: Some((end - start).as_secs_f64()).filter(|it| *it > 0.0)?,
         amounts: [amount(0)?, amount(1)?],
         request_seconds: after.request_ms.checked_sub(before.request_ms)? as f64 / 1e3,
+        job_bytes: 0.0,
     })
 }

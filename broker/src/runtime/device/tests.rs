@@ -71,7 +71,7 @@ impl Rig {
                 let taken = work.min(0.021 - self.backlog);
                 self.backlog = (self.backlog + taken - 0.001).max(-0.05);
                 let amounts = demand.map(|it| it * taken / work);
-                self.model.advance(Interval { seconds: 0.001, amounts, request_seconds: 0.0 });
+                self.model.advance(Interval { seconds: 0.001, amounts, ..Interval::default() });
                 (0..2).for_each(|at| interval.amounts[at] += amounts[at]);
                 interval.request_seconds += amounts[1] * (0.0007 + self.backlog.max(0.0));
                 (0..3).for_each(|at| outcome.granted[at] += granted[at] / MB / seconds);
@@ -119,6 +119,22 @@ fn each_limit_is_learned_within_two_seconds_and_named_after_half_a_minute() {
         rig.offered.0 = MB;
         rig.run(11);
         assert_eq!((rig.known(), rig.model.view().saturated), (expected, None));
+    }
+}
+
+#[test]
+fn a_queue_that_comes_and_goes_at_one_rate_is_a_limit_only_beside_a_job() {
+    for (job_bytes, queued_bytes, expected) in
+        [(5.0 * MB, 12.5 * MB, Some(125)), (0.0, 12.5 * MB, None), (5.0 * MB, 20.0 * MB, None)]
+    {
+        let mut rig = Rig::new([None; 2], 1);
+        for step in 0..40 {
+            let (bytes, latency) =
+                if step % 10 < 4 { (queued_bytes, 0.01) } else { (12.0 * MB, 0.001) };
+            let (amounts, request_seconds) = ([bytes, 160.0], 160.0 * latency);
+            rig.model.add(Interval { seconds: 0.1, amounts, request_seconds, job_bytes });
+        }
+        assert_eq!(rig.known(), [expected, None], "{job_bytes} of {queued_bytes} bytes");
     }
 }
 
