@@ -157,8 +157,7 @@ impl LogCopy {
             self.has_begun = true;
             self.start_at(log.written())?;
         }
-        self.log.request_sync();
-        self.log.run_blocking()?;
+        self.sync()?;
         self.log.advance_high_watermark(log.high_watermark());
         self.log.advance_log_start(log.log_start_offset());
         Ok(self.log.run_blocking()?)

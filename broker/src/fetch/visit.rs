@@ -1,5 +1,6 @@
 //! The part of a Fetch request that runs on the core of its partitions.
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -82,7 +83,7 @@ pub(super) async fn visit_all(
     let mut budget = ResponseBudget::new(rules.max_bytes);
     let mut demand = Demand::new(rules.max_bytes);
     let (mut results, mut cold) = (Vec::with_capacity(parts.len()), None);
-    let mut has_paced_reads = false;
+    let mut awaited = BTreeSet::new();
     for (at, part) in parts.iter().enumerate() {
         let partition = match open(core, part, rules) {
             Ok(partition) => partition,
@@ -114,7 +115,9 @@ pub(super) async fn visit_all(
             results.push((Read { has_commits: false, ..read }, State::Active));
             continue;
         }
-        has_paced_reads |= is_paced && rules.follower.is_none();
+        if !is_paced || rules.follower.is_some() {
+            awaited.insert(at);
+        }
         let (core, part, watch) = (Rc::clone(core), *part, watch.cloned());
         tasks::spawn_in(cold.get_or_insert_with(JoinSet::new), Task::Request, async move {
             (at, read_cold(&core, partition, &part, rules, watch.as_ref()).await)
@@ -127,30 +130,30 @@ pub(super) async fn visit_all(
     }
     demand.start_loads(core);
     if let Some(cold) = cold {
-        join_cold(cold, &mut results, has_paced_reads).await;
+        join_cold(cold, &mut results, awaited).await;
     }
     results
 }
 
-/// Stores the results of reads from the disk. Paced reads that are left over continue in their
-/// logs, where the consumer's next request finds them.
+/// Stores the results of reads from the disk. Those that are not `awaited` are paced. If they are
+/// left over they continue in their logs, where the consumer's next request finds them.
 async fn join_cold(
     mut cold: JoinSet<(usize, Read)>,
     results: &mut [(Read, State)],
-    is_paced: bool,
+    mut awaited: BTreeSet<usize>,
 ) {
-    let deadline = is_paced.then(|| tokio::time::Instant::now() + PACED_WAIT);
-    loop {
-        let may_respond = |_: &_| {
-            results.iter().any(|(read, _)| read.slice.is_some())
-                && results.iter().all(|(read, _)| read.error != ErrorCode::UnknownServerError)
-        };
-        let joined = match deadline.filter(may_respond) {
-            Some(at) => tokio::time::timeout_at(at, cold.join_next()).await.ok().flatten(),
-            None => cold.join_next().await,
+    let deadline = tokio::time::Instant::now() + PACED_WAIT;
+    while !cold.is_empty() {
+        let joined = if awaited.is_empty() && results.iter().any(|(it, _)| it.slice.is_some()) {
+            tokio::time::timeout_at(deadline, cold.join_next()).await.ok().flatten()
+        } else {
+            cold.join_next().await
         };
         match joined {
-            Some(Ok((at, read))) => results[at] = (read, State::Active),
+            Some(Ok((at, read))) => {
+                awaited.remove(&at);
+                results[at] = (read, State::Active);
+            }
             Some(Err(error)) => tracing::error!(%error, "a read from the disk did not complete"),
             None => return,
         }

@@ -83,12 +83,17 @@ impl DiskReads {
         let next_read = || partition.replica.borrow_mut().log_mut().next_read();
         while let Some((pending, op)) = next_read() {
             // Even a read from the page cache takes a turn: the kernel may read ahead of it.
-            let priority = priority(partition).filter(|_| partition.space.device.is_pacing());
+            let device = &partition.space.device;
+            let bytes = if let Op::Read { len, .. } = op { len } else { 0 };
+            let mut priority = priority(partition);
+            if priority.take_if(|_| !device.is_pacing()).is_some() {
+                device.note_job(bytes as u64);
+            }
             let read = Read {
                 partition: Rc::downgrade(partition),
                 directory: partition.directory,
                 pending,
-                bytes: if let Op::Read { len, .. } = op { len } else { 0 },
+                bytes,
                 disk: Arc::clone(partition.activity(core)),
                 done: partition.read_done(),
             };
@@ -106,6 +111,25 @@ impl DiskReads {
             // Ticks release the memory once the reader has gone.
             core.partitions.activate(partition);
         }
+    }
+
+    /// Lets a partition's reads start without their turns, because a reader without a priority
+    /// may need the same bytes.
+    pub(super) fn expedite(&self, core: &Rc<Core>, partition: &Partition) {
+        let mut state = self.0.borrow_mut();
+        let Some(Queue { waiting, .. }) = state.queues.get_mut(&partition.directory) else {
+            return;
+        };
+        let mut own = VecDeque::new();
+        for Waiting { reads, .. } in waiting.range_mut(Some(Priority::Replication)..).map(|it| it.1)
+        {
+            let is_own = |(read, _): &(Read, Op)| std::ptr::eq(read.partition.as_ptr(), partition);
+            let (mut taken, others) = reads.drain(..).partition(is_own);
+            own.append(&mut taken);
+            *reads = others;
+        }
+        waiting.entry(None).or_default().reads.append(&mut own);
+        state.submit(core, partition.directory);
     }
 
     /// Takes the completion of a read, or gives back the completion of another operation.

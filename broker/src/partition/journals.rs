@@ -266,8 +266,9 @@ impl Journals {
             core.shared.metrics.journal.add(journal.tick());
             journal.spread_syncs(hosted.space.device.policy().sync_bytes[0].is_some());
             if !hosted.space.has_room_for_write_buffers() {
-                let share = hosted.space.usable_bytes() / core.shared.placement.count() as u64;
-                journal.note_low_space(share);
+                let users =
+                    if hosted.journals.is_shared() { 1 } else { core.shared.placement.count() };
+                journal.note_low_space(hosted.space.usable_bytes() / users as u64);
             }
             core.turn.wake();
         }

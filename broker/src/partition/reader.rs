@@ -47,6 +47,9 @@ pub(crate) async fn read<T>(
         if engine_waits.next().is_some() && open()?.replica.borrow_mut().log_mut().start_read(&cold)
         {
             core.partitions.reads.start(core, &open()?, |_| priority);
+            if priority.is_none() {
+                core.partitions.reads.expedite(core, &*open()?);
+            }
             let done = open()?.read_done();
             done.notified().await;
             continue;

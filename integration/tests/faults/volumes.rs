@@ -1,16 +1,21 @@
 //! A broker on a model of a rented volume. `make bench-volume` measures its speed there.
 
+use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use anyhow::{Result, ensure};
-use integration::harness::{CloudVolume, Cluster};
+use integration::harness::{CloudVolume, Cluster, build_kelda};
 use integration::wire::batch::{Batch, Record, now_ms};
+use integration::wire::requests::{fetch_request, produce_request};
 use integration::wire::router::Router;
+use integration::wire::set_topic_config;
+use kafka_protocol::messages::ProduceRequest;
 
-use super::support::{lead, produce, start, unstarted, until, values, write};
+use super::support::{execute, lead, produce, start, unstarted, until, values, write};
 
 const PARTITIONS: i32 = 16;
 const BANDWIDTH: &str = "kelda_log_dir_bandwidth_limit_bytes";
+const STATED_BANDWIDTH: &str = "kelda.disk.bytes.per.second";
 const OPERATIONS: &str = "kelda_log_dir_operations_limit";
 
 fn start_on(volume: &CloudVolume, cores: &str) -> Result<(Cluster, Router)> {
@@ -99,28 +104,128 @@ fn cores_that_exhaust_the_operations_share_a_journal_and_a_crash_loses_nothing()
     Ok(())
 }
 
+fn large_batch() -> Vec<u8> {
+    Batch::of(vec![Record::value(&"x".repeat(900_000)).at(now_ms())]).bytes()
+}
+
+#[test]
+fn a_producer_that_never_waits_is_only_a_second_ahead_of_the_disk() -> Result<()> {
+    let Some(volume) = CloudVolume::new(2, 16, 3000)? else { return Ok(()) };
+    let (cluster, router) = start_on(&volume, "1")?;
+    produce(&router, "t", 0, &large_batch())?;
+    let (mut leader, request) =
+        (router.leader("t", 0)?, produce_request("t", 0, -1, large_batch()));
+    let (mut ids, mut most) = (Vec::new(), 0.0_f64);
+    for _ in 0..80 {
+        ids.push(leader.send(9, &request)?);
+        most = most.max(metric(&cluster, "kelda_produce_in_flight_bytes"));
+    }
+    assert!(most < 1.5 * volume.limits()[0] + 5e6, "{most} bytes in flight");
+    for (offset, id) in (1..).zip(ids) {
+        let response = leader.receive::<ProduceRequest>(9, id)?;
+        assert_eq!(response.responses[0].partition_responses[0].base_offset, offset);
+    }
+    Ok(())
+}
+
+#[test]
+fn status_names_a_stated_limit_that_binds_until_it_is_corrected() -> Result<()> {
+    let (mut cluster, router) = start(1, &[(STATED_BANDWIDTH, "1048576")]);
+    router.create("t", &[&[1]], &[])?;
+    let large = large_batch();
+    let mut status = Command::new(build_kelda());
+    status.args(["cluster", "status", "-b", &cluster.node(1).address()]);
+    let status = || execute(&status).unwrap_or_else(|error| format!("{error:#}"));
+    let load_until = |cluster: &Cluster, name, least| {
+        until(name, || produce(&router, "t", 0, &large).map(|_| metric(cluster, name) >= least))
+    };
+    load_until(&cluster, "kelda_log_dir_saturated", 1.0)?;
+    let text = status();
+    assert!(text.contains(&format!("a second ({STATED_BANDWIDTH})")), "{text}");
+    assert!(text.contains("correct it if it is a setting"), "{text}");
+
+    cluster.node(1).stop();
+    cluster.node(1).set(STATED_BANDWIDTH, "1000000000000");
+    cluster.node(1).start_again();
+    load_until(&cluster, "kelda_log_dir_bandwidth_usage_ratio", f64::MIN_POSITIVE)?;
+    assert!(metric(&cluster, "kelda_log_dir_bandwidth_usage_ratio") < 0.5);
+    assert!(!status().contains("is at its limit"));
+    Ok(())
+}
+
+/// Node 1 has so many large batches in each partition of `old`, and reads them through the disk
+/// engine. It also leads `hot`, which node 2 follows. One of the two states a bandwidth.
+fn with_old_records(
+    (partitions, batches): (i32, usize),
+    (node, bandwidth): (i32, &str),
+) -> Result<(Cluster, Router)> {
+    let (mut cluster, router) = start(3, &[("kelda.cores", "1"), ("min.insync.replicas", "1")]);
+    router.create("old", &vec![&[1][..]; partitions as usize], &[])?;
+    router.create("hot", &[&[1, 2]], &[("min.insync.replicas", "2")])?;
+    let large = large_batch();
+    for index in 0..partitions {
+        (0..batches).try_for_each(|_| produce(&router, "old", index, &large).map(drop))?;
+    }
+    cluster.node(node).set(STATED_BANDWIDTH, bandwidth);
+    for id in [2, 1] {
+        cluster.node(id).stop();
+        cluster.node(id).start_again();
+    }
+    let router = lead(&mut cluster, 1)?;
+    Ok((cluster, router))
+}
+
 #[test]
 fn a_replica_that_catches_up_at_its_pace_holds_up_no_partition_in_the_isr() -> Result<()> {
     const BATCHES: usize = 60;
-    let (mut cluster, router) = start(3, &[("kelda.cores", "1"), ("min.insync.replicas", "1")]);
-    router.create("old", &[&[1]], &[])?;
-    router.create("hot", &[&[1, 2]], &[("min.insync.replicas", "2")])?;
-    let large = Batch::of(vec![Record::value(&"x".repeat(900_000)).at(now_ms())]).bytes();
-    (0..BATCHES).try_for_each(|_| produce(&router, "old", 0, &large).map(drop))?;
-    // After a restart, the records of `old` are read through the disk engine.
-    cluster.node(1).stop();
-    cluster.node(1).set("kelda.disk.bytes.per.second", "1048576");
-    cluster.node(1).start_again();
-    let router = lead(&mut cluster, 1)?;
-    let read_bytes = || metric(&cluster, "kelda_cold_read_bytes_total");
-    router.reassign("old", 0, &[1, 2])?;
-    until("two batches are read", || {
-        write(&router, "hot", 0, "before", 1)?;
-        Ok(read_bytes() > 2.0 * large.len() as f64)
-    })?;
-    // If each response waited for its batch, these would outlast the copy.
-    write(&router, "hot", 0, "beside", 2 * BATCHES as i32)?;
-    assert!(read_bytes() < (BATCHES * large.len()) as f64);
-    assert_eq!(router.partition("hot", 0)?.isr_nodes.len(), 2);
+    for limited in [1, 2] {
+        let (cluster, router) = with_old_records((1, BATCHES), (limited, "1048576"))?;
+        let read_batches = || metric(&cluster, "kelda_cold_read_bytes_total") / 900_000.0;
+        router.reassign("old", 0, &[1, 2])?;
+        until("three batches are read", || {
+            write(&router, "hot", 0, "before", 1)?;
+            Ok(read_batches() > 3.0)
+        })?;
+        // If each response waited for its batch, these would outlast the copy.
+        write(&router, "hot", 0, "beside", 2 * BATCHES as i32)?;
+        assert!(read_batches() < BATCHES as f64, "node {limited} has the limit");
+        assert_eq!(router.partition("hot", 0)?.isr_nodes.len(), 2);
+    }
     Ok(())
+}
+
+#[test]
+fn a_paced_replica_reaches_the_isr_with_every_record_while_producers_go_on() -> Result<()> {
+    let (mut cluster, router) = with_old_records((1, 12), (2, "8000000"))?;
+    router.reassign("old", 0, &[1, 2])?;
+    until("the replica is in sync", || {
+        write(&router, "hot", 0, "beside", 1)?;
+        Ok(router.partition("old", 0)?.isr_nodes.len() == 2)
+    })?;
+    assert_eq!(values(&lead(&mut cluster, 2)?, "old", 0)?.len(), 12);
+    Ok(())
+}
+
+#[test]
+fn a_follower_that_producers_need_does_not_wait_behind_a_consumers_turn() -> Result<()> {
+    const LAST: i32 = 29;
+    let (cluster, router) = with_old_records((LAST + 1, 3), (1, "1048576"))?;
+    let large = large_batch();
+    let saturate_until = |what, holds: &dyn Fn() -> Result<bool>| {
+        until(what, || produce(&router, "hot", 0, &large).and_then(|_| holds()))
+    };
+    saturate_until(
+        "pacing",
+        &|| Ok(metric(&cluster, "kelda_log_dir_bandwidth_usage_ratio") > 0.0),
+    )?;
+    // At a fifth of the bandwidth, the read of the last partition waits for two minutes.
+    let mut request = fetch_request("old", 0, 0).with_max_bytes(50 << 20);
+    let first = request.topics[0].partitions[0].clone();
+    request.topics[0].partitions.extend((1..=LAST).map(|it| first.clone().with_partition(it)));
+    let mut consumer = router.leader("old", 0)?;
+    consumer.send(10, &request)?;
+    saturate_until("a read", &|| Ok(metric(&cluster, "kelda_cold_read_bytes_total") > 0.0))?;
+    set_topic_config(&mut router.any()?, "old", "min.insync.replicas", "2");
+    router.reassign("old", LAST, &[1, 2])?;
+    saturate_until("an ISR of two", &|| Ok(router.partition("old", LAST)?.isr_nodes.len() == 2))
 }
