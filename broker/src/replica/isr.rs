@@ -44,6 +44,8 @@ struct Follower {
     caught_up: Instant,
     /// Its last fetch, and where the leader's log ended then.
     asked: Option<(Instant, Offset)>,
+    /// The oldest such fetch whose log end offset it has not reached since.
+    goal: Option<(Instant, Offset)>,
     /// When its fetch offset last changed.
     advanced: Option<Instant>,
     /// When it last fetched from a higher offset than before, since it was last removed.
@@ -131,6 +133,7 @@ impl Isr {
         self.settle(Outcome::Unclear, now);
         for follower in &mut self.followers {
             (follower.end, follower.asked, follower.caught_up) = (None, None, self.now);
+            follower.goal = None;
         }
         self.update(assignment);
         self
@@ -155,6 +158,7 @@ impl Isr {
                     end: None,
                     caught_up: now,
                     asked: None,
+                    goal: None,
                     advanced: None,
                     replicated: None,
                 };
@@ -163,6 +167,7 @@ impl Isr {
                     Some(known) if self.members.contains(&id) && !isr.contains(&id) => Follower {
                         end: None,
                         asked: None,
+                        goal: None,
                         advanced: None,
                         replicated: None,
                         ..known
@@ -277,13 +282,18 @@ impl Isr {
             return false;
         }
         if epoch > follower.epoch {
-            (follower.epoch, follower.asked) = (epoch, None);
+            (follower.epoch, follower.asked, follower.goal) = (epoch, None, None);
         }
         if end >= log_end {
             follower.caught_up = now;
         } else if let Some((at, _)) = follower.asked.filter(|(_, then)| end >= *then) {
             follower.caught_up = follower.caught_up.max(at);
         }
+        // Producers that pipeline keep a healthy follower several responses behind.
+        if let Some((at, _)) = follower.goal.take_if(|(_, then)| end >= *then) {
+            follower.caught_up = follower.caught_up.max(at);
+        }
+        follower.goal.get_or_insert((now, log_end));
         if follower.end.is_some_and(|before| before < end) {
             follower.replicated = Some(now);
         }
@@ -546,6 +556,18 @@ mod tests {
             bed.fetch(2, 20, second);
         }
         assert_eq!(bed.propose(), None, "a follower that cannot write stays out");
+    }
+
+    #[test]
+    fn a_follower_stays_while_its_lag_is_steady_and_leaves_once_that_grows() {
+        for (records_a_second, expected) in [(10, None), (5, Some(vec![1]))] {
+            let mut bed = Bed::new(&[1, 2]);
+            for second in 0..100 {
+                bed.own = 40 + 10 * second;
+                bed.fetch(2, records_a_second * second, second.unsigned_abs());
+            }
+            assert_eq!(bed.propose(), expected);
+        }
     }
 
     #[test]
