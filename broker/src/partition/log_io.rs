@@ -42,7 +42,7 @@ pub(super) enum Visit {
 /// Starts the work of a partition's log.
 pub(super) fn start_io(core: &Rc<Core>, partition: &Rc<Partition>, visit: Visit) {
     let mut replica = partition.replica.borrow_mut();
-    if replica.is_offline() {
+    if replica.is_offline() || partition.awaits_turn.get() {
         return;
     }
     replica.announce();

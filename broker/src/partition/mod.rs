@@ -193,11 +193,13 @@ pub struct Partition {
     /// Whether the high watermark waits for the sync in flight.
     is_sync_awaited: Cell<bool>,
     pacing: write_pacing::Pacing,
-    pub(crate) queued_sync: sync_queue::Entry,
+    queued_sync: sync_queue::Entry,
     /// The log uses the journal of all cores.
     shares_journal: Cell<bool>,
     /// The turn at the disk for the next records of a follower outside the ISR.
     pub(crate) disk_turn: Cell<Option<Turn>>,
+    /// Its log starts no work until the turn of its staged records has come.
+    pub(crate) awaits_turn: Cell<bool>,
     /// The log was closed cleanly, or the replica has been in the ISR since the log was opened.
     pub(crate) is_confirmed: Cell<bool>,
     /// The follower stays out of the ISR until it has accepted another Fetch response.
@@ -496,6 +498,7 @@ impl Partitions {
             queued_sync: sync_queue::Entry::default(),
             shares_journal: Cell::new(false),
             disk_turn: Cell::default(),
+            awaits_turn: Cell::new(false),
             is_confirmed: Cell::new(false),
             is_withdrawn: Cell::new(false),
             refused_fetches: Cell::new(0),

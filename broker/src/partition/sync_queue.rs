@@ -17,9 +17,7 @@ const QUEUED_BYTES_MIN: usize = 8 << 10;
 
 /// What the queue knows of one partition.
 #[derive(Default)]
-pub(crate) struct Entry {
-    /// A follower that catches up joins the queue only when its turn at the disk has come.
-    pub(crate) awaits_turn: Cell<bool>,
+pub(super) struct Entry {
     is_waiting: Cell<bool>,
     in_flight: Cell<Option<Admitted>>,
 }
@@ -43,9 +41,6 @@ impl SyncQueue {
     /// Whether a log must not start a sync of so many bytes yet. It `has_turn` after [`Self::pop`].
     #[inline]
     pub(super) fn holds(&self, partition: &Rc<Partition>, bytes: usize, has_turn: bool) -> bool {
-        if partition.queued_sync.awaits_turn.get() {
-            return true;
-        }
         let must_queue = bytes >= QUEUED_BYTES_MIN && !has_turn;
         if must_queue {
             self.push(partition);

@@ -1,7 +1,7 @@
 //! Paces a follower outside the ISR by the turns of its disk (docs/volumes.md).
 //!
 //! Each response takes a turn for the next one. The follower fetches shortly before that turn, and
-//! syncs when it comes, so a round trip neither delays the writes nor gathers them into bursts.
+//! writes when it comes, so a round trip neither delays the writes nor gathers them into bursts.
 
 use std::rc::{Rc, Weak};
 use std::time::Duration;
@@ -10,13 +10,14 @@ use tokio::time::sleep;
 
 use crate::core::Core;
 use crate::partition::Partition;
+use crate::runtime::budget::Kind;
 use crate::runtime::device::{Priority, Turn};
 use crate::runtime::tasks::{self, Task};
 
 /// A follower that gets less is near the leader's log end, and must not wait in order to reach it.
 const BYTES_MIN: usize = 64 << 10;
 /// A follower fetches once the work before its turn takes the disk no longer than this. That also
-/// bounds the records that wait for their sync.
+/// bounds the records that wait in memory.
 const FETCH_LEAD: Duration = Duration::from_millis(50);
 const TIMER_RESOLUTION: Duration = Duration::from_millis(1);
 
@@ -26,19 +27,24 @@ pub(super) fn take_turn(core: &Rc<Core>, partition: &Rc<Partition>, bytes: usize
     let yields = bytes >= BYTES_MIN && may_yield(core, partition);
     let next = yields.then(|| device.join(Priority::Replication, bytes as u64)).flatten();
     let own = partition.disk_turn.replace(next).filter(|_| next.is_some());
-    if let Some(turn) = own.filter(|it| device.delay(*it).is_some_and(is_near)) {
-        partition.queued_sync.awaits_turn.set(true);
-        tasks::spawn(Task::Step, release_sync(Rc::clone(core), Rc::downgrade(partition), turn));
+    if let Some(turn) = own.filter(|it| device.delay(*it).is_none_or(is_near)) {
+        partition.awaits_turn.set(true);
+        tasks::spawn(Task::Step, write_at(Rc::clone(core), Rc::downgrade(partition), turn, bytes));
     }
     next.is_some()
 }
 
-async fn release_sync(core: Rc<Core>, partition: Weak<Partition>, turn: Turn) {
+async fn write_at(core: Rc<Core>, partition: Weak<Partition>, turn: Turn, bytes: usize) {
+    let _charge = core.memory.force(Kind::FollowerFetch, bytes);
     while let Some(delay) = partition.upgrade().and_then(|it| delay(&core, &it, turn)) {
         sleep(delay).await;
     }
+    // A late response brings the records of several turns that have passed.
+    if let Some(gap) = partition.upgrade().and_then(|it| it.space.device.space_out(bytes as u64)) {
+        sleep(gap).await;
+    }
     if let Some(partition) = partition.upgrade() {
-        partition.queued_sync.awaits_turn.set(false);
+        partition.awaits_turn.set(false);
         core.partitions.mark_dirty(&core, &partition);
     }
 }

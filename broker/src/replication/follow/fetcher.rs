@@ -380,7 +380,7 @@ impl<'a> Fetcher<'a> {
                 Taken::Changed => {
                     self.core.partitions.mark_dirty(self.core, &partition);
                     if catch_up::take_turn(self.core, &partition, bytes) {
-                        // The partitions in the ISR must not wait for this sync.
+                        // The partitions in the ISR must not wait for this write.
                         self.feed.session.borrow_mut().touch(place);
                         self.has_turns = true;
                     } else {

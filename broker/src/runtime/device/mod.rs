@@ -43,6 +43,8 @@ struct State {
     counts: Option<(Instant, Counts)>,
     newest: Option<(Instant, Counts)>,
     last_write: Option<Instant>,
+    /// When the device would have finished the transfers that were spaced out.
+    spaced_until: Option<Instant>,
 }
 
 /// The default has no limits and is never measured.
@@ -212,6 +214,16 @@ impl Device {
         let mut state = lock(&self.state);
         self.advance(&mut state, monotonic());
         Some(state.model.shares.delay(turn)?.min(WAIT_MAX))
+    }
+
+    /// How long a transfer should wait, so that such transfers arrive no faster than the device
+    /// takes them. That is at most [`WAIT_MAX`].
+    pub(crate) fn space_out(&self, bytes: u64) -> Option<Duration> {
+        let (mut state, now) = (lock(&self.state), monotonic());
+        let start = state.spaced_until.map_or(now, |at| at.clamp(now, now + WAIT_MAX));
+        let seconds = state.model.transfer_seconds(bytes).min(WAIT_MAX.as_secs_f64());
+        state.spaced_until = Some(start + Duration::from_secs_f64(seconds));
+        (start > now).then(|| start - now)
     }
 
     pub(crate) async fn wait(&self, turn: Option<Turn>) {

@@ -140,8 +140,12 @@ impl Model {
         bytes.max(operations)
     }
 
+    pub(super) fn transfer_seconds(&self, bytes: u64) -> f64 {
+        self.seconds([bytes, Self::operations(bytes)])
+    }
+
     pub(super) fn join(&mut self, priority: Priority, bytes: u64) -> Turn {
-        self.shares.join(priority, self.seconds([bytes, Self::operations(bytes)]))
+        self.shares.join(priority, self.transfer_seconds(bytes))
     }
 
     fn queue_seconds(&self) -> f64 {
