@@ -26,7 +26,7 @@ fn the_simulation_notices_what_is_wrong() {
         (Planted::KeepsItsEnd, 0),
         (Planted::SkipsSync, 0),
         (Planted::CountsProposalsEarly, 1),
-        (Planted::ForgetsProposals, 436),
+        (Planted::ForgetsProposals, 774),
         (Planted::RefusesWhatIsStaged, 264),
         (Planted::ElectsAnyone, 2),
     ]
