@@ -96,7 +96,8 @@ impl Log {
             (true, _) => None,
             (false, false) => self.next_roll(),
             (false, true) if how == Strategy::Direct => self.start_direct_writes(),
-            (false, true) if self.writer.has_gathered_enough(self.written) => None,
+            // The sync that further writes wait for needs an empty buffer.
+            (false, true) if self.writer.has_gathered_enough(self.written) => self.buffer_write(),
             (false, true) => {
                 let Some(file) = self.writing.1.log_for_write() else { return self.next_open() };
                 let (pos, chunks) = self.writer.start_write(self.written, how)?;

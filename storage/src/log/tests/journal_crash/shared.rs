@@ -43,6 +43,11 @@ fn no_crash_loses_a_record_of_a_log_that_changes_its_journal() {
     assert_eq!(failed.take(8).collect::<Vec<_>>(), [0; 0], "failed seeds; run one with KELDA_SEED");
 }
 
+#[test]
+fn a_log_that_has_gathered_enough_in_its_write_buffer_still_syncs() {
+    run(455);
+}
+
 /// How many small appends skip the journal after a series of appends of `bytes`.
 fn bypassed_appends(sync_bytes: u32, bytes: usize) -> usize {
     let mut world = World::new(1, 8 << 20);
