@@ -85,7 +85,7 @@ $(BUILD_DIR)/released/%/kelda:
 ##@ Simulation and fuzzing
 
 # SEEDS is a count, or FIRST-END. `tests/tidy.rs` checks that these targets have every simulation.
-sim: sim-storage sim-groups sim-quorum sim-scripts sim-brokers sim-tiered sim-backup sim-registry sim-mirror sim-isolation sim-space sim-tasks sim-replay ## Run every simulation [SEEDS]
+sim: sim-storage sim-groups sim-quorum sim-scripts sim-brokers sim-tiered sim-backup sim-registry sim-mirror sim-isolation sim-space sim-links sim-tasks sim-replay ## Run every simulation [SEEDS]
 
 sim-storage: ## Simulate crashes of logs, journals and log directories [SEEDS]
 	KELDA_SEEDS=$(SEEDS) $(SIM_TESTS) power_loss journal_crash directory_crash compaction_model copy_model patch_model
@@ -122,6 +122,9 @@ sim-isolation: ## Simulate slow and stalled parties beside a bystander [SEEDS]
 
 sim-space: ## Simulate three nodes whose small disks fill and stay full [SEEDS]
 	KELDA_SEEDS=$(SEEDS) $(SIM_TESTS) full_disks_heal --nocapture
+
+sim-links: ## Simulate lasting faults of links, ports and single disks [SEEDS]
+	KELDA_SEEDS=$(SEEDS) $(SIM_TESTS) partitions_make_progress_during --nocapture
 
 sim-replay: ## Run each seed twice; both runs must have the same trace [SEEDS]
 	KELDA_SEEDS=$(SEEDS) $(SIM_TESTS) the_same_seed

@@ -550,13 +550,11 @@ impl Core {
         };
         let response = self.decide(beat)?;
         let id = BrokerId(request.broker_id.0);
-        let elected = self.with_context(|context, sessions, now| {
-            crate::decide::recovery::elect(context, &sessions.reports, id, now)
-        });
-        self.append(&elected)?;
-        let moved =
-            self.with_context(|context, _, now| elections::leave_full_disks(context, id, now));
-        self.append(&moved)?;
+        for step in brokers::AFTER_HEARTBEAT {
+            let records =
+                self.with_context(|context, sessions, now| step(context, sessions, id, now));
+            self.append(&records)?;
+        }
         // A slow disk holds the answer back, and the broker sends no more until it has it.
         if self.decided > self.node.high_watermark() {
             self.sessions.hold(id, self.decided);

@@ -12,6 +12,7 @@
 //! Answers leave only after their records are durable, replayed and published.
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests start their own tasks"))]
 
+pub mod accusations;
 pub mod acl;
 pub mod bootstrap;
 mod clock;

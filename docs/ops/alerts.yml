@@ -226,6 +226,20 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.logDirectory }} on {{ $labels.instance }} is at its limit"
           description: "kelda cluster status names the limit. Raise it, or add brokers."
+      - alert: KeldaBrokerDemoted
+        expr: kelda_broker_demoted == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is demoted, and leads only as a last resort"
+          description: "Its peers cannot reach it, or it is slow. kelda cluster status shows the evidence."
+      - alert: KeldaIsrInOneRack
+        expr: kelda_single_rack_isr_partitions > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} leads partitions whose ISR is in one rack"
+          description: "New records do not survive the loss of that rack. Restore the replicas in the other racks."
       - alert: KeldaPlainEngine
         expr: kelda_disk_engine_info{engine="plain", reason!=""} == 1
         for: 1h

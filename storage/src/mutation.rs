@@ -99,6 +99,14 @@ pub enum Protection {
     RewriteAfterFullDisk,
     /// A log changes its journal only after its segment has all that the first one holds.
     JournalHandover,
+    /// A broker that a peer reports as fenced sends its clients away.
+    StaleBrokers,
+    /// A follower that holds the high watermark in silence leaves the ISR early.
+    SilentFollowers,
+    /// A follower that is much slower than the other replicas leaves the ISR.
+    SlowFollowers,
+    /// A broker that its peers accuse gives up leadership.
+    Demotion,
 }
 
 thread_local! {

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::cluster::{Cluster, Place, State};
 use crate::execution::Execution;
-use crate::plan::{Blocked, Move, Options, Scope, plan};
+use crate::plan::{Blocked, Move, Options, Scope, plan, repair};
 use crate::throttles::Throttles;
 
 /// The most partitions that the balancer copies at once.
@@ -29,6 +29,19 @@ pub struct Policy {
     pub rate: u64,
     /// [`Options::max_disk_percent`].
     pub max_disk_percent: u8,
+}
+
+/// Where a balancer that is not enabled still replaces the replicas of a dead broker.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub enum Repair {
+    /// Nowhere.
+    #[default]
+    Off,
+    /// In that broker's rack, so that a lost zone adds nothing to the disks of the others.
+    Rack,
+    /// On any broker.
+    Cluster,
 }
 
 /// What the next [`Balancer::round`] needs.
@@ -66,7 +79,9 @@ pub struct Round {
 pub struct Balancer {
     now_ms: u64,
     next_ms: u64,
-    fenced_since_ms: BTreeMap<i32, u64>,
+    repair: Repair,
+    /// For how long each fenced broker has been so.
+    fenced_ms: BTreeMap<i32, u64>,
     moving_since_ms: BTreeMap<Place, u64>,
     /// The current plan, with the broker states that it assumed.
     execution: Option<(Execution, BTreeMap<i32, State>)>,
@@ -76,13 +91,37 @@ pub struct Balancer {
 }
 
 impl Balancer {
+    /// Takes the value of `kelda.balancer.repair`.
+    pub fn set_repair(&mut self, repair: Repair) {
+        self.repair = repair;
+    }
+
+    fn moves_replicas(&self, policy: Policy) -> bool {
+        policy.is_enabled || self.repair != Repair::Off
+    }
+
+    /// Takes the stored times for which brokers have been fenced, and returns what should be stored.
+    /// The next controller continues from those. They advance in tenths of the timeout, and stop at it.
+    pub fn share_fenced_ms(
+        &mut self,
+        stored: &BTreeMap<i32, u64>,
+        policy: Policy,
+    ) -> BTreeMap<i32, u64> {
+        let (is_needed, timeout_ms) = (self.moves_replicas(policy), policy.broker_timeout_ms);
+        let step_ms = (timeout_ms / 10).max(1);
+        let share = |(id, ms): (&i32, &mut u64)| {
+            *ms = (*ms).max(stored.get(id).copied().unwrap_or(0));
+            let shared = if *ms >= timeout_ms { timeout_ms } else { *ms - *ms % step_ms };
+            (is_needed && shared > 0).then_some((*id, shared))
+        };
+        self.fenced_ms.iter_mut().filter_map(share).collect()
+    }
+
     /// Notes the time and the fenced brokers. Call it every second or more often.
     pub fn tick(&mut self, now_ms: u64, fenced: &BTreeSet<i32>, policy: Policy) -> Need {
-        self.now_ms = now_ms;
-        self.fenced_since_ms.retain(|id, _| fenced.contains(id));
-        for id in fenced {
-            self.fenced_since_ms.entry(*id).or_insert(now_ms);
-        }
+        let elapsed_ms = now_ms.saturating_sub(std::mem::replace(&mut self.now_ms, now_ms));
+        let time = |id: &i32| self.fenced_ms.get(id).map_or(0, |ms| ms.saturating_add(elapsed_ms));
+        self.fenced_ms = fenced.iter().map(|id| (*id, time(id))).collect();
         let next_ms = now_ms.saturating_add(policy.interval_ms);
         if self.execution.is_some() || self.next_ms == 0 {
             self.next_ms = next_ms;
@@ -94,7 +133,8 @@ impl Balancer {
             return Need::Nothing;
         }
         self.next_ms = next_ms;
-        if policy.is_enabled { Need::Sizes } else { Need::Metadata }
+        let may_repair = self.repair != Repair::Off && self.dead_brokers(policy).next().is_some();
+        if policy.is_enabled || may_repair { Need::Sizes } else { Need::Metadata }
     }
 
     /// Whether a round would do nothing, whatever the partitions are.
@@ -112,8 +152,9 @@ impl Balancer {
         policy: Policy,
     ) -> Round {
         let mut round = Round { throttles: stored.clone(), ..Round::default() };
-        if policy.is_enabled {
-            self.give_up_on_dead_brokers(&mut cluster, policy);
+        let moves_replicas = self.moves_replicas(policy);
+        for id in self.dead_brokers(policy).filter(|_| moves_replicas) {
+            cluster.brokers.entry(id).and_modify(|broker| broker.state = State::Leaving);
         }
         let states: BTreeMap<_, _> =
             cluster.brokers.iter().map(|(id, it)| (*id, it.state)).collect();
@@ -135,14 +176,15 @@ impl Balancer {
             }
             !is_stuck
         });
-        self.execution.take_if(|(_, assumed)| !policy.is_enabled || *assumed != states);
+        self.execution.take_if(|(_, assumed)| !moves_replicas || *assumed != states);
 
-        // A broker that is down or in maintenance is expected back soon.
+        // A broker that is down or in maintenance is expected back soon. Only repairs go on meanwhile.
         let is_calm =
             !states.values().any(|it| matches!(it, State::Down | State::Maintenance { .. }));
         let needs_repair = || cluster.partitions.values().any(|it| it.replicas.iter().any(is_dead));
-        if need == Need::Sizes && is_calm && (planned.is_empty() || needs_repair()) {
-            let moves = self.plan(&cluster, policy, &mut round);
+        let balances = policy.is_enabled && is_calm;
+        if need == Need::Sizes && (balances && planned.is_empty() || needs_repair()) {
+            let moves = self.plan(&cluster, (policy, balances), &mut round);
             let execution = (!moves.is_empty()).then(|| Execution::new(moves, COPIES_MAX));
             self.execution = execution.map(|execution| (execution, states.clone()));
         }
@@ -187,23 +229,27 @@ impl Balancer {
         planned.iter().filter(is_overdue).cloned().collect()
     }
 
-    fn give_up_on_dead_brokers(&self, cluster: &mut Cluster, policy: Policy) {
-        for (id, since_ms) in &self.fenced_since_ms {
-            if self.now_ms.saturating_sub(*since_ms) >= policy.broker_timeout_ms
-                && let Some(broker) = cluster.brokers.get_mut(id)
-            {
-                broker.state = State::Leaving;
-            }
-        }
+    fn dead_brokers(&self, policy: Policy) -> impl Iterator<Item = i32> {
+        self.fenced_ms
+            .iter()
+            .filter(move |(_, ms)| **ms >= policy.broker_timeout_ms)
+            .map(|(id, _)| *id)
     }
 
-    fn plan(&mut self, cluster: &Cluster, policy: Policy, round: &mut Round) -> Vec<Move> {
+    fn plan(
+        &mut self,
+        cluster: &Cluster,
+        (policy, balances): (Policy, bool),
+        round: &mut Round,
+    ) -> Vec<Move> {
         let options = Options {
             scope: Scope::Cluster,
             max_disk_percent: policy.max_disk_percent,
             tolerance_percent: TOLERANCE_PERCENT,
         };
-        let plan = plan(cluster, options);
+        let stays_in_rack = !policy.is_enabled && self.repair == Repair::Rack;
+        let plan =
+            if balances { plan(cluster, options) } else { repair(cluster, options, stays_in_rack) };
         round.planned = (!plan.moves.is_empty()).then(|| (plan.moves.len(), plan.bytes()));
         round.elect = plan.elections;
         if !self.blocked.iter().map(|it| &it.place).eq(plan.blocked.iter().map(|it| &it.place)) {
@@ -355,5 +401,52 @@ mod tests {
         assert_eq!(world.run(5), 0);
         world.settle();
         assert_eq!(world.counts(), [60, 0, 60]);
+    }
+
+    #[test]
+    fn a_broker_in_maintenance_pauses_the_balancing_but_no_repair() {
+        let mut world = World::new();
+        world.set(1, State::Maintenance { is_cordoned: false });
+        assert_eq!(world.run(10), 0);
+        world.set(2, State::Down);
+        world.settle();
+        assert_eq!(world.counts(), [60, 0, 60]);
+    }
+
+    #[test]
+    fn a_repair_moves_only_a_dead_brokers_replicas_and_only_as_far_as_allowed() {
+        for (repair, spare_rack, expected) in [
+            (Repair::Off, "b", [60, 60, 0]),
+            (Repair::Rack, "b", [60, 0, 60]),
+            (Repair::Rack, "c", [60, 60, 0]),
+            (Repair::Cluster, "c", [60, 0, 60]),
+        ] {
+            let mut world = World::new();
+            world.policy.is_enabled = false;
+            world.balancer.set_repair(repair);
+            for (broker, rack) in world.cluster.brokers.values_mut().zip(["a", "b", spare_rack]) {
+                broker.rack = Some(rack.to_owned());
+            }
+            assert_eq!(world.run(10), 0);
+            world.set(2, State::Down);
+            world.settle();
+            assert_eq!(world.counts(), expected, "{repair:?}, {spare_rack}");
+        }
+    }
+
+    #[test]
+    fn the_next_controller_continues_the_time_of_a_fenced_broker() {
+        let mut world = World::new();
+        world.set(2, State::Down);
+        world.run(4);
+        let stored = world.balancer.share_fenced_ms(&BTreeMap::new(), POLICY);
+        assert_eq!(stored, BTreeMap::from([(2, 3_000)]));
+        world.balancer = Balancer::default();
+        world.run(1);
+        assert_eq!(world.balancer.share_fenced_ms(&stored, POLICY), stored);
+        assert_eq!(world.run(2), COPIES_MAX);
+        world.set(2, State::Active);
+        world.run(1);
+        assert_eq!(world.balancer.share_fenced_ms(&stored, POLICY), BTreeMap::new());
     }
 }

@@ -13,7 +13,7 @@ mod resize;
 mod throttles;
 
 pub use cluster::{Broker, Cluster, Disk, Partition, Place, State};
-pub use continuous::{Balancer, Need, Policy, Round};
+pub use continuous::{Balancer, Need, Policy, Repair, Round};
 pub use execution::{ELECTIONS_MAX, Execution, Progress, Step};
 pub use handover::{Handover, handover};
 pub use plan::{

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use controller::decide::maintenance::MAINTENANCE;
+use controller::decide::maintenance::{DEMOTED, MAINTENANCE};
 use controller::{QuorumConfig, Timeouts};
 use kelda_coordinator::group::GroupConfig;
 use kelda_coordinator::txn::TxnConfig;
@@ -514,6 +514,9 @@ impl Reader<'_> {
                 MAINTENANCE,
                 "expected only as a dynamic config; use `kelda broker maintenance`",
             );
+        }
+        if self.settings.explicit_value(DEMOTED).is_some() {
+            self.refuse(DEMOTED, "expected only as a dynamic config, which the controller sets");
         }
         let (min, max) = ("group.min.session.timeout.ms", "group.max.session.timeout.ms");
         if self.settings.int(min) > self.settings.int(max) {

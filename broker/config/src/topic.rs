@@ -46,10 +46,20 @@ const PRODUCER_ID_EXPIRATION: &str = "producer.id.expiration.ms";
 /// The current value of `kelda.retention.paused`.
 #[must_use]
 pub fn is_retention_paused(broker: &BrokerConfig, configs: &ConfigsImage) -> bool {
+    dynamic_flag(broker, configs, RETENTION_PAUSED).unwrap_or(false)
+}
+
+/// The current value of `kelda.self.healing.enable`.
+#[must_use]
+pub fn is_self_healing(broker: &BrokerConfig, configs: &ConfigsImage) -> bool {
+    dynamic_flag(broker, configs, "kelda.self.healing.enable").unwrap_or(true)
+}
+
+/// `None` if neither a dynamic config nor the file has the setting.
+fn dynamic_flag(broker: &BrokerConfig, configs: &ConfigsImage, name: &str) -> Option<bool> {
     let resources = [ConfigResource::broker(broker.node_id), ConfigResource::broker_default()];
-    let dynamic = resources.iter().find_map(|it| configs.get(it, RETENTION_PAUSED)).map(|it| &**it);
-    let value = dynamic.or_else(|| broker.settings.explicit_value(RETENTION_PAUSED));
-    value.and_then(valid::boolean).unwrap_or(false)
+    let dynamic = resources.iter().find_map(|it| configs.get(it, name)).map(|it| &**it);
+    dynamic.or_else(|| broker.settings.explicit_value(name)).and_then(valid::boolean)
 }
 
 impl BrokerConfig {

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use controller::{Asked, log_report};
@@ -205,6 +206,7 @@ async fn heartbeat(shared: &Shared, offset: i64, want_shut_down: bool) -> Broker
     log_report::attach_epochs(&mut request, &shared.replicas.epochs_ahead());
     log_report::attach_full_directories(&mut request, &shared.directories.full());
     let image = shared.controller.image();
+    controller::accusations::attach(&mut request, &shared.laggards.accusations(&image));
     if let Some(cordoned) = shared.directories.unreported_cordon(&image, shared.node_id()) {
         protocol_compat::codec::set_cordoned_log_dirs(&mut request, &cordoned);
     }
@@ -215,6 +217,7 @@ async fn heartbeat(shared: &Shared, offset: i64, want_shut_down: bool) -> Broker
         shared.progress.heartbeats.complete();
         if !answer.is_fenced {
             shared.renew_session(sent);
+            shared.is_reported_fenced.store(false, Ordering::Relaxed);
         }
     }
     answer
@@ -246,9 +249,10 @@ impl Heartbeats {
 /// Keeps the controller informed about this broker, until the controller stops. Each part is a task
 /// of its own, because a wake-up of one would count as progress of the others.
 async fn keep_alive(shared: Arc<Shared>) {
-    let [assigning, watched] = [(); 2].map(|()| Arc::clone(&shared));
+    let [assigning, watched, watching] = [(); 3].map(|()| Arc::clone(&shared));
     tasks::spawn(Task::Assignments, async move { assignments::run(&assigning).await });
     tasks::spawn(Task::Watchdog, async move { watchdog::run(&watched).await });
+    tasks::spawn_loop(Task::PeerWatch, move || super::peer_watch::run(Arc::clone(&watching)));
     tasks::supervise(Task::Heartbeats, || send_heartbeats(&shared)).await;
 }
 

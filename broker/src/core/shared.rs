@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, Ordering};
 use std::time::Instant;
 
 use kelda_config::BrokerConfig;
@@ -15,6 +15,7 @@ use tokio::sync::watch;
 
 use super::mailbox::Mailbox;
 use crate::authorization::Authorizer;
+use crate::health::laggards::Laggards;
 use crate::health::replicas::Replicas;
 use crate::health::suspects::Suspects;
 use crate::health::watchdog::Progress;
@@ -181,6 +182,9 @@ pub struct Shared {
     pub contact: Contact,
     /// Brokers that cannot be reached.
     pub suspects: Suspects,
+    pub(crate) laggards: Laggards,
+    /// A peer's metadata has fenced this broker since its last heartbeat.
+    pub(crate) is_reported_fenced: AtomicBool,
     pub(crate) refused: RefusedBatches,
     /// What is counted for all cores.
     pub metrics: Metrics,
@@ -290,6 +294,8 @@ impl Shared {
             state: StateCell::default(),
             contact: Contact::default(),
             suspects: Suspects::default(),
+            laggards: Laggards::default(),
+            is_reported_fenced: AtomicBool::new(false),
             refused: RefusedBatches::default(),
             metrics: parts.metrics,
             incarnation: Uuid::new_v4(),
@@ -349,7 +355,14 @@ impl Shared {
     #[must_use]
     pub fn is_cut_off(&self) -> bool {
         self.is_unheard()
-            && (self.is_silent(&self.contact.brokers_ms) || self.progress.stall().is_some())
+            && (self.is_silent(&self.contact.brokers_ms)
+                || self.progress.stall().is_some()
+                || self.is_reported_fenced.load(Ordering::Relaxed))
+    }
+
+    /// Whether the broker reaches a peer with newer metadata, but not the controller.
+    pub(crate) fn is_stale(&self) -> bool {
+        self.is_reported_fenced.load(Ordering::Relaxed) && self.is_unheard()
     }
 
     /// Whether a follower has sent a Fetch request within this time.

@@ -300,6 +300,11 @@ fn read_once(
     if let Some(read) = rejection(&mut replica, asked, rules) {
         return Ok((read, State::Active));
     }
+    let is_at_end = asked.fetch_offset >= replica.log().high_watermark();
+    if rules.follower.is_none() && is_at_end && !replica.leads() && !partition.is_in_isr.get() {
+        // The leader may have records that this follower will not get for long.
+        return Ok(failed(ErrorCode::NotLeaderOrFollower));
+    }
     let cuts = replica.cuts();
     let (log, mut from) = (replica.log_mut(), asked.fetch_offset);
     let mut read = Read::nothing_of(log);
@@ -361,6 +366,9 @@ fn read_once(
         if from < end && !is_throttled {
             state = State::Deferred;
         }
+    }
+    if let (Some((id, _)), Some(slice), Some(isr)) = (rules.follower, &read.slice, replica.isr()) {
+        core.partitions.laggards.sent(core, isr, id, slice.len);
     }
     let is_idle = read.slice.is_none() && state != State::Deferred;
     if let Some(Watch { poll, session, push, .. }) =

@@ -54,9 +54,11 @@ pub(super) fn saturated(shared: &Shared) -> impl Iterator<Item = Finding> {
             Resource::Bytes => readable_bytes(limit as u64),
             Resource::Operations => format!("{limit:.0} operations"),
         };
+        let percent = 100.0 * view.usage[resource as usize];
         let source = if is_stated { resource.setting() } else { "learned" };
         let text = format!(
-            "the disk of log directory {directory} is at its limit of {limit} a second ({source})"
+            "the disk of log directory {directory} is at its limit of {limit} a second ({source}); \
+             all of its users together reach {percent:.0}% of that"
         );
         Some(Condition::DiskSaturated.finding(text))
     })

@@ -2,6 +2,7 @@
 //! and disks. Heartbeats, `/readyz`, `/healthz` and `/metrics` read it without asking a core.
 
 mod disks;
+pub(crate) mod laggards;
 pub(crate) mod peers;
 pub(crate) mod readiness;
 pub(crate) mod replicas;

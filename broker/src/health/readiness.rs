@@ -17,7 +17,7 @@ pub(crate) fn cause(condition: Condition, details: &str) -> Finding {
     let state = match condition {
         Condition::Stopping => return condition.into(),
         Condition::Stalled | Condition::VitalTaskStalled => "stalled",
-        Condition::CutOff => "cut off",
+        Condition::CutOff | Condition::StaleMetadata => "cut off",
         Condition::Recovering => "starting",
         _ => "not ready",
     };

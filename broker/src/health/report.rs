@@ -22,6 +22,7 @@ pub(crate) fn of(shared: &Shared) -> Readiness {
     // The watchdog may be off, or may not have started yet.
     let cause =
         cause.or_else(|| super::tasks::outage(shared.tasks)).or_else(|| super::displaced(shared));
+    let cause = cause.or_else(|| shared.is_stale().then(|| plain_cause(Condition::StaleMetadata)));
     let cause =
         cause.or_else(|| state_condition(shared.state.get(), shared.is_cut_off()).map(plain_cause));
     let image = cause.is_none().then(|| shared.controller.image());
@@ -87,6 +88,7 @@ fn warnings(shared: &Shared) -> Vec<Finding> {
         lines.push(Condition::ScrubTooSlow.finding(text));
     }
     lines.extend(super::disks::saturated(shared));
+    lines.extend(shared.laggards.findings(&shared.controller.image(), shared.node_id()));
     if shared.remote_storage.as_ref().is_some_and(|storage| storage.is_locked_out()) {
         lines.push(Condition::StoreLockedOut.into());
     }

@@ -3,7 +3,7 @@
 //! Clients ask who leads as soon as their connection breaks, which is before another leader can be elected; and one that is told the old
 //! one again does not ask anew for a second. Their answer waits a moment for the election.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -14,6 +14,7 @@ use protocol_compat::ids::BrokerId;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::core::Core;
+use crate::runtime::lock;
 
 /// How long an answer waits at most: clients live with an old one.
 const ELECTED_WITHIN: Duration = Duration::from_millis(600);
@@ -29,6 +30,9 @@ const SUSPECTED_FOR: Duration = Duration::from_secs(2);
 pub struct Suspects {
     any: AtomicBool,
     list: Mutex<BTreeMap<BrokerId, (i64, Instant)>>,
+    /// Those that have not been heard since. Unlike the list, this does not expire.
+    unheard: Mutex<BTreeSet<BrokerId>>,
+    has_unheard: AtomicBool,
 }
 
 impl Suspects {
@@ -44,11 +48,26 @@ impl Suspects {
             self.change(|list| {
                 list.insert(id, (broker.epoch.0, Instant::now()));
             });
+            self.change_unheard(|unheard| _ = unheard.insert(id));
         }
+    }
+
+    fn change_unheard(&self, change: impl FnOnce(&mut BTreeSet<BrokerId>)) {
+        let mut unheard = lock(&self.unheard);
+        change(&mut unheard);
+        self.has_unheard.store(!unheard.is_empty(), Ordering::Relaxed);
+    }
+
+    /// Whether nothing has come from a broker since it was added.
+    pub(crate) fn is_unheard(&self, id: BrokerId) -> bool {
+        self.has_unheard.load(Ordering::Relaxed) && lock(&self.unheard).contains(&id)
     }
 
     /// It is there.
     pub fn remove(&self, id: BrokerId) {
+        if self.has_unheard.load(Ordering::Relaxed) {
+            self.change_unheard(|unheard| _ = unheard.remove(&id));
+        }
         if self.any.load(Ordering::Relaxed) {
             self.change(|list| {
                 list.remove(&id);

@@ -3,19 +3,19 @@
 //! The rules are in [`kelda_balance::Balancer`]. This shell feeds it the metadata image and the
 //! brokers' DescribeLogDirs responses, and submits ordinary requests to the local controller.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use controller::decide::maintenance::is_in_maintenance;
+use controller::decide::maintenance::{demotion, is_in_maintenance};
 use controller::image::BrokerRegistration;
 use controller::image::configs::{ConfigResource, ConfigResourceKind};
 use controller::{ControllerHandle, MetadataImage};
 use kafka_protocol::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse};
 use kafka_protocol::protocol::Request;
 use kelda_balance::{
-    Balancer, Broker, Cluster, Disk, Move, Need, Partition, Policy, Resource, Round, State,
+    Balancer, Broker, Cluster, Disk, Move, Need, Partition, Policy, Repair, Resource, Round, State,
     Throttles,
 };
 use kelda_client::admin::{self, partition_name};
@@ -37,6 +37,8 @@ const TICK: Duration = Duration::from_secs(1);
 const LOG_DIRS_TIMEOUT: Duration = Duration::from_secs(10);
 /// The first version with the sizes of disks.
 const LOG_DIRS_VERSION: i16 = 4;
+/// The per-broker config with the time for which the broker has been fenced.
+const FENCED_MS: &str = "kelda.balancer.fenced.ms";
 
 type LogDirs = BTreeMap<BrokerId, DescribeLogDirsResponse>;
 
@@ -66,13 +68,16 @@ pub(super) async fn run(links: Links, controller: ControllerHandle) {
 async fn balance(links: &Links, controller: &ControllerHandle) {
     let (mut balancer, start) = (Balancer::default(), Instant::now());
     loop {
-        let interval_ms = policy(links.config(), &controller.image()).interval_ms;
+        let interval_ms = policy(links.config(), &controller.image()).0.interval_ms;
         sleep(TICK.min(Duration::from_millis(interval_ms))).await;
         let image = controller.image();
-        let policy = policy(links.config(), &image);
+        let (policy, repair) = policy(links.config(), &image);
+        balancer.set_repair(repair);
         let fenced = image.brokers().filter(|it| it.fenced).map(|it| it.id.0).collect();
         let now_ms = start.elapsed().as_millis().try_into().unwrap_or(u64::MAX);
         let need = balancer.tick(now_ms, &fenced, policy);
+        store_fenced_ms(controller, &image, |stored| balancer.share_fenced_ms(stored, policy))
+            .await;
         let log_dirs = match need {
             Need::Nothing => continue,
             Need::Metadata => LogDirs::new(),
@@ -93,7 +98,8 @@ async fn balance(links: &Links, controller: &ControllerHandle) {
         match tasks::idle(receiver).await {
             Ok((returned, round, stored)) => {
                 balancer = returned;
-                submit(controller, round, &stored).await;
+                submit(controller, round, &stored, !policy.is_enabled && repair == Repair::Rack)
+                    .await;
             }
             Err(_) if spawned.is_ok() => tasks::propagate(),
             Err(_) => tracing::warn!(error = ?spawned.err(), "the balancer failed to plan"),
@@ -101,16 +107,46 @@ async fn balance(links: &Links, controller: &ControllerHandle) {
     }
 }
 
-fn policy(config: &BrokerConfig, image: &MetadataImage) -> Policy {
+/// Replaces the stored times by those that `update` returns for them.
+async fn store_fenced_ms(
+    controller: &ControllerHandle,
+    image: &MetadataImage,
+    update: impl FnOnce(&BTreeMap<i32, u64>) -> BTreeMap<i32, u64>,
+) {
+    let read = |id| image.configs().get(&ConfigResource::broker(id), FENCED_MS)?.parse().ok();
+    let stored =
+        BTreeMap::from_iter(image.brokers().filter_map(|it| Some((it.id.0, read(it.id)?))));
+    let wanted = update(&stored);
+    if wanted != stored {
+        let ids = BTreeSet::from_iter(stored.keys().chain(wanted.keys()));
+        let values =
+            Vec::from_iter(ids.into_iter().map(|id| (*id, wanted.get(id).map(u64::to_string))));
+        let changes = values.iter().map(|(id, ms)| {
+            (admin::Resource::Broker(*id), [(FENCED_MS, ms.as_deref())].into_iter())
+        });
+        succeeded(
+            "IncrementalAlterConfigs",
+            &controller.ask(admin::alter_configs_request(changes)).await,
+        );
+    }
+}
+
+fn policy(config: &BrokerConfig, image: &MetadataImage) -> (Policy, Repair) {
     let settings = dynamic::effective(&config.settings, image.configs(), config.node_id);
     let number = |name| settings.int(name).unsigned_abs();
-    Policy {
+    let repair = match settings.text("kelda.balancer.repair") {
+        "rack" => Repair::Rack,
+        "cluster" => Repair::Cluster,
+        _ => Repair::Off,
+    };
+    let policy = Policy {
         is_enabled: settings.flag("kelda.balancer.enable"),
         interval_ms: number("kelda.balancer.interval.ms"),
         broker_timeout_ms: number("kelda.balancer.broker.timeout.ms"),
         rate: number("kelda.balancer.bytes.per.second"),
         max_disk_percent: number("kelda.balancer.disk.max.percent").try_into().unwrap_or(u8::MAX),
-    }
+    };
+    (policy, repair)
 }
 
 async fn describe_log_dirs(links: &Links, image: &MetadataImage) -> LogDirs {
@@ -184,7 +220,9 @@ fn broker(
     log_dirs: Option<&DescribeLogDirsResponse>,
 ) -> Broker {
     let state = if registration.is_active() {
-        State::running(is_in_maintenance(image, registration.id), registration.is_cordoned())
+        let id = registration.id;
+        let is_avoided = is_in_maintenance(image, id) || demotion(image, id).is_some();
+        State::running(is_avoided, registration.is_cordoned())
     } else {
         State::Down
     };
@@ -197,7 +235,12 @@ fn broker(
     Broker { rack: registration.rack.clone(), state, disk: Disk::sum(disks) }
 }
 
-async fn submit(controller: &ControllerHandle, round: Round, stored: &Throttles) {
+async fn submit(
+    controller: &ControllerHandle,
+    round: Round,
+    stored: &Throttles,
+    stays_in_rack: bool,
+) {
     if let Some((moves, bytes)) = round.planned {
         tracing::info!(moves, bytes, "the balancer planned reassignments");
     }
@@ -212,9 +255,14 @@ async fn submit(controller: &ControllerHandle, round: Round, stored: &Throttles)
     if let Some(first) = round.blocked.first() {
         tracing::warn!(
             partitions = round.blocked.len(),
-            "the balancer cannot move {} off a dead broker: {}",
+            "the balancer cannot move {} off a dead broker: {}{}",
             partition_name(&first.place),
-            first.obstacle
+            first.obstacle,
+            if stays_in_rack {
+                "; kelda.balancer.repair=rack allows only that broker's rack"
+            } else {
+                ""
+            }
         );
     }
     let image = controller.image();

@@ -1,11 +1,13 @@
 //! What only Kelda has to tell, named `kelda_*`: fixed families in a registry of the prometheus crate, counted where the
 //! events are few, and what the cores tell.
 
+use controller::decide::maintenance::demotion;
 use kelda_exposition::text::{Kind, Labels, Text};
 use protocol_compat::api_table;
 
 use super::view::Scrape;
 use crate::core::shared::Shared;
+use crate::health::laggards::Trouble;
 use crate::runtime::device::{Resource, View};
 use crate::runtime::stats::counters::FOLLOWER_FETCH;
 use crate::runtime::stats::latency::BOUNDS_US;
@@ -96,6 +98,34 @@ fn devices(text: &mut Text, shared: &Shared) {
     );
 }
 
+/// What this broker holds against others, and they against it.
+fn self_healing(text: &mut Text, shared: &Shared) {
+    let troubles =
+        Trouble::ALL.map(|it| (Labels::new(&[("reason", it.name())]), shared.laggards.counts(it)));
+    let help = "Brokers that this broker finds silent, slow or unreachable.";
+    text.each("kelda_suspected_brokers", help, &troubles, |(current, _)| *current);
+    let help = "Times that this broker has found a broker silent, slow or unreachable.";
+    let mut family = text.family("kelda_suspicions_total", Kind::Counter, help);
+    troubles.iter().for_each(|(labels, (_, total))| family.sample(labels, total));
+    let is_demoted = demotion(&shared.controller.image(), shared.node_id()).is_some();
+    let help = "Whether the controller has demoted this broker.";
+    text.gauge("kelda_broker_demoted", help, u8::from(is_demoted));
+    let help = "Whether this broker misses the controller, and a peer reports it as fenced.";
+    text.gauge("kelda_broker_stale", help, u8::from(shared.is_stale()));
+    let help = "Led partitions with replicas in several racks, and an ISR in one.";
+    text.gauge("kelda_single_rack_isr_partitions", help, single_rack_isr_count(shared));
+}
+
+fn single_rack_isr_count(shared: &Shared) -> usize {
+    let (image, me) = (shared.controller.image(), shared.node_id());
+    let rack = |id: &_| image.broker(*id).and_then(|it| it.rack.as_deref());
+    let Some(own) = rack(&me) else { return 0 };
+    let partitions = image.topics().iter().flat_map(|topic| topic.partitions()).map(|(_, it)| it);
+    let shrunk = partitions.filter(|it| it.leader == Some(me) && it.isr.len() < it.replicas.len());
+    let spans_racks = |ids: &[_]| ids.iter().any(|id| rack(id) != Some(own));
+    shrunk.filter(|it| !spans_racks(&it.isr) && spans_racks(&it.replicas)).count()
+}
+
 /// Writes what the cores tell.
 pub fn write(text: &mut Text, shared: &Shared, scrape: &Scrape) {
     let view = &scrape.view;
@@ -138,6 +168,7 @@ pub fn write(text: &mut Text, shared: &Shared, scrape: &Scrape) {
         |volume| volume.space.ballast_bytes(),
     );
     devices(text, shared);
+    self_healing(text, shared);
     let set_aside = shared.directories.set_aside_usage().into_iter().map(|(path, usage)| {
         (Labels::new(&[("logDirectory", &path.display().to_string())]), usage)
     });

@@ -13,6 +13,7 @@ pub mod each_partition;
 mod first_sequences;
 mod io_budget;
 pub(crate) mod journals;
+pub(crate) mod laggards;
 mod log_io;
 pub(crate) mod mirrored;
 pub mod moves;
@@ -200,6 +201,10 @@ pub struct Partition {
     pub(crate) disk_turn: Cell<Option<Turn>>,
     /// Its log starts no work until the turn of its staged records has come.
     pub(crate) awaits_turn: Cell<bool>,
+    /// The metadata has this replica in the ISR.
+    pub(crate) is_in_isr: Cell<bool>,
+    /// When it last left the ISR.
+    pub(crate) left_isr: Cell<Option<Instant>>,
     /// The log was closed cleanly, or the replica has been in the ISR since the log was opened.
     pub(crate) is_confirmed: Cell<bool>,
     /// The follower stays out of the ISR until it has accepted another Fetch response.
@@ -387,6 +392,7 @@ pub struct Partitions {
     dirty: RefCell<Vec<Rc<Partition>>>,
     active: active::Active,
     scan_bound: scan_bound::ScanBound,
+    pub(crate) laggards: laggards::Laggards,
     /// The unfinished pool jobs that appends wait for.
     blocking_jobs: Cell<usize>,
     /// When a shutdown stops retrying the jobs that lack descriptors.
@@ -499,6 +505,8 @@ impl Partitions {
             shares_journal: Cell::new(false),
             disk_turn: Cell::default(),
             awaits_turn: Cell::new(false),
+            is_in_isr: Cell::new(false),
+            left_isr: Cell::new(None),
             is_confirmed: Cell::new(false),
             is_withdrawn: Cell::new(false),
             refused_fetches: Cell::new(0),
@@ -704,11 +712,15 @@ pub(crate) fn fail(core: &Rc<Core>, partition: &Rc<Partition>, error: &Directory
 pub fn progress(core: &Rc<Core>, partition: &Rc<Partition>) {
     let mut released = core.take_released();
     let mut replica = partition.replica.borrow_mut();
+    let has_followers = replica.isr().is_some_and(Isr::has_followers);
+    if has_followers {
+        core.partitions.laggards.observe(core, partition, &mut replica);
+    }
     let moved = replica.progress(&mut released);
     // Without followers the commit comes with the next sync, which a small request can await.
     let memory = &core.shared.memory;
-    let is_worthwhile = replica.isr().is_some_and(Isr::has_followers)
-        || memory.used(Kind::Request) > memory.limit(Kind::Request) / 4;
+    let is_worthwhile =
+        has_followers || memory.used(Kind::Request) > memory.limit(Kind::Request) / 4;
     if is_worthwhile && !Protection::EarlyRelease.is_disabled() {
         replica.newly_written().for_each(|(target, _)| target.written(core));
     }

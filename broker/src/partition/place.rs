@@ -193,6 +193,11 @@ fn assume(core: &Rc<Core>, partition: &Rc<Partition>, image: &PartitionImage) {
     partition.replica_count.set(image.replicas.len());
     let mut replica = partition.replica.borrow_mut();
     replica.set_min_isr(partition.min_isr());
+    if partition.is_in_isr.replace(image.isr.contains(&me)) && !partition.is_in_isr.get() {
+        partition.left_isr.set(Some(core.now()));
+        // The consumers that wait at its end must go to the leader.
+        replica.watchers().wake();
+    }
     let has_led = replica.leads();
     let registered = core.image().broker(me).map(|broker| broker.incarnation_id);
     let is_registered = registered == Some(core.shared.incarnation);

@@ -8,6 +8,7 @@ pub mod controlled;
 mod copies;
 pub(crate) mod eligibility;
 pub mod isr;
+pub(crate) mod laggard;
 #[cfg(test)]
 mod sim;
 #[cfg(test)]
@@ -516,6 +517,21 @@ impl<T> Replica<T> {
         match &self.role {
             Role::Leader { isr, .. } => Some(isr),
             Role::Follower { .. } => None,
+        }
+    }
+
+    /// See [`Isr::observe`].
+    #[inline]
+    pub(crate) fn observe_delays(&mut self, now: Instant) -> Option<(BrokerId, Duration)> {
+        let own = self.own_end();
+        let (isr, ends) = self.isr_and_ends()?;
+        isr.observe(own, ends, now)
+    }
+
+    /// See [`Isr::exclude`].
+    pub(crate) fn exclude(&mut self, exclusion: Option<laggard::Exclusion>) {
+        if let Role::Leader { isr, .. } = &mut self.role {
+            isr.exclude(exclusion);
         }
     }
 

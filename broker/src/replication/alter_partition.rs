@@ -51,6 +51,7 @@ pub fn fetched(
         }
         core.shared.contact.replicated(core.now());
     }
+    core.partitions.laggards.fetched(core, id);
     partition::progress(core, partition);
     look(core, partition);
     Ok(())
@@ -105,9 +106,17 @@ pub fn tick(core: &Rc<Core>) {
     core.partitions.active().iter().for_each(|partition| check_lag(core, partition));
 }
 
+/// Applies new verdicts on silent and slow followers. Call every [`storage::journal::STEP`].
+pub(crate) fn step(core: &Rc<Core>) {
+    if core.partitions.laggards.step(core) {
+        core.partitions.all().iter().for_each(|partition| check_lag(core, partition));
+    }
+}
+
 /// Proposes to remove the followers that have fallen behind. Call about once a second.
 pub(crate) fn check_lag(core: &Rc<Core>, partition: &Rc<Partition>) {
     if partition.replica.borrow_mut().tick_isr(core.now()) {
+        partition::laggards::forget_exclusion(partition);
         // The high watermark no longer waits for a replica that was about to join.
         partition::progress(core, partition);
         look(core, partition);

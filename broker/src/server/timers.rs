@@ -66,6 +66,7 @@ async fn run_periodic(core: Rc<Core>) {
             core.shared.memory.purge_if_scarce();
             core.shared.directories.volumes.measure_devices(now);
         }
+        crate::replication::alter_partition::step(&core);
         if core.shared.is_unheard() {
             crate::replication::alter_partition::give_up(&core);
         }
@@ -73,7 +74,7 @@ async fn run_periodic(core: Rc<Core>) {
             _ if !core.shared.is_cut_off() => cut_off = None,
             None => {
                 cut_off = Some(now);
-                if core.id == CoreId(0) {
+                if core.id == CoreId(0) && !core.shared.is_stale() {
                     tracing::warn!(
                         "cut off from the cluster: no controller or broker is reachable; \
                          redirecting clients to other brokers"

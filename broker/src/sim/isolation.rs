@@ -108,6 +108,16 @@ fn produce_frame(topic: &str, size: usize, acks: i16) -> Bytes {
 }
 
 fn produce_frame_within(topic: &str, size: usize, acks: i16, timeout_ms: i32) -> Bytes {
+    frame_of(9, &produce_request(topic, size, acks, timeout_ms))
+}
+
+/// One record of this size for the first partition.
+pub(super) fn produce_request(
+    topic: &str,
+    size: usize,
+    acks: i16,
+    timeout_ms: i32,
+) -> ProduceRequest {
     let mut batch = BatchBuilder::new(BatchOptions::default());
     let (value, timestamp) = (vec![7; size], kelda_client::clock::wall_clock());
     batch.push(NewRecord { value: Some(&value), timestamp, ..NewRecord::default() }).expect("fits");
@@ -116,7 +126,7 @@ fn produce_frame_within(topic: &str, size: usize, acks: i16, timeout_ms: i32) ->
         .with_name(TopicName(text(topic)))
         .with_partition_data(vec![data]);
     let request = ProduceRequest::default().with_acks(acks).with_timeout_ms(timeout_ms);
-    frame_of(9, &request.with_topic_data(vec![topic]))
+    request.with_topic_data(vec![topic])
 }
 
 fn size(range: std::ops::Range<u64>) -> usize {
@@ -125,7 +135,7 @@ fn size(range: std::ops::Range<u64>) -> usize {
 
 /// Creates a topic with one partition, and writes its first record.
 pub(super) async fn create(cluster: &Rc<Cluster>, name: &str, replicas: &[i32]) {
-    let replicas = replicas.iter().map(|id| m::BrokerId(*id)).collect();
+    let (leader, replicas) = (replicas[0], replicas.iter().map(|id| m::BrokerId(*id)).collect());
     let topic = CreatableTopic::default()
         .with_name(TopicName(text(name)))
         .with_num_partitions(-1)
@@ -138,7 +148,9 @@ pub(super) async fn create(cluster: &Rc<Cluster>, name: &str, replicas: &[i32]) 
         if response.topics[0].error_code != ErrorCode::TopicAlreadyExists.code() {
             check(response.topics[0].error_code, &[])?;
         }
-        Peer::connect(BYSTANDER).await?.produce(name, 1, -1).await
+        let (leader, request) = (BrokerId(leader), produce_request(name, 1, -1, TIMEOUT_MS));
+        let response = Client::new(cluster).call(leader, 9, &request).await?;
+        Ok(check(response.responses[0].partition_responses[0].error_code, &[])?)
     })
     .await;
 }

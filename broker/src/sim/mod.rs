@@ -33,6 +33,7 @@ mod mutations;
 mod node;
 mod operator;
 pub(crate) mod os;
+mod partial_failures;
 mod peer_clock;
 mod pushes;
 mod random;

@@ -52,6 +52,7 @@ enum Scenario {
     Registry,
     Mirror,
     FullDisks,
+    PartialFailures,
     /// The crash model of `storage`, whose own tests plant the fault.
     CrashModel,
 }
@@ -104,6 +105,10 @@ const TABLE: &[Row] = &[
     (P(RewindFirst), Mirror, OnRequest, &["a local group skips"]),
     (P(CommitFloor), FullDisks, Always, &["the reserve is used up", "commits do not stop"]),
     (P(RewriteAfterFullDisk), FullDisks, Always, &["is lost", "is damaged", "corrupt"]),
+    (P(StaleBrokers), PartialFailures, OnRequest, &["starves"]),
+    (P(SilentFollowers), PartialFailures, OnRequest, &["stall for"]),
+    (P(SlowFollowers), PartialFailures, OnRequest, &["stay slow"]),
+    (P(Demotion), PartialFailures, OnRequest, &["stall for", "stay slow"]),
 ];
 
 /// `Protection` is not exhaustive for this crate, so the test reads the variants in the source.
@@ -138,6 +143,7 @@ mod detection {
     use super::super::full_disks::lasting_full_disks;
     use super::super::isolation::bystander_beside_parties;
     use super::super::mirror::two_clusters;
+    use super::super::partial_failures::lasting_partial_failure;
     use super::super::registry::operated_registry;
     use super::super::runner::{Runner, selection};
     use super::super::scenario::{power_failure, random_faults};
@@ -200,5 +206,6 @@ mod detection {
         a_schema_id_that_is_issued_again_is_detected: Registry => operated_registry,
         a_disabled_safeguard_of_the_mirror_is_detected: Mirror => two_clusters,
         a_disabled_safeguard_of_full_disks_is_detected: FullDisks => lasting_full_disks,
+        a_disabled_step_of_self_healing_is_detected: PartialFailures => lasting_partial_failure,
     }
 }

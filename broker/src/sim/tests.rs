@@ -7,6 +7,7 @@ use super::coverage::Case;
 use super::full_disks::lasting_full_disks;
 use super::isolation::bystander_beside_parties;
 use super::mirror::two_clusters;
+use super::partial_failures::lasting_partial_failure;
 use super::registry::operated_registry;
 use super::runner::Runner;
 use super::scenario::random_faults;
@@ -57,6 +58,11 @@ fn a_bystander_keeps_its_service() {
 #[test]
 fn full_disks_heal_without_a_restart() {
     Runner::new(lasting_full_disks).run_all(seeds(0..12));
+}
+
+#[test]
+fn partitions_make_progress_during_a_partial_failure() {
+    Runner::new(lasting_partial_failure).run_all(seeds(0..12));
 }
 
 #[test]

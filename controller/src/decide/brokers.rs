@@ -279,6 +279,7 @@ pub(crate) fn heartbeat(
     };
     sessions.reports.replace(broker, log_report::read(request), now_ms);
     sessions.full_disks.replace(broker.id, log_report::read_full_directories(request), now_ms);
+    sessions.demotions.replace(context.image, broker.id, crate::accusations::read(request));
     let lowest = sessions.lowest_active_offset(context);
     let session = sessions.hear(broker, now_ms);
     let next = next_state(context, broker, session, lowest, request);
@@ -306,6 +307,17 @@ pub(crate) fn heartbeat(
     }
     Decision { records, response }
 }
+
+/// A decision about the broker that has sent a heartbeat, at a monotonic time.
+type FollowUp = fn(&Context<'_>, &mut Sessions, BrokerId, u64) -> Vec<MetadataRecord>;
+
+/// What follows a heartbeat. Each step sees the records of those before it.
+pub(crate) const AFTER_HEARTBEAT: [FollowUp; 4] = [
+    |context, sessions, id, now| super::recovery::elect(context, &sessions.reports, id, now),
+    |context, _, id, now| super::elections::leave_full_disks(context, id, now),
+    |context, sessions, id, now| Vec::from_iter(sessions.demotions.judge(context, id, now)),
+    |context, sessions, id, _| sessions.demotions.move_leaders(context, id),
+];
 
 fn state_of(broker: &BrokerRegistration) -> State {
     match (broker.fenced, broker.in_controlled_shutdown) {

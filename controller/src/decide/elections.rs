@@ -210,7 +210,7 @@ fn elect_one(
     }
 }
 
-fn change_of(
+pub(super) fn change_of(
     context: &Context<'_>,
     topic: &TopicImage,
     index: PartitionIndex,

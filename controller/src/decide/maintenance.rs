@@ -1,7 +1,8 @@
 //! Maintenance mode: a broker keeps its replicas, but leads a partition only if no other can.
 //!
 //! The mode is an ordinary dynamic broker config. Replica lists do not change, so the broker is the
-//! preferred leader again as soon as the config is removed.
+//! preferred leader again as soon as the config is removed. A demotion has the
+//! same effect through a config of its own.
 
 use protocol_compat::ids::BrokerId;
 
@@ -12,6 +13,20 @@ use crate::image::{ConfigResource, MetadataImage, PartitionImage};
 /// The per-broker config that enables maintenance mode.
 pub const MAINTENANCE: &str = "kelda.maintenance";
 
+/// The per-broker config in which the controller records why it has demoted the broker.
+pub const DEMOTED: &str = "kelda.demoted";
+
+/// The evidence for a broker's demotion, while that lasts.
+#[must_use]
+pub fn demotion(image: &MetadataImage, id: BrokerId) -> Option<&str> {
+    image.configs().get(&ConfigResource::broker(id), DEMOTED).map(|it| &**it)
+}
+
+/// Whether a broker leads only as a last resort.
+pub(super) fn is_avoided(image: &MetadataImage, id: BrokerId) -> bool {
+    is_in_maintenance(image, id) || demotion(image, id).is_some()
+}
+
 /// Whether a broker is in maintenance mode.
 #[must_use]
 pub fn is_in_maintenance(image: &MetadataImage, id: BrokerId) -> bool {
@@ -19,9 +34,12 @@ pub fn is_in_maintenance(image: &MetadataImage, id: BrokerId) -> bool {
     value.is_some_and(|value| value.trim().eq_ignore_ascii_case("true"))
 }
 
-/// The registered brokers in maintenance mode.
+/// The registered brokers that lead only as a last resort. The demoted ones come last.
 pub(super) fn brokers(image: &MetadataImage) -> Vec<BrokerId> {
-    image.brokers().map(|broker| broker.id).filter(|id| is_in_maintenance(image, *id)).collect()
+    let mut ids =
+        Vec::from_iter(image.brokers().map(|it| it.id).filter(|id| is_avoided(image, *id)));
+    ids.sort_by_key(|id| demotion(image, *id).is_some());
+    ids
 }
 
 /// The goal of a preferred election: the first replica, unless that replica or the leader is in

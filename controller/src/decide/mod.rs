@@ -7,6 +7,7 @@ pub mod activation;
 pub(crate) mod brokers;
 pub(crate) mod configs;
 pub mod decider;
+pub(crate) mod demotions;
 pub(crate) mod directories;
 pub(crate) mod elections;
 mod eligibility;

@@ -79,7 +79,7 @@ pub(crate) fn place(
 fn with_directories(context: &Context<'_>, replicas: Vec<BrokerId>) -> NewPartition {
     let mut isr: Vec<_> = replicas.iter().copied().filter(|&id| context.is_active(id)).collect();
     isr.sort_by_key(|&id| {
-        (context.full_disks.has_any(id), maintenance::is_in_maintenance(context.image, id))
+        (context.full_disks.has_any(id), maintenance::is_avoided(context.image, id))
     });
     NewPartition {
         directories: replicas.iter().map(|&id| context.default_directory(id)).collect(),

@@ -11,6 +11,7 @@ use protocol_compat::ids::{BrokerId, Offset};
 
 use super::Context;
 use super::activation::SUPPORTED;
+use super::demotions::Demotions;
 use super::full_disks::FullDisks;
 use super::recovery::Reports;
 use crate::image::{BrokerRegistration, MetadataImage};
@@ -105,6 +106,7 @@ pub(crate) struct Sessions {
     /// The log positions that came with the heartbeats.
     pub(crate) reports: Reports,
     pub(crate) full_disks: FullDisks,
+    pub(crate) demotions: Demotions,
 }
 
 impl Sessions {

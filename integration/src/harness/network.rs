@@ -102,6 +102,15 @@ impl Network {
         command("ip", &format!("netns exec {} {rule}", to.namespace));
     }
 
+    /// No other node reaches this port of a node any more. Clients still do.
+    pub fn block_port(&self, node: usize, port: u16) {
+        for from in self.homes.iter().filter(|it| it.address != self.homes[node].address) {
+            let rule =
+                format!("iptables -w -A INPUT -s {} -p tcp --dport {port} -j DROP", from.address);
+            command("ip", &format!("netns exec {} {rule}", self.homes[node].namespace));
+        }
+    }
+
     /// So many of a hundred packets that one node sends to another get lost.
     pub fn lose(&self, from: usize, to: usize, percent: u8) {
         let (from, to) = (&self.homes[from], &self.homes[to]);

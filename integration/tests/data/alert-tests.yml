@@ -337,6 +337,38 @@ tests:
     input_series: [{series: 'kelda_log_dir_saturated{instance="a",logDirectory="/d"}', values: 1x10 0x6}]
     alert_rule_test: [{alertname: KeldaDiskSaturated, eval_time: 16m, exp_alerts: []}]
 
+  - name: KeldaBrokerDemoted fires
+    interval: 1m
+    input_series: [{series: 'kelda_broker_demoted{instance="a"}', values: 1x6}]
+    alert_rule_test:
+      - alertname: KeldaBrokerDemoted
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {instance: a, severity: warning}
+            exp_annotations:
+              summary: "a is demoted, and leads only as a last resort"
+              description: "Its peers cannot reach it, or it is slow. kelda cluster status shows the evidence."
+  - name: KeldaBrokerDemoted is quiet
+    interval: 1m
+    input_series: [{series: 'kelda_broker_demoted{instance="a"}', values: 1x2 0x5}]
+    alert_rule_test: [{alertname: KeldaBrokerDemoted, eval_time: 6m, exp_alerts: []}]
+
+  - name: KeldaIsrInOneRack fires
+    interval: 1m
+    input_series: [{series: 'kelda_single_rack_isr_partitions{instance="a"}', values: 1x6}]
+    alert_rule_test:
+      - alertname: KeldaIsrInOneRack
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {instance: a, severity: warning}
+            exp_annotations:
+              summary: "a leads partitions whose ISR is in one rack"
+              description: "New records do not survive the loss of that rack. Restore the replicas in the other racks."
+  - name: KeldaIsrInOneRack is quiet
+    interval: 1m
+    input_series: [{series: 'kelda_single_rack_isr_partitions{instance="a"}', values: 1x2 0x5}]
+    alert_rule_test: [{alertname: KeldaIsrInOneRack, eval_time: 6m, exp_alerts: []}]
+
   - name: KeldaPlainEngine fires
     interval: 1m
     input_series: [{series: 'kelda_disk_engine_info{instance="a",engine="plain",reason="seccomp"}', values: 1x61}]

@@ -19,6 +19,7 @@ mod lost_disks;
 mod low_space;
 mod matrix;
 mod misplaced_files;
+mod partial;
 mod power_loss;
 mod remedies;
 mod repairs;

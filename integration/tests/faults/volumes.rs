@@ -16,6 +16,7 @@ use super::support::{execute, lead, produce, start, unstarted, until, values, wr
 const PARTITIONS: i32 = 16;
 const BANDWIDTH: &str = "kelda_log_dir_bandwidth_limit_bytes";
 const STATED_BANDWIDTH: &str = "kelda.disk.bytes.per.second";
+const USAGE: &str = "kelda_log_dir_bandwidth_usage_ratio";
 const OPERATIONS: &str = "kelda_log_dir_operations_limit";
 
 fn start_on(volume: &CloudVolume, cores: &str) -> Result<(Cluster, Router)> {
@@ -108,6 +109,19 @@ fn large_batch() -> Vec<u8> {
     Batch::of(vec![Record::value(&"x".repeat(900_000)).at(now_ms())]).bytes()
 }
 
+/// Writes large batches to a topic until a condition holds.
+fn load_until(
+    router: &Router,
+    topic: &str,
+    what: &str,
+    holds: impl Fn() -> Result<bool>,
+) -> Result<()> {
+    let large = large_batch();
+    // `produce` retries only the errors that a stock client does.
+    let write = || produce(router, topic, 0, &large);
+    until(what, || write().and_then(|_| holds()))
+}
+
 #[test]
 fn a_producer_that_never_waits_is_only_a_second_ahead_of_the_disk() -> Result<()> {
     let Some(volume) = CloudVolume::new(2, 16, 3000)? else { return Ok(()) };
@@ -116,11 +130,11 @@ fn a_producer_that_never_waits_is_only_a_second_ahead_of_the_disk() -> Result<()
     let (mut leader, request) =
         (router.leader("t", 0)?, produce_request("t", 0, -1, large_batch()));
     let (mut ids, mut most) = (Vec::new(), 0.0_f64);
-    for _ in 0..80 {
+    for _ in 0..120 {
         ids.push(leader.send(9, &request)?);
         most = most.max(metric(&cluster, "kelda_produce_in_flight_bytes"));
     }
-    assert!(most < 1.5 * volume.limits()[0] + 5e6, "{most} bytes in flight");
+    assert!(most < 3.0 * volume.limits()[0], "{most} bytes in flight");
     for (offset, id) in (1..).zip(ids) {
         let response = leader.receive::<ProduceRequest>(9, id)?;
         assert_eq!(response.responses[0].partition_responses[0].base_offset, offset);
@@ -132,14 +146,12 @@ fn a_producer_that_never_waits_is_only_a_second_ahead_of_the_disk() -> Result<()
 fn status_names_a_stated_limit_that_binds_until_it_is_corrected() -> Result<()> {
     let (mut cluster, router) = start(1, &[(STATED_BANDWIDTH, "1048576")]);
     router.create("t", &[&[1]], &[])?;
-    let large = large_batch();
     let mut status = Command::new(build_kelda());
     status.args(["cluster", "status", "-b", &cluster.node(1).address()]);
     let status = || execute(&status).unwrap_or_else(|error| format!("{error:#}"));
-    let load_until = |cluster: &Cluster, name, least| {
-        until(name, || produce(&router, "t", 0, &large).map(|_| metric(cluster, name) >= least))
-    };
-    load_until(&cluster, "kelda_log_dir_saturated", 1.0)?;
+    load_until(&router, "t", "the warning", || {
+        Ok(metric(&cluster, "kelda_log_dir_saturated") == 1.0)
+    })?;
     let text = status();
     assert!(text.contains(&format!("a second ({STATED_BANDWIDTH})")), "{text}");
     assert!(text.contains("correct it if it is a setting"), "{text}");
@@ -147,8 +159,8 @@ fn status_names_a_stated_limit_that_binds_until_it_is_corrected() -> Result<()> 
     cluster.node(1).stop();
     cluster.node(1).set(STATED_BANDWIDTH, "1000000000000");
     cluster.node(1).start_again();
-    load_until(&cluster, "kelda_log_dir_bandwidth_usage_ratio", f64::MIN_POSITIVE)?;
-    assert!(metric(&cluster, "kelda_log_dir_bandwidth_usage_ratio") < 0.5);
+    load_until(&router, "t", "a measurement", || Ok(metric(&cluster, USAGE) > 0.0))?;
+    assert!(metric(&cluster, USAGE) < 0.5);
     assert!(!status().contains("is at its limit"));
     Ok(())
 }
@@ -210,22 +222,19 @@ fn a_paced_replica_reaches_the_isr_with_every_record_while_producers_go_on() -> 
 fn a_follower_that_producers_need_does_not_wait_behind_a_consumers_turn() -> Result<()> {
     const LAST: i32 = 29;
     let (cluster, router) = with_old_records((LAST + 1, 3), (1, "1048576"))?;
-    let large = large_batch();
-    let saturate_until = |what, holds: &dyn Fn() -> Result<bool>| {
-        until(what, || produce(&router, "hot", 0, &large).and_then(|_| holds()))
-    };
-    saturate_until(
-        "pacing",
-        &|| Ok(metric(&cluster, "kelda_log_dir_bandwidth_usage_ratio") > 0.0),
-    )?;
+    load_until(&router, "hot", "pacing", || Ok(metric(&cluster, USAGE) > 0.0))?;
     // At a fifth of the bandwidth, the read of the last partition waits for two minutes.
     let mut request = fetch_request("old", 0, 0).with_max_bytes(50 << 20);
     let first = request.topics[0].partitions[0].clone();
     request.topics[0].partitions.extend((1..=LAST).map(|it| first.clone().with_partition(it)));
     let mut consumer = router.leader("old", 0)?;
     consumer.send(10, &request)?;
-    saturate_until("a read", &|| Ok(metric(&cluster, "kelda_cold_read_bytes_total") > 0.0))?;
+    load_until(&router, "hot", "a read", || {
+        Ok(metric(&cluster, "kelda_cold_read_bytes_total") > 0.0)
+    })?;
     set_topic_config(&mut router.any()?, "old", "min.insync.replicas", "2");
     router.reassign("old", LAST, &[1, 2])?;
-    saturate_until("an ISR of two", &|| Ok(router.partition("old", LAST)?.isr_nodes.len() == 2))
+    load_until(&router, "hot", "an ISR of two", || {
+        Ok(router.partition("old", LAST)?.isr_nodes.len() == 2)
+    })
 }

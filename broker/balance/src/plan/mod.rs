@@ -213,7 +213,7 @@ pub fn plan(cluster: &Cluster, options: Options) -> Plan {
     let before = layout.loads();
     let blocked = loop {
         let steps = layout.steps();
-        let blocked = repairs::evacuate(&mut layout);
+        let blocked = repairs::evacuate(&mut layout, &|_, _| true);
         repairs::spread_over_racks(&mut layout);
         repairs::relieve_disks(&mut layout);
         // A step that evens out a topic and the counts at once saves a copy.
@@ -237,6 +237,23 @@ pub fn plan(cluster: &Cluster, options: Options) -> Plan {
         .collect();
     elections.sort_unstable();
     Plan { moves, elections, blocked, before, after: layout.loads() }
+}
+
+/// Replaces the replicas of leaving brokers, and changes nothing else. Unlike [`plan`], it suits a
+/// cluster in which other brokers are absent.
+pub(crate) fn repair(cluster: &Cluster, options: Options, stays_in_rack: bool) -> Plan {
+    let mut layout = Layout::new(cluster, options);
+    let (before, rack) =
+        (layout.loads(), |id| cluster.brokers.get(&id).and_then(|it| it.rack.as_ref()));
+    let blocked =
+        repairs::evacuate(&mut layout, &|from, to| !stays_in_rack || rack(from) == rack(to));
+    Plan {
+        moves: layout.moves().collect(),
+        blocked,
+        before,
+        after: layout.loads(),
+        ..Plan::default()
+    }
 }
 
 fn needs_election(cluster: &Cluster, partition: &Partition) -> bool {

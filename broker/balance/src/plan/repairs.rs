@@ -7,7 +7,11 @@ use super::{Blocked, Obstacle, Reason};
 use crate::cluster::State;
 
 /// Moves all replicas off the leaving brokers, and returns the partitions that cannot move.
-pub(super) fn evacuate(layout: &mut Layout<'_>) -> Vec<Blocked> {
+/// `may_replace` takes the ids of a leaving broker and of a destination.
+pub(super) fn evacuate(
+    layout: &mut Layout<'_>,
+    may_replace: &dyn Fn(i32, i32) -> bool,
+) -> Vec<Blocked> {
     let leaving = layout.nodes.iter().filter(|node| node.state == State::Leaving);
     let mut partitions: Vec<_> = leaving.flat_map(|node| &node.held).copied().collect();
     // The largest partitions are the hardest to place.
@@ -15,7 +19,7 @@ pub(super) fn evacuate(layout: &mut Layout<'_>) -> Vec<Blocked> {
     partitions.dedup();
     let mut blocked = Vec::new();
     for partition in partitions {
-        if let Err(obstacle) = evacuate_one(layout, partition) {
+        if let Err(obstacle) = evacuate_one(layout, partition, may_replace) {
             blocked.push(Blocked { place: layout.items[partition].place.clone(), obstacle });
         }
     }
@@ -25,7 +29,11 @@ pub(super) fn evacuate(layout: &mut Layout<'_>) -> Vec<Blocked> {
 
 /// Moves all replicas that must go, or none. They include those on cordoned brokers, because the
 /// controller rejects a target that names a cordoned broker.
-fn evacuate_one(layout: &mut Layout<'_>, partition: usize) -> Result<(), Obstacle> {
+fn evacuate_one(
+    layout: &mut Layout<'_>,
+    partition: usize,
+    may_replace: &dyn Fn(i32, i32) -> bool,
+) -> Result<(), Obstacle> {
     let item = &layout.items[partition];
     if item.source.is_reassigning() {
         return Err(Obstacle::Reassigning);
@@ -34,21 +42,32 @@ fn evacuate_one(layout: &mut Layout<'_>, partition: usize) -> Result<(), Obstacl
     let sources: Vec<_> = item.replicas.iter().copied().filter(must_go).collect();
     let mut open: Vec<_> =
         layout.active.iter().copied().filter(|broker| !item.replicas.contains(broker)).collect();
-    if open.len() < sources.len() {
+    let ids = Vec::from_iter(layout.nodes.iter().map(|node| node.id));
+    // The brokers that may replace one another form disjoint sets.
+    let replaceable = |open: &[usize]| {
+        let mut open = open.to_vec();
+        let mut take = |from: usize| {
+            let at = open.iter().position(|to| may_replace(ids[from], ids[*to]));
+            at.map(|at| open.swap_remove(at)).is_some()
+        };
+        sources.iter().filter(|from| take(**from)).count()
+    };
+    if replaceable(&open) < sources.len() {
         let needed = item.replicas.len();
-        let available = needed - sources.len() + open.len();
+        let available = needed - sources.len() + replaceable(&open);
         return Err(Obstacle::TooFewBrokers { needed, available });
     }
     if item.source.leader.is_none() {
         return Err(Obstacle::Offline);
     }
     open.retain(|broker| layout.fits(partition, *broker));
-    if open.len() < sources.len() {
+    if replaceable(&open) < sources.len() {
         let (size, percent) = (item.source.size, layout.options.max_disk_percent);
         return Err(Obstacle::NoSpace { size, percent });
     }
     for from in sources {
-        if let Some(to) = best(layout, partition, from, open.iter().copied()) {
+        let allowed = open.iter().copied().filter(|to| may_replace(ids[from], ids[*to]));
+        if let Some(to) = best(layout, partition, from, allowed) {
             open.retain(|broker| *broker != to);
             layout.shift(partition, from, to, Reason::Leaving);
         }

@@ -102,8 +102,8 @@ conditions! {
          \"A disk is full\" in docs/runbook.md";
     DiskSaturated: "disk_saturated", Disks, Warning,
         "a disk is at its limit",
-        "raise that limit of the volume, correct it if it is a setting, or add brokers; see \
-         \"Which limit binds\" in docs/volumes.md";
+        "raise that limit of the volume, correct it if it is a setting, send larger batches, stop \
+         other users of the disk, or add brokers; see \"Which limit binds\" in docs/volumes.md";
     OtherHistory: "other_history", Quorum, Outage,
         "a controller belongs to another history of the metadata quorum",
         "to keep the history of the running majority, stop this node, move its log directories \
@@ -129,6 +129,16 @@ conditions! {
     CutOff: "cut_off", Brokers, Outage,
         "no controller or other broker is reachable",
         "start the other nodes; if they run, check the network between them and this node";
+    StaleMetadata: "stale_metadata", Brokers, Degraded,
+        "the broker is fenced, and cannot reach the active controller",
+        "check the network between this node and the controllers; other brokers serve its clients meanwhile";
+    FollowerExcluded: "follower_excluded", Brokers, Warning,
+        "a silent or slow follower is kept out of the ISR",
+        "check that broker's disk and its links; it rejoins by itself; see docs/self-healing.md";
+    Demoted: "demoted", Brokers, Warning,
+        "the broker is demoted, and leads only as a last resort",
+        "check its disk, its links and its inter-broker port; the demotion ends by itself 30 s to 16 \
+         minutes after the fault; see docs/self-healing.md";
     Stalled: "stalled", Disks, Degraded,
         "a core or a log directory makes no progress",
         "check the kernel log; the broker resumes when the disk does, and runs without a disk \

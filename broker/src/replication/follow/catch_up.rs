@@ -6,6 +6,7 @@
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
+use protocol_compat::ids::Offset;
 use tokio::time::sleep;
 
 use crate::core::Core;
@@ -19,7 +20,25 @@ const BYTES_MIN: usize = 64 << 10;
 /// A follower fetches once the work before its turn takes the disk no longer than this. That also
 /// bounds the records that wait in memory.
 const FETCH_LEAD: Duration = Duration::from_millis(50);
+/// What the first response of a new replica counts for. The disk's measured use corrects the rest.
+const FIRST_BYTES: u64 = 256 << 10;
 const TIMER_RESOLUTION: Duration = Duration::from_millis(1);
+
+/// Gives a replica that a reassignment adds the turn for its first response, which may be its only
+/// large one. Returns whether it must [`wait`] for that turn.
+#[inline]
+pub(super) fn take_first_turn(core: &Core, partition: &Partition) -> bool {
+    let device = &partition.space.device;
+    if partition.is_in_isr.get() || !device.is_pacing() || partition.disk_turn.get().is_some() {
+        return false;
+    }
+    let (metadata, me) = (core.image(), core.shared.node_id());
+    let image = metadata.topics().partition(partition.topic.id, partition.index);
+    if is_empty(partition) && image.is_some_and(|it| it.adding_replicas.contains(&me)) {
+        partition.disk_turn.set(device.join(Priority::Replication, FIRST_BYTES));
+    }
+    fetch_delay(core, partition).is_some()
+}
 
 /// Takes the size of the records that a follower has just staged. Returns whether it is paced.
 pub(super) fn take_turn(core: &Rc<Core>, partition: &Rc<Partition>, bytes: usize) -> bool {
@@ -79,10 +98,17 @@ fn delay(core: &Core, partition: &Partition, turn: Turn) -> Option<Duration> {
     partition.space.device.delay(turn).filter(|_| may_yield(core, partition))
 }
 
-/// Whether no producer waits for this follower: it lags outside an ISR that has its minimum.
+/// Whether no producer waits for this follower: it lags outside an ISR that has its minimum. One that
+/// has left early gets the time to catch up that it would have had as a member.
 fn may_yield(core: &Core, partition: &Partition) -> bool {
     let (metadata, me) = (core.image(), core.shared.node_id());
     let image = || metadata.topics().partition(partition.topic.id, partition.index);
-    partition.replica.borrow().lag() > 0
+    let has_just_left = |at| core.now() < at + core.config().replica_lag_time_max;
+    (partition.replica.borrow().lag() > 0 || is_empty(partition))
         && image().is_some_and(|it| !it.isr.contains(&me) && it.isr.len() >= partition.min_isr())
+        && !partition.left_isr.get().is_some_and(has_just_left)
+}
+
+fn is_empty(partition: &Partition) -> bool {
+    partition.replica.borrow().log().staged() == Offset(0)
 }

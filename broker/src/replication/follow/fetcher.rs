@@ -299,6 +299,11 @@ impl<'a> Fetcher<'a> {
         self.rounds.ask();
         for place in plan.wanted {
             let Some(partition) = self.following(place) else { continue };
+            if catch_up::take_first_turn(self.core, &partition) {
+                let (core, partition) = (Rc::clone(self.core), Rc::downgrade(&partition));
+                self.pause(place, async move { catch_up::wait(&core, &partition).await });
+                continue;
+            }
             // A batch comes whole, however large its topic lets it be.
             let whole = partition.topic.config().max_message_bytes + ANSWER_EXTRA_BYTES;
             self.frame_bytes_max = self.frame_bytes_max.max(whole);

@@ -73,6 +73,7 @@ tasks! {
     ReplicaFetcher: "replica-fetcher", Loop, Exit, Degraded;
     NodeLink: "node-link", Job, Exit, Degraded;
     FailureDetector: "failure-detector", Loop, Restart, Warning;
+    PeerWatch: "peer-watch", Loop, Restart, Warning;
     Balancer: "balancer", Loop, Restart, Warning;
     Checkpoints: "checkpoints", Loop, Exit, Degraded;
     DurableOffsets: "durable-offsets", Loop, Exit, Degraded;

@@ -51,6 +51,9 @@ struct Network {
     listeners: BTreeMap<SocketAddr, Backlog>,
     /// Pairs of machines that cannot reach each other, once for each [`Partition`].
     cuts: Vec<(u8, u8)>,
+    /// The broker ports that no other node reaches, and the machines whose packets are late.
+    blocked: BTreeSet<SocketAddr>,
+    delays: BTreeMap<u8, Duration>,
     /// The bytes per second of each connection from a broker port to a machine.
     rates: BTreeMap<(SocketAddr, u8), u64>,
     connecting: Vec<Waker>,
@@ -65,8 +68,23 @@ thread_local! {
 
 impl Network {
     fn is_cut(&self, from: SocketAddr, to: SocketAddr) -> bool {
-        let (from, to) = (machine_of(from), machine_of(to));
-        self.cuts.contains(&(from, to)) || self.cuts.contains(&(to, from))
+        let is_blocked = |port, node: SocketAddr| {
+            self.blocked.contains(&port)
+                && (1..=3).contains(&machine_of(node))
+                && node.ip() != port.ip()
+        };
+        let machines = (machine_of(from), machine_of(to));
+        self.cuts.contains(&machines)
+            || self.cuts.contains(&(machines.1, machines.0))
+            || is_blocked(from, to)
+            || is_blocked(to, from)
+    }
+
+    /// Delivers what a fault has held back.
+    fn resume(&mut self) {
+        let now = Instant::now();
+        (0..self.sockets.len()).for_each(|id| self.deliver(id, now));
+        self.connecting.drain(..).for_each(Waker::wake);
     }
 
     fn send(&mut self, from: usize, packet: Bytes, latency: Duration) {
@@ -160,10 +178,46 @@ impl Drop for Partition {
                 let index = network.cuts.iter().position(|other| other == cut);
                 network.cuts.remove(index.expect("added by this partition"));
             }
-            let now = Instant::now();
-            (0..network.sockets.len()).for_each(|id| network.deliver(id, now));
-            network.connecting.drain(..).for_each(Waker::wake);
+            network.resume();
         });
+    }
+}
+
+/// Keeps the other nodes, but no client, from a node's broker port until it is dropped.
+#[must_use]
+pub(in crate::sim) struct Firewall(SocketAddr);
+
+impl Firewall {
+    pub(in crate::sim) fn new(machine: u8) -> Self {
+        let port = address(machine, BROKER_PORT);
+        NETWORK.with_borrow_mut(|network| network.blocked.insert(port));
+        Self(port)
+    }
+}
+
+impl Drop for Firewall {
+    fn drop(&mut self) {
+        NETWORK.with_borrow_mut(|network| {
+            network.blocked.remove(&self.0);
+            network.resume();
+        });
+    }
+}
+
+/// Delays all that a machine sends to others until it is dropped.
+#[must_use]
+pub(in crate::sim) struct Delay(u8);
+
+impl Delay {
+    pub(in crate::sim) fn new(machine: u8, delay: Duration) -> Self {
+        NETWORK.with_borrow_mut(|network| network.delays.insert(machine, delay));
+        Self(machine)
+    }
+}
+
+impl Drop for Delay {
+    fn drop(&mut self) {
+        NETWORK.with_borrow_mut(|network| network.delays.remove(&self.0));
     }
 }
 
@@ -315,6 +369,9 @@ impl Stream {
                 let size = if random::one_in(16) { random::within(1..whole + 1) } else { whole };
                 let latency = random::millis(0..if is_flaky { 100 } else { 2 });
                 let Socket { local, peer, .. } = network.sockets[self.0];
+                let delay =
+                    network.delays.get(&machine_of(local)).filter(|_| local.ip() != peer.ip());
+                let latency = latency + delay.copied().unwrap_or_default();
                 let (size, latency) = match network.rates.get(&(local, machine_of(peer))) {
                     None => (size, latency),
                     Some(rate) => {

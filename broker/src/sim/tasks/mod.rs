@@ -44,12 +44,11 @@ fn stage(task: Task) -> Stage {
     match task {
         Mailbox | Turns | Completions | Timers | Timeouts | Watchdog | ClientListener
         | ControllerListener | Supervisor | Quorum | Metadata | IsrChanges | Heartbeats
-        | Assignments | ReplicaFetcher | NodeLink | FailureDetector | Balancer | Checkpoints
-        | DurableOffsets | DeletionRetries | SetAside | DiskSpace | Reclaim | Cleaner
-        | Scrubber | Clocks | ReplicaMove | ReplicaReopen | CoordinatorLoad | CoordinatorJob
-        | PoolJob | SlowJob | LogJob | Compaction | Removal | Expiry | Scan | Request | Step => {
-            Stage::Plain
-        }
+        | Assignments | ReplicaFetcher | NodeLink | FailureDetector | PeerWatch | Balancer
+        | Checkpoints | DurableOffsets | DeletionRetries | SetAside | DiskSpace | Reclaim
+        | Cleaner | Scrubber | Clocks | ReplicaMove | ReplicaReopen | CoordinatorLoad
+        | CoordinatorJob | PoolJob | SlowJob | LogJob | Compaction | Removal | Expiry | Scan
+        | Request | Step => Stage::Plain,
         Upload | RemoteExpiry | RemoteCleanup | Transfer => Stage::Tiered,
         Backup | BackupLease | SchemaBackup | SchemaReader => Stage::Backup,
         MirrorDispatcher | MirrorFeed | MirrorNotes | MirrorRefresh | MirrorOffsets

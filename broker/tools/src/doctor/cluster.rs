@@ -133,6 +133,8 @@ enum Risk {
     MinIsrIsOne,
     Unclean,
     OneRack,
+    RackLoss,
+    IsrInOneRack,
     UnfinishedRestore,
 }
 
@@ -161,6 +163,14 @@ impl Risk {
                 "kelda topic alter TOPIC -c unclean.leader.election.enable=false",
             ),
             Self::OneRack => ("all replicas of a partition in one rack", "kelda cluster rebalance"),
+            Self::RackLoss => (
+                "so many replicas in one rack that its loss fails writes with acks=all",
+                "kelda cluster rebalance",
+            ),
+            Self::IsrInOneRack => (
+                "an ISR in one rack, so new records do not survive the loss of that rack",
+                "restore the replicas in the other racks; `kelda cluster status` names them",
+            ),
             Self::UnfinishedRestore => (
                 "an unfinished restore, so groups lack their offsets and a new replica needs the backup",
                 "unless `kelda restore --topic` is still running, repeat it or delete the topic",
@@ -176,21 +186,32 @@ fn risks<'a>(
     let racks =
         status.brokers.iter().filter_map(|it| Some((it.broker.id, it.broker.rack.as_ref()?)));
     let racks: BTreeMap<_, _> = racks.collect();
-    let has_racks = racks.values().collect::<BTreeSet<_>>().len() > 1;
+    let rack_count = racks.values().collect::<BTreeSet<_>>().len();
     let mut found: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
     let settled = status.partitions.iter().filter(|it| !status.reassignments.contains_key(it.0));
     for ((topic, _), partition) in settled {
         let value = |name: &str| configs.get(topic)?.get(name)?.value.as_deref();
         let min_isr = value(MIN_ISR).and_then(|value| value.parse::<usize>().ok());
         let factor = partition.replicas.len();
-        let own: Option<BTreeSet<_>> = partition.replicas.iter().map(|id| racks.get(id)).collect();
+        let spread = |ids: &[i32]| {
+            let own: Option<BTreeSet<_>> = ids.iter().map(|id| racks.get(id)).collect();
+            own.map_or(0, |own| own.len())
+        };
+        let own = spread(&partition.replicas);
+        let outside =
+            |id| partition.replicas.iter().filter(|it| racks.get(*it) != racks.get(id)).count();
+        let survivors = partition.replicas.iter().map(outside).min();
+        // With more racks, a rebalance can spread them.
+        let is_crowded = (2..rack_count.min(factor)).contains(&own);
         for (risk, applies) in [
             (Risk::OneReplica, factor == 1 && status.brokers.len() > 1),
             (Risk::OnlyInPageCache, factor == 1 && value(DURABILITY) == Some("page-cache")),
             (Risk::MinIsrIsAll, factor > 1 && min_isr >= Some(factor)),
             (Risk::MinIsrIsOne, factor > 2 && min_isr == Some(1)),
             (Risk::Unclean, factor > 1 && value(UNCLEAN) == Some("true")),
-            (Risk::OneRack, factor > 1 && has_racks && own.is_some_and(|own| own.len() == 1)),
+            (Risk::OneRack, factor > 1 && rack_count > 1 && own == 1),
+            (Risk::RackLoss, is_crowded && survivors < min_isr),
+            (Risk::IsrInOneRack, own > 1 && spread(&partition.isr) == 1),
             (Risk::UnfinishedRestore, value(PLAN_CONFIG).is_some_and(|id| !id.is_empty())),
         ] {
             if applies {
@@ -243,17 +264,24 @@ mod tests {
             broker: Broker { id, rack: Some((id / 2).to_string()), ..Broker::default() },
             ..BrokerStatus::default()
         };
-        let mut status = Status { brokers: (0..4).map(broker).collect(), ..Status::default() };
+        let mut status = Status { brokers: (0..5).map(broker).collect(), ..Status::default() };
         let mut configs = BTreeMap::new();
         for (topic, replicas, name, value) in [
-            ("safe", &[0, 1, 2][..], MIN_ISR, "2"),
+            ("safe", &[0, 2, 4][..], MIN_ISR, "2"),
+            ("crowded", &[0, 1, 2], MIN_ISR, "2"),
+            ("shrunk", &[0, 2], DURABILITY, "fsync"),
             ("single", &[0], DURABILITY, "page-cache"),
             ("strict", &[0, 2], MIN_ISR, "2"),
             ("lax", &[0, 1, 2], MIN_ISR, "1"),
             ("unclean", &[0, 1], UNCLEAN, "true"),
             ("restoring", &[0, 2], PLAN_CONFIG, "id"),
         ] {
-            let partition = Partition { replicas: replicas.to_vec(), ..Partition::default() };
+            let isr = if topic == "shrunk" { &replicas[..1] } else { replicas };
+            let partition = Partition {
+                replicas: replicas.to_vec(),
+                isr: isr.to_vec(),
+                ..Partition::default()
+            };
             status.partitions.insert((topic.to_owned(), 0), partition);
             let config = Config { value: Some(value.to_owned()), ..Config::default() };
             configs.insert(topic.to_owned(), Configs::from([(name.to_owned(), config)]));
@@ -265,6 +293,8 @@ mod tests {
             (Risk::MinIsrIsOne, "lax"),
             (Risk::Unclean, "unclean"),
             (Risk::OneRack, "unclean"),
+            (Risk::RackLoss, "crowded"),
+            (Risk::IsrInOneRack, "shrunk"),
             (Risk::UnfinishedRestore, "restoring"),
         ];
         let expected = expected.map(|(risk, topic)| (risk, BTreeSet::from([topic])));

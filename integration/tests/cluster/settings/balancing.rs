@@ -1,9 +1,11 @@
 //! Cordoned log directories, maintenance mode and continuous balancing.
 
 use anyhow::ensure;
+use integration::harness::retry_write;
 use integration::wire::batch::Batch;
+use integration::wire::router::success;
 
-use super::rig::{equal, record, takes_at_least, until};
+use super::rig::{Rig, equal, record, stays, takes_at_least, until};
 use super::{Case, case};
 
 pub(super) fn cases() -> Vec<Case> {
@@ -38,6 +40,36 @@ pub(super) fn cases() -> Vec<Case> {
             rig.router().create("u", &[&[1, 2]], &[])?;
             equal(rig.router().partition("u", 0)?.leader_id.0, 2)
         })
+        .nodes(3),
+        case("dynamic:kelda.demoted=tested", |rig| {
+            rig.router().create("u", &[&[1, 2]], &[])?;
+            equal(rig.router().partition("u", 0)?.leader_id.0, 2)
+        })
+        .nodes(3),
+        case("kelda.balancer.repair=cluster", |rig| {
+            rig.cluster.node(3).stop();
+            until(|| rig.partition().replica_nodes.iter().all(|id| id.0 != 3))
+        })
+        .given("kelda.balancer.disk.max.percent=100 kelda.balancer.interval.ms=100")
+        .given("kelda.balancer.broker.timeout.ms=0 broker.session.timeout.ms=60000")
+        .nodes(3),
+        case("kelda.self.healing.enable=false", |rig| {
+            rig.router().create("u", &[&[1, 2, 3]], &[])?;
+            let write = |rig: &Rig, acks| {
+                retry_write(|| {
+                    let response =
+                        rig.client().try_produce(9, "u", 0, acks, Batch::value("v").bytes())?;
+                    success("Produce", response.error_code)
+                })
+            };
+            write(rig, -1)?;
+            rig.cluster.node(3).freeze();
+            write(rig, 1)?;
+            stays(5_000, || {
+                rig.router().partition("u", 0).map_or(true, |it| it.isr_nodes.len() == 3)
+            })
+        })
+        .given("broker.session.timeout.ms=60000")
         .nodes(3),
         case("cordoned.log.dirs=a", |rig| {
             ensure!(rig.node().data().with_file_name("b").join("t-0").exists());

@@ -1,0 +1,123 @@
+//! Checks on other brokers while this one misses a leader or the controller (docs/self-healing.md).
+//! A healthy cluster gets no request from it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use controller::MetadataImage;
+use controller::decide::maintenance::demotion;
+use controller::image::BrokerRegistration;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use kafka_protocol::messages::{MetadataRequest, MetadataResponse};
+use kafka_protocol::protocol::Request;
+use kelda_config::topic::is_self_healing;
+use storage::mutation::Protection;
+use tokio::time::timeout;
+
+use crate::core::shared::{BrokerState, Shared};
+use crate::net::dial::{self, Destination};
+use crate::net::link::Link;
+use crate::runtime::clock::monotonic;
+use crate::runtime::tasks;
+
+const STEP: Duration = Duration::from_millis(250);
+/// The kernel accepts a connection however busy its broker is. This allows one lost packet.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// A proxy accepts connections for a broker that it cannot reach.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+const METADATA: (i16, i16) = (MetadataRequest::KEY, 12);
+
+pub(super) async fn run(shared: Arc<Shared>) {
+    if shared.config.is_alone {
+        return tasks::retire();
+    }
+    tokio::join!(judge_delays(&shared), probe_peers(&shared), check_fencing(&shared));
+}
+
+async fn judge_delays(shared: &Shared) {
+    loop {
+        let is_enabled = is_self_healing(&shared.config, shared.controller.image().configs());
+        shared.laggards.judge(is_enabled, monotonic());
+        tasks::pause(STEP).await;
+    }
+}
+
+/// The other brokers that are in service, as far as this one knows.
+fn peers<'a>(
+    shared: &'a Shared,
+    image: &'a MetadataImage,
+) -> impl Iterator<Item = (&'a BrokerRegistration, Destination)> {
+    let others = image.brokers().filter(|it| it.id != shared.node_id() && it.is_active());
+    others.filter_map(|it| Some((it, Destination::broker(&shared.config, &shared.cluster_id, it)?)))
+}
+
+/// Connects to each silent follower, and to each leader that a fetcher misses. No fetcher misses a demoted broker, so those are
+/// probed until their demotion ends.
+async fn probe_peers(shared: &Shared) {
+    loop {
+        tasks::pause(STEP).await;
+        let image = shared.controller.image();
+        let is_doubted = |it: &BrokerRegistration| {
+            shared.laggards.is_enabled()
+                && (shared.suspects.is_unheard(it.id)
+                    || shared.laggards.is_silent(it.id)
+                    || demotion(&image, it.id).is_some())
+        };
+        let probes =
+            peers(shared, &image).filter(|(it, _)| is_doubted(it)).map(async |(broker, to)| {
+                let connect = dial::connect(&shared.security.to_brokers, &to, CONNECT_TIMEOUT);
+                (broker, matches!(timeout(RESPONSE_TIMEOUT, connect).await, Ok(Ok(_))))
+            });
+        let (mut probes, mut unreachable) = (FuturesUnordered::from_iter(probes), BTreeMap::new());
+        while let Some((broker, is_reached)) = probes.next().await {
+            if is_reached {
+                shared.suspects.remove(broker.id);
+            } else {
+                unreachable.insert(broker.id, broker.epoch);
+            }
+        }
+        if shared.laggards.set_unreachable(unreachable) {
+            shared.replicas.reported.notify_one();
+        }
+    }
+}
+
+/// A silent controller proves nothing, because all controllers may be down. A peer that no longer
+/// lists this broker proves that others lead its partitions.
+async fn check_fencing(shared: &Shared) {
+    loop {
+        tasks::pause(STEP).await;
+        let is_doubtful = || shared.is_unheard() && shared.state.get() == BrokerState::Running;
+        if !is_doubtful() || shared.is_stale() || Protection::StaleBrokers.is_disabled() {
+            continue;
+        }
+        let image = shared.controller.image();
+        let links = Vec::from_iter(peers(shared, &image).map(|(broker, to)| {
+            let (dialer, locate) =
+                (Arc::clone(&shared.security.to_brokers), move || Some(to.clone()));
+            (broker.id, Link::start_with(dialer, Box::new(locate), RESPONSE_TIMEOUT))
+        }));
+        let ask_until_fenced = async |(peer, link): &(_, Link)| {
+            let request = MetadataRequest::default().with_topics(Some(Vec::new()));
+            while is_doubtful() {
+                let response: Option<MetadataResponse> = link.ask(METADATA, &request).await;
+                let is_listed = |it: MetadataResponse| {
+                    it.brokers.iter().any(|it| it.node_id.0 == shared.node_id().0)
+                };
+                if response.filter(|it| !it.brokers.is_empty()).is_some_and(|it| !is_listed(it)) {
+                    return Some(*peer);
+                }
+                tasks::pause(2 * STEP).await;
+            }
+            None
+        };
+        let first = FuturesUnordered::from_iter(links.iter().map(ask_until_fenced)).next().await;
+        if let Some(peer) = first.flatten().filter(|_| is_doubtful()) {
+            shared.is_reported_fenced.store(true, Ordering::Relaxed);
+            tracing::warn!(%peer, "the active controller is not reachable, and a peer reports this broker as fenced: redirecting clients to other brokers");
+        }
+    }
+}

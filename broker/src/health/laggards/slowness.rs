@@ -1,0 +1,191 @@
+//! Decides which broker is slow, from the seconds in which others have waited for it. It does no IO.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::{Duration, Instant};
+
+use protocol_compat::ids::BrokerId;
+
+const SECOND: Duration = Duration::from_secs(1);
+const WINDOW_SECONDS: u32 = 10;
+const WINDOW: u16 = (1 << WINDOW_SECONDS) - 1;
+/// A broker is slow if it was late in this many seconds of the window, and no other in more than so many.
+const LATE_SECONDS_MIN: u32 = 7;
+const OTHERS_LATE_SECONDS_MAX: u32 = 2;
+/// One wait counts for at most this many seconds, so that a single stall is no verdict.
+const WAIT_SECONDS_MAX: u64 = 3;
+/// A verdict lasts at least this long. The time doubles with each further one, at most so many times.
+const HOLD: Duration = Duration::from_secs(30);
+const DOUBLINGS_MAX: u32 = 5;
+/// Earlier verdicts are forgotten after this time.
+const FORGET: Duration = Duration::from_secs(3_600);
+
+/// What has led to a verdict.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Evidence {
+    late_seconds: u32,
+    last_delay: Duration,
+}
+
+impl fmt::Display for Evidence {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (seconds, ms) = (self.late_seconds, self.last_delay.as_millis());
+        write!(
+            f,
+            "acknowledged later than the other replicas in {seconds} of {WINDOW_SECONDS} seconds, last by {ms} ms"
+        )
+    }
+}
+
+#[derive(PartialEq, Eq, Debug)]
+pub(super) enum Change {
+    Slow(BrokerId, Evidence),
+    Recovered(BrokerId),
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Peer {
+    /// A bit for each second in which it was late. The lowest is the current one.
+    late: u16,
+    last_delay: Duration,
+    /// When its last verdict ended, and how often that one's hold was doubled.
+    history: Option<(Instant, u32)>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Verdict {
+    id: BrokerId,
+    evidence: Evidence,
+    doublings: u32,
+    held_until: Instant,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Slowness {
+    peers: BTreeMap<BrokerId, Peer>,
+    second_start: Option<Instant>,
+    /// At most one broker is slow.
+    verdict: Option<Verdict>,
+}
+
+impl Slowness {
+    pub(super) fn verdict(&self) -> Option<(BrokerId, Evidence)> {
+        self.verdict.map(|it| (it.id, it.evidence))
+    }
+
+    /// Takes a wait for a broker that has ended now.
+    pub(super) fn note(&mut self, id: BrokerId, delay: Duration, now: Instant) {
+        self.advance(now);
+        let seconds = delay.as_secs().min(WAIT_SECONDS_MAX - 1);
+        let peer = self.peers.entry(id).or_default();
+        peer.late = (peer.late | ((2 << seconds) - 1)) & WINDOW;
+        peer.last_delay = delay;
+    }
+
+    /// Forgets the delays of a broker that the leader itself keeps busy, unless it has a verdict.
+    pub(super) fn excuse(&mut self, id: BrokerId, now: Instant) {
+        self.advance(now);
+        if self.verdict.is_none_or(|it| it.id != id) {
+            self.peers.entry(id).and_modify(|peer| peer.late = 0);
+        }
+    }
+
+    pub(super) fn judge(&mut self, now: Instant) -> Option<Change> {
+        self.advance(now);
+        if let Some(Verdict { id, doublings, held_until, .. }) = self.verdict {
+            let is_late = |it: &Peer| it.late.count_ones() >= LATE_SECONDS_MIN;
+            let is_held =
+                now < held_until && !self.peers.iter().any(|it| *it.0 != id && is_late(it.1));
+            let peer = self.peers.entry(id).or_default();
+            if is_held || peer.late.count_ones() > OTHERS_LATE_SECONDS_MAX {
+                return None;
+            }
+            (peer.history, self.verdict) = (Some((now, doublings)), None);
+            return Some(Change::Recovered(id));
+        }
+        let mut late =
+            self.peers.iter().filter(|(_, it)| it.late.count_ones() > OTHERS_LATE_SECONDS_MAX);
+        let (&id, peer) = late.next().filter(|_| late.next().is_none())?;
+        let evidence =
+            Evidence { late_seconds: peer.late.count_ones(), last_delay: peer.last_delay };
+        if evidence.late_seconds < LATE_SECONDS_MIN {
+            return None;
+        }
+        let recent = peer.history.filter(|(ended, _)| now < *ended + FORGET);
+        let doublings = recent.map_or(0, |(_, doublings)| DOUBLINGS_MAX.min(doublings + 1));
+        self.verdict =
+            Some(Verdict { id, evidence, doublings, held_until: now + HOLD * (1 << doublings) });
+        Some(Change::Slow(id, evidence))
+    }
+
+    fn advance(&mut self, now: Instant) {
+        let start = self.second_start.get_or_insert(now);
+        let seconds =
+            u32::try_from(now.saturating_duration_since(*start).as_secs()).unwrap_or(u32::MAX);
+        if seconds > 0 {
+            *start += SECOND * seconds;
+            for peer in self.peers.values_mut() {
+                peer.late = peer.late.checked_shl(seconds).unwrap_or(0) & WINDOW;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::runtime::clock::monotonic;
+
+    const DELAY: Duration = Duration::from_millis(200);
+
+    /// The seconds at which the verdict changes, if these brokers are late in each second.
+    fn changes(late_in: impl Fn(u32) -> &'static [i32]) -> Vec<u32> {
+        let (mut slowness, start) = (Slowness::default(), monotonic());
+        let changes = |second: &u32| {
+            let now = start + SECOND * *second;
+            late_in(*second).iter().for_each(|id| slowness.note(BrokerId(*id), DELAY, now));
+            slowness.judge(now).is_some()
+        };
+        (0..200).filter(changes).collect()
+    }
+
+    #[test]
+    fn a_lasting_delay_of_one_broker_gives_one_verdict() {
+        assert_eq!(changes(|_| &[2]), [6]);
+    }
+
+    #[test]
+    fn neither_a_general_overload_nor_an_occasional_delay_gives_any() {
+        assert_eq!(changes(|_| &[2, 3]), [0; 0]);
+        assert_eq!(changes(|second| if second % 3 == 0 { &[2, 3] } else { &[2] }), [0; 0]);
+        assert_eq!(changes(|second| if second % 20 < 6 { &[2] } else { &[] }), [0; 0]);
+    }
+
+    #[test]
+    fn a_broker_that_copies_a_replica_gets_none() {
+        let (mut slowness, start) = (Slowness::default(), monotonic());
+        for now in (0..30).map(|second| start + SECOND * second) {
+            slowness.excuse(BrokerId(2), now);
+            slowness.note(BrokerId(2), SECOND, now);
+            assert_eq!(slowness.judge(now), None);
+        }
+    }
+
+    #[test]
+    fn one_long_stall_gives_none() {
+        let (mut slowness, now) = (Slowness::default(), monotonic());
+        slowness.note(BrokerId(2), 20 * SECOND, now);
+        assert_eq!(slowness.judge(now), None);
+    }
+
+    #[test]
+    fn a_verdict_on_a_broker_that_has_recovered_yields_to_one_on_another() {
+        assert_eq!(changes(|second| if second < 10 { &[2] } else { &[3] }), [6, 17, 18]);
+    }
+
+    #[test]
+    fn a_broker_that_is_slow_again_stays_out_for_longer() {
+        let late_in = |second| -> &[i32] { if second % 50 < 10 { &[2] } else { &[] } };
+        assert_eq!(changes(late_in), [6, 36, 56, 117, 156]);
+    }
+}
