@@ -245,7 +245,7 @@ mod tests {
 
     #[test]
     fn tables_are_whole() {
-        assert_eq!(all().count(), 384 + 55);
+        assert_eq!(all().count(), 384 + 58);
         // 38 of Kafka, two of Kelda, and two for schema id validation.
         assert_eq!(topic().len(), 42);
         assert_eq!(group().len(), 27);

@@ -54,8 +54,8 @@ fn peers<'a>(
     others.filter_map(|it| Some((it, Destination::broker(&shared.config, &shared.cluster_id, it)?)))
 }
 
-/// Connects to each silent follower, and to each leader that a fetcher misses. No fetcher misses a demoted broker, so those are
-/// probed until their demotion ends.
+/// Connects to each silent follower, and to each leader that a fetcher misses. No fetcher misses a
+/// demoted broker, so those are probed until their demotion ends.
 async fn probe_peers(shared: &Shared) {
     loop {
         tasks::pause(STEP).await;
