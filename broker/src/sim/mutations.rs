@@ -105,7 +105,7 @@ const TABLE: &[Row] = &[
     (P(RewindFirst), Mirror, OnRequest, &["a local group skips"]),
     (P(CommitFloor), FullDisks, Always, &["the reserve is used up", "commits do not stop"]),
     (P(RewriteAfterFullDisk), FullDisks, Always, &["is lost", "is damaged", "corrupt"]),
-    (P(StaleBrokers), PartialFailures, OnRequest, &["starves"]),
+    (P(StaleBrokers), PartialFailures, OnRequest, &["stall for", "starves"]),
     (P(SilentFollowers), PartialFailures, OnRequest, &["stall for"]),
     (P(SlowFollowers), PartialFailures, OnRequest, &["stay slow"]),
     (P(Demotion), PartialFailures, OnRequest, &["stall for", "stay slow"]),
