@@ -11,7 +11,6 @@ use storage::mutation::Protection;
 use self::silence::Silences;
 use super::Partition;
 use crate::core::Core;
-use crate::health::laggards::Trouble;
 use crate::replica::Replica;
 use crate::replica::isr::Isr;
 use crate::replica::laggard::Exclusion;
@@ -56,10 +55,10 @@ impl Laggards {
         }
         let Some(isr) = replica.isr() else { return };
         let mut silences = self.silences.borrow_mut();
-        let holder = isr.holder().map(|it| it.0).filter(|id| isr.has_follower(*id));
+        let holder = isr.holder().filter(|id| isr.has_follower(*id));
         holder.into_iter().for_each(|id| silences.holds(id));
-        let silent = holder.filter(|id| silences.is_silent(*id)).map(|id| (id, Trouble::Silent));
-        let slow = self.slow.get().filter(|id| isr.has_follower(*id)).map(|id| (id, Trouble::Slow));
+        let silent = holder.filter(|id| silences.is_silent(*id));
+        let slow = self.slow.get().filter(|id| isr.has_follower(*id));
         if isr.exclusion() != silent.or(slow) {
             replica.exclude(silent.or(slow).and_then(|it| exclusion(core, partition, it)));
         }
@@ -75,7 +74,7 @@ impl Laggards {
             |id| is_enabled && core.image().broker(id).is_some_and(|it| it.is_active());
         let is_missed = |id, or_outside: bool| {
             let misses = |isr: &Isr| {
-                isr.holder().is_some_and(|it| it.0 == id)
+                isr.holder() == Some(id)
                     || or_outside && isr.has_follower(id) && !isr.members().contains(&id)
             };
             core.partitions.all().iter().any(|it| it.replica.borrow().isr().is_some_and(misses))
@@ -90,22 +89,16 @@ impl Laggards {
 }
 
 #[cold]
-fn exclusion(
-    core: &Core,
-    partition: &Partition,
-    laggard: (BrokerId, Trouble),
-) -> Option<Exclusion> {
+fn exclusion(core: &Core, partition: &Partition, id: BrokerId) -> Option<Exclusion> {
     let image = core.image();
     let state = image.topics().partition(partition.topic.id, partition.index)?;
     // A reassignment must be able to end.
-    if state.adding_replicas.contains(&laggard.0) && !state.isr.contains(&laggard.0) {
+    if state.adding_replicas.contains(&id) && !state.isr.contains(&id) {
         return None;
     }
-    let (replicas, is_unreachable) = (
-        (core.shared.node_id(), &state.replicas[..]),
-        core.shared.laggards.is_unreachable(laggard.0),
-    );
-    Some(Exclusion::new(&image, replicas, laggard, (partition.min_isr(), is_unreachable)))
+    let replicas = (core.shared.node_id(), &state.replicas[..]);
+    let is_unreachable = core.shared.laggards.is_unreachable(id);
+    Some(Exclusion::new(&image, replicas, id, partition.min_isr(), is_unreachable))
 }
 
 /// Makes the next progress of a leader derive its exclusion from the current metadata.

@@ -13,7 +13,6 @@ use std::time::{Duration, Instant};
 use protocol_compat::ids::{BrokerEpoch, BrokerId, Offset};
 
 use super::laggard::{Exclusion, Holder, Latency, Party};
-use crate::health::laggards::Trouble;
 
 /// A follower that catches up is waited for before it counts, or it would never get there while others write. Not for longer.
 const JOINING: Duration = Duration::from_secs(1);
@@ -362,9 +361,9 @@ impl Isr {
         self.exclusion.as_ref().filter(|it| it.is_allowed(members)).map(|it| it.id)
     }
 
-    /// The follower that was last passed to [`Self::exclude`], and why.
-    pub(crate) fn exclusion(&self) -> Option<(BrokerId, Trouble)> {
-        self.exclusion.as_ref().map(|it| (it.id, it.trouble))
+    /// The follower that was last passed to [`Self::exclude`].
+    pub(crate) fn exclusion(&self) -> Option<BrokerId> {
+        self.exclusion.as_ref().map(|it| it.id)
     }
 
     /// A member leaves once it holds the high watermark, so the ISR of an idle partition stays whole.
@@ -374,12 +373,12 @@ impl Isr {
 
     /// Whether a follower is outside the ISR for another reason than an exclusion, such as a reassignment.
     pub(crate) fn is_copying(&self, id: BrokerId) -> bool {
-        !self.members.contains(&id) && self.exclusion().is_none_or(|it| it.0 != id)
+        !self.members.contains(&id) && self.exclusion() != Some(id)
     }
 
-    /// The member that most others wait for, and since when.
-    pub(crate) fn holder(&self) -> Option<(BrokerId, Instant)> {
-        self.delays.as_ref()?.0.get().filter(|(id, _)| self.members.contains(id))
+    /// The member that most others wait for.
+    pub(crate) fn holder(&self) -> Option<BrokerId> {
+        self.delays.as_ref()?.0.get().filter(|id| self.members.contains(id))
     }
 
     /// Call when any replica has advanced. The leader has all before `own`. Returns a replica that
@@ -390,7 +389,7 @@ impl Isr {
         ends: Ends,
         now: Instant,
     ) -> Option<(BrokerId, Duration)> {
-        let excluded = self.exclusion().map(|it| it.0);
+        let excluded = self.exclusion();
         let (holder, latency) = &mut **self.delays.get_or_insert_default();
         let acknowledged = self.followers.iter().filter_map(|it| it.end).max();
         let latency =
@@ -466,9 +465,7 @@ impl Isr {
         };
         let in_sync = self.followers.iter().filter(|it| is_in_sync(it)).map(|it| it.id);
         let mut members: Vec<_> = [self.me].into_iter().chain(in_sync).collect();
-        let may_leave = |id: &BrokerId| {
-            !self.members.contains(id) || self.holder().is_some_and(|it| it.0 == *id)
-        };
+        let may_leave = |id: &BrokerId| !self.members.contains(id) || self.holder() == Some(*id);
         if let Some(excluded) = self.excluded(&members).filter(may_leave) {
             members.retain(|id| *id != excluded);
         }

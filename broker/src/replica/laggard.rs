@@ -7,8 +7,6 @@ use controller::MetadataImage;
 use controller::decide::maintenance::is_in_maintenance;
 use protocol_compat::ids::{BrokerId, Offset};
 
-use crate::health::laggards::Trouble;
-
 /// A shorter delay is no evidence,
 const DELAY_MIN: Duration = Duration::from_millis(75);
 /// and neither is one below this multiple of the other followers' lag or latency, as under a general
@@ -65,8 +63,8 @@ impl Latency {
 pub(super) struct Holder(Option<Wait>);
 
 impl Holder {
-    pub(super) fn get(&self) -> Option<(BrokerId, Instant)> {
-        self.0.map(|it| (it.id, it.since))
+    pub(super) fn get(&self) -> Option<BrokerId> {
+        self.0.map(|it| it.id)
     }
 
     /// Takes the replicas' positions. Returns a wait that has ended, if it is evidence.
@@ -106,7 +104,6 @@ impl Holder {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Exclusion {
     pub(super) id: BrokerId,
-    pub(super) trouble: Trouble,
     /// The other members that must remain.
     members_min: usize,
     /// One of these must be among them, or the ISR would shrink into one rack.
@@ -119,8 +116,9 @@ impl Exclusion {
     pub(crate) fn new(
         image: &MetadataImage,
         (leader, replicas): (BrokerId, &[BrokerId]),
-        (id, trouble): (BrokerId, Trouble),
-        (min_isr, is_unreachable): (usize, bool),
+        id: BrokerId,
+        min_isr: usize,
+        is_unreachable: bool,
     ) -> Self {
         // A broker without a rack is a zone of its own.
         let rack = |id: BrokerId| image.broker(id).and_then(|it| it.rack.as_deref()).ok_or(id);
@@ -129,7 +127,6 @@ impl Exclusion {
         let spans_racks = !is_unreachable && rack(id) != rack(leader);
         Self {
             id,
-            trouble,
             // One copy is left no sooner than after `replica.lag.time.max.ms`.
             members_min: min_isr.max(2),
             other_racks: spans_racks
@@ -169,7 +166,7 @@ mod tests {
         ] {
             let mut holder = Holder::default();
             holder.observe(parties(ends, 0), monotonic());
-            assert_eq!(holder.get().map(|it| it.0.0), expected, "{ends:?}");
+            assert_eq!(holder.get().map(|id| id.0), expected, "{ends:?}");
         }
     }
 
@@ -190,12 +187,7 @@ mod tests {
         let ids = |ids: &[i32]| Vec::from_iter(ids.iter().copied().map(BrokerId));
         let new = |min_isr| {
             let replicas = (BrokerId(1), &ids(&[1, 2, 3, 4])[..]);
-            Exclusion::new(
-                &MetadataImage::default(),
-                replicas,
-                (BrokerId(3), Trouble::Slow),
-                (min_isr, false),
-            )
+            Exclusion::new(&MetadataImage::default(), replicas, BrokerId(3), min_isr, false)
         };
         for (exclusion, members, expected) in [
             (new(1), &[1, 2, 3][..], true),
