@@ -192,6 +192,10 @@ damage-matrix: $(if $(KELDA_BIN),,campaign-binaries) ## Damage each kind of file
 full-disk: campaign-binaries ## Fill ext4 and XFS in each way, on one node and three; needs root [CELLS]
 	$(CAMPAIGN) full-disk '$(CELLS)'
 
+# CELLS='loss /kafka' runs the cells whose names contain one of those words.
+zone-faults: campaign-binaries setup-clients ## Hold partial failures of three zones under stock clients, beside Kafka; needs root [CELLS]
+	$(CAMPAIGN) zones $(CELLS)
+
 ##@ Benchmarks
 
 bench: bench-binaries setup-clients ## Compare Kelda with Kafka, and regenerate docs/bench/README.md [BENCH PROFILE]

@@ -6,7 +6,7 @@ work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
 tools=$(packages/python-tools.sh)/bin
-"$tools/ruff" check --quiet --no-cache compat/python/{registry_sequences,security,serializers}.py packages/*.py
+"$tools/ruff" check --quiet --no-cache compat/python/{registry_sequences,security,serializers}.py failover/probe.py packages/*.py
 
 "$tools/ruff" check --quiet --no-cache ../broker/dist/testing
 "$tools/mypy" --strict --cache-dir "$work/mypy" ../broker/dist/testing/{python,wheel.py}
@@ -17,7 +17,7 @@ npx --yes oxlint@1.0.0 --deny-warnings oidc/server.js compat/node/serializers.js
 (cd ../broker/console && npx --yes oxlint@1.0.0 --deny-warnings assets/console.js)
 npx --yes --package typescript@5.9.3 tsc --noEmit --strict --allowJs --target es2022 --lib es2022,dom,dom.iterable ../broker/console/assets/console.js
 
-javac -Xlint:all,-path -Werror -proc:none -cp "$(kafka/kafka.sh fetch)/*" -d "$work" tests/security/tls/Reference.java apps/streams/EndToEnd.java
+javac -Xlint:all,-path -Werror -proc:none -cp "$(kafka/kafka.sh fetch)/*" -d "$work" tests/security/tls/Reference.java apps/streams/EndToEnd.java apps/probe/Probe.java
 javac -Xlint:all -Werror -XDignore.symbol.file --add-exports java.base/sun.security.util=ALL-UNNAMED \
   -d "$work" tests/security/tls/Chains.java
 ./java.sh avro com.sun.tools.javac.Main -Xlint:all,-path -Werror -proc:none -d "$work" apps/avro/Reference.java

@@ -31,7 +31,8 @@ const USAGE: &str = "usage: campaign PROGRAM [ARGUMENTS...]
   console [PARTITIONS]
   growth                               See docs/bench/growth.md.
   mirror [PARTS...]                    See docs/bench/mirror.md.
-  schemabench BASELINE [--quick]";
+  schemabench BASELINE [--quick]
+  zones [CELLS...]                     See docs/bench/zones.md.";
 
 fn usage_error(problem: &str) -> ExitCode {
     eprintln!("campaign: {problem}\n{USAGE}");
@@ -55,6 +56,7 @@ fn main() -> ExitCode {
         Some("killloop") => killloop::main(),
         Some("mirror") => mirror::main().report(),
         Some("schemabench") => schemabench::main().report(),
+        Some("zones") => integration::chaos::zones::run(&Vec::from_iter(arguments())).report(),
         _ => usage_error("expected a program"),
     }
 }

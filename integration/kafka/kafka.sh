@@ -114,16 +114,16 @@ exec_tool() { KAFKA_LOG4J="$here/log4j2-tools.yaml" jvm "-Xmx256m $quick" "$@"; 
 tool() { (exec_tool "$@"); }
 
 configure() {
-  local dir=$1 port=$2; shift 2
+  local dir=$1 port=$2 host=${KAFKA_HOST:-127.0.0.1}; shift 2
   mkdir -p "$dir/data"
   local file=$dir/server.properties
   {
     cat <<PROPERTIES
 process.roles=broker,controller
 node.id=1
-controller.quorum.voters=1@127.0.0.1:$((port + 1))
-listeners=PLAINTEXT://127.0.0.1:$port,CONTROLLER://127.0.0.1:$((port + 1))
-advertised.listeners=PLAINTEXT://127.0.0.1:$port
+controller.quorum.voters=1@$host:$((port + 1))
+listeners=PLAINTEXT://$host:$port,CONTROLLER://$host:$((port + 1))
+advertised.listeners=PLAINTEXT://$host:$port
 controller.listener.names=CONTROLLER
 inter.broker.listener.name=PLAINTEXT
 listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT

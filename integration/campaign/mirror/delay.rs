@@ -1,20 +1,18 @@
-//! A link with a delay, for real TCP connections. It needs no `netem` in the kernel.
+//! A link with a delay, for real TCP connections.
 //!
 //! A TUN device returns each packet with its addresses swapped, which keeps its checksums valid.
 //! A connection to `FAR` thus reaches the same port of `NEAR`.
 
-use std::fs::{self, File};
-use std::io::{self, Read, Write};
+use std::fs;
+use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::os::fd::AsRawFd;
 use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::mpsc;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use integration::harness::run;
+use integration::harness::{delay_line, run};
 
 pub(super) const NEAR: &str = "10.99.0.1";
 pub(super) const FAR: &str = "10.99.0.2";
@@ -24,36 +22,11 @@ const ONE_WAY: Duration = Duration::from_millis(40);
 pub(super) fn start() -> Result<()> {
     let is_new = fs::read_to_string("/proc/net/route")?.lines().count() <= 1;
     ensure!(is_new, "this benchmark needs its own network namespace: run it with `unshare --net`");
-    let mut device = File::options().read(true).write(true).open("/dev/net/tun")?;
-    // `struct ifreq`: a name of 16 bytes, and the flags.
-    let mut request = [0_u8; 40];
-    request[..3].copy_from_slice(b"far");
-    request[16..18].copy_from_slice(&i16::try_from(libc::IFF_TUN | libc::IFF_NO_PI)?.to_ne_bytes());
-    #[expect(unsafe_code, reason = "rustix has no TUNSETIFF")]
-    // SAFETY: the kernel reads and writes at most the 40 bytes of `request`.
-    let status = unsafe { libc::ioctl(device.as_raw_fd(), libc::TUNSETIFF, request.as_mut_ptr()) };
-    ensure!(status == 0, "TUNSETIFF: {}", io::Error::last_os_error());
+    delay_line("far", ONE_WAY, |packet| packet[12..20].rotate_left(4))?;
     let script = format!(
         "ip link set lo up && ip address add {NEAR}/24 dev far && ip link set far mtu 65000 qlen 10000 up"
     );
     run(Command::new("sh").args(["-c", &script]), super::LIMIT)?;
-    let (mut output, (sender, receiver)) = (device.try_clone()?, mpsc::channel());
-    thread::spawn(move || -> Result<()> {
-        let mut buffer = vec![0; 1 << 16];
-        loop {
-            let size = device.read(&mut buffer)?;
-            if buffer[0] >> 4 == 4 {
-                buffer[12..20].rotate_left(4);
-                sender.send((Instant::now() + ONE_WAY, buffer[..size].to_vec()))?;
-            }
-        }
-    });
-    thread::spawn(move || {
-        receiver.iter().try_for_each(|(due, packet): (Instant, Vec<u8>)| {
-            thread::sleep(due.saturating_duration_since(Instant::now()));
-            output.write_all(&packet)
-        })
-    });
     Ok(())
 }
 

@@ -68,11 +68,8 @@ struct Producer {
 
 impl Producer {
     fn start(address: &str, topic: &str, folder: &Path) -> Result<Self> {
-        let mut clients = Command::new(repository().join("integration/compat/compat.sh"));
-        clients.args(["--installed", "python"]);
-        let clients = run_command(&clients, 10 * LIMIT)?;
         let acks = folder.join("acks");
-        let child = Command::new(Path::new(clients.trim()).join("venv/bin/python"))
+        let child = Command::new(python()?)
             .arg(repository().join("integration/failover/acks.py"))
             .args([address, topic])
             .stdout(Stdio::from(File::create(&acks)?))
@@ -117,8 +114,15 @@ impl Drop for Producer {
     }
 }
 
+/// The interpreter that has the stock Python clients.
+pub(super) fn python() -> Result<PathBuf> {
+    let mut clients = Command::new(repository().join("integration/compat/compat.sh"));
+    clients.args(["--installed", "python"]);
+    Ok(Path::new(run_command(&clients, 10 * LIMIT)?.trim()).join("venv/bin/python"))
+}
+
 /// The clock of the producer.
-fn now() -> Duration {
+pub(super) fn now() -> Duration {
     let now = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
     Duration::try_from(now).unwrap_or_default()
 }

@@ -9,3 +9,4 @@ pub mod killloop;
 pub mod killtransactions;
 mod lanes;
 pub mod power_loss;
+pub mod zones;

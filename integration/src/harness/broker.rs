@@ -143,8 +143,8 @@ impl Broker {
     }
 
     /// One in a namespace that has a folder and a port, and has not been started.
-    pub(super) fn unstarted_at(home: Home, port: u16, temporary: TempDir) -> Self {
-        let mut broker = Self::unstarted(Kind::Kelda, port, temporary);
+    pub(super) fn unstarted_at(kind: Kind, home: Home) -> Self {
+        let mut broker = Self::unstarted(kind, 9092, temporary());
         broker.home = Some(home);
         broker
     }
@@ -350,32 +350,29 @@ impl Broker {
         let mut command = match self.kind {
             Kind::Kelda => {
                 let program = self.program.clone().unwrap_or_else(build_kelda);
-                let mut command = match &self.home {
-                    Some(home) => {
-                        // `ip netns exec` would keep all that is mounted now.
-                        let mut command = Command::new("nsenter");
-                        command.arg(format!("--net=/run/netns/{}", home.namespace));
-                        if let Some(pid) = self.mount_namespace {
-                            command.arg(format!("--mount=/proc/{pid}/ns/mnt"));
-                            command.args(["env", "--chdir"]).arg(&self.folder);
-                        }
+                let mut command = match (self.in_namespace(), self.descriptor_limit) {
+                    (Some(mut command), _) => {
                         command.arg(program);
                         command
                     }
-                    None => match self.descriptor_limit {
-                        Some(limit) => {
-                            let mut command = Command::new("prlimit");
-                            command.arg(format!("--nofile={limit}")).arg(program);
-                            command
-                        }
-                        None => Command::new(program),
-                    },
+                    (None, Some(limit)) => {
+                        let mut command = Command::new("prlimit");
+                        command.arg(format!("--nofile={limit}")).arg(program);
+                        command
+                    }
+                    (None, None) => Command::new(program),
                 };
                 command.arg("serve").arg(&file);
                 command
             }
             Kind::Kafka => {
                 let mut command = kafka_script();
+                if let Some(mut outer) = self.in_namespace() {
+                    let variables =
+                        command.get_envs().filter_map(|(name, value)| Some((name, value?)));
+                    outer.arg(command.get_program()).envs(variables);
+                    command = outer;
+                }
                 command.arg("run").arg(&self.folder).env("KAFKA_OPTS", &self.jvm_options);
                 command.env("KAFKA_VERSION", self.release);
                 command
@@ -385,6 +382,18 @@ impl Broker {
         command.current_dir(&self.folder).env("KELDA_TEST_LOG", self.folder.join("broker.log"));
         self.child = Some(spawn_bound(&command).expect("the broker starts"));
         self.is_frozen = false;
+    }
+
+    /// A command that runs its arguments in the broker's namespaces, if it has any.
+    fn in_namespace(&self) -> Option<Command> {
+        // `ip netns exec` would keep all that is mounted now.
+        let mut command = Command::new("nsenter");
+        command.arg(format!("--net=/run/netns/{}", self.home.as_ref()?.namespace));
+        if let Some(pid) = self.mount_namespace {
+            command.arg(format!("--mount=/proc/{pid}/ns/mnt"));
+            command.args(["env", "--chdir"]).arg(&self.folder);
+        }
+        Some(command)
     }
 
     /// Waits until it serves.
@@ -625,6 +634,7 @@ impl Broker {
             Kind::Kafka => {
                 let mut command = kafka_script();
                 command.arg("configure").arg(&self.folder).arg(self.port.to_string()).args(&extra);
+                command.env("KAFKA_HOST", self.host());
                 command.env("KAFKA_VERSION", self.release).envs(self.variables.iter().cloned());
                 run(&command, LIMIT).expect("the folder is formatted");
             }

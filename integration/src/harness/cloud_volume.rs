@@ -22,6 +22,7 @@ const OPERATION_BYTES: usize = 256 << 10;
 
 struct State {
     contents: Vec<u8>,
+    latency: Duration,
     /// For bytes and operations: the total so far, and when the limit has paid for it.
     used: [(u64, Instant); 2],
 }
@@ -67,7 +68,7 @@ impl Disk for Throttled {
             *paid_at = (*paid_at).max(now - BURST) + Duration::from_secs_f64(amount as f64 / limit);
             start = start.max(*paid_at);
         }
-        Some(start + LATENCY)
+        Some(start + state.latency)
     }
 }
 
@@ -93,7 +94,11 @@ impl CloudVolume {
         let folder = TempDir::with_prefix("kelda-volume-")?;
         let mount = folder.path().join("mount");
         fs::create_dir(&mount)?;
-        let state = State { contents: vec![0; gibibytes << 30], used: [(0, Instant::now()); 2] };
+        let state = State {
+            contents: vec![0; gibibytes << 30],
+            latency: LATENCY,
+            used: [(0, Instant::now()); 2],
+        };
         let limits = [f64::from(mebibytes_a_second) * f64::from(1 << 20), iops.into()];
         let disk = Arc::new(Throttled { limits, state: Mutex::new(state) });
         let device = fuse::attach(disk.clone(), folder.path(), |device| {
@@ -122,6 +127,11 @@ impl CloudVolume {
     #[must_use]
     pub fn used(&self) -> [f64; 2] {
         self.disk.lock().used.map(|(total, _)| total as f64)
+    }
+
+    /// Adds this time to each further read and write.
+    pub(crate) fn set_delay(&self, delay: Duration) {
+        self.disk.lock().latency = LATENCY + delay;
     }
 
     /// Makes writers wait while the page cache has this much for the volume.

@@ -63,15 +63,15 @@ impl Cluster {
     /// When one does not serve.
     #[must_use]
     pub fn start_in(network: &Network, settings: &[(&str, &str)]) -> Self {
-        let mut cluster = Self::unstarted_in(network, settings);
+        let mut cluster = Self::unstarted_in(Kind::Kelda, network, settings);
         cluster.start_all();
         cluster
     }
 
     /// Configures a node in each part of a network without starting them.
-    pub(crate) fn unstarted_in(network: &Network, settings: &[(&str, &str)]) -> Self {
+    pub(crate) fn unstarted_in(kind: Kind, network: &Network, settings: &[(&str, &str)]) -> Self {
         let homes = network.homes.iter().cloned();
-        let nodes = homes.map(|home| Broker::unstarted_at(home, 9092, temporary()));
+        let nodes = homes.map(|home| Broker::unstarted_at(kind, home));
         Self::configured(nodes.collect(), settings)
     }
 
@@ -86,8 +86,7 @@ impl Cluster {
         settings: &[(&str, &str)],
     ) -> Option<(Self, Vec<LoopDisk>)> {
         let homes = network.homes.iter().cloned();
-        let nodes: Vec<_> =
-            homes.map(|home| Broker::unstarted_at(home, 9092, temporary())).collect();
+        let nodes: Vec<_> = homes.map(|home| Broker::unstarted_at(Kind::Kelda, home)).collect();
         let disks =
             nodes.iter().map(|it| LoopDisk::at(mebibytes, it.data().with_file_name("disk")));
         let disks = disks.collect::<Option<Vec<_>>>()?;

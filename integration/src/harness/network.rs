@@ -6,8 +6,8 @@ use std::process::Command;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
-use super::run;
 use super::skip::{root_can, skip};
+use super::{delay_line, run};
 
 const LIMIT: Duration = Duration::from_secs(30);
 
@@ -129,11 +129,55 @@ impl Network {
         }
     }
 
+    /// Drops this share of the packets that a node sends or receives, those of clients included.
+    pub(crate) fn lose_all(&self, node: usize, share: f64) {
+        for rule in ["INPUT -i eth0", "OUTPUT -o eth0"] {
+            let random = format!("-m statistic --mode random --probability {share}");
+            self.execute(node, &format!("iptables -w -A {rule} {random} -j DROP"));
+        }
+    }
+
+    /// Delays each packet that a node sends, until [`Self::end_delay`].
+    pub(crate) fn delay(&self, node: usize, delay: Duration) -> anyhow::Result<()> {
+        let (device, Home { namespace, address }) = (self.delay_device(node), &self.homes[node]);
+        delay_line(&device, delay, |_| {})?;
+        command("ip", &format!("link set {device} netns {namespace}"));
+        // The node forwards its own packets when they return from the device.
+        let settings = [("forwarding", 1), ("accept_local", 1), ("rp_filter", 0)];
+        for (scope, (name, value)) in
+            settings.into_iter().flat_map(|it| [("all", it), (&device, it)])
+        {
+            self.execute(node, &format!("sysctl -q net/ipv4/conf/{scope}/{name}={value}"));
+        }
+        self.execute(node, &format!("ip link set {device} qlen 10000 up"));
+        self.execute(node, &format!("ip route add default dev {device} src {address} table 1"));
+        self.execute(node, "ip rule add iif lo table 1");
+        Ok(())
+    }
+
+    /// Undoes [`Self::delay`].
+    pub(crate) fn end_delay(&self, node: usize) {
+        self.execute(node, "ip rule del iif lo table 1");
+        self.execute(node, &format!("ip link del {}", self.delay_device(node)));
+    }
+
+    fn delay_device(&self, node: usize) -> String {
+        format!("{}d{node}", self.name)
+    }
+
+    /// Limits what a node sends.
+    pub(crate) fn limit(&self, node: usize, megabits: u32) {
+        let bucket = format!("tbf rate {megabits}mbit burst 256kb latency 20ms");
+        self.execute(node, &format!("tc qdisc add dev eth0 root {bucket}"));
+    }
+
+    fn execute(&self, node: usize, line: &str) {
+        command("ip", &format!("netns exec {} {line}", self.homes[node].namespace));
+    }
+
     /// All that was cut is whole again.
     pub fn heal(&self) {
-        for home in &self.homes {
-            command("ip", &format!("netns exec {} iptables -w -F INPUT", home.namespace));
-        }
+        (0..self.homes.len()).for_each(|node| self.execute(node, "iptables -w -F"));
     }
 }
 

@@ -52,7 +52,7 @@ impl Site {
     pub(super) fn start(security: Security, settings: &[(&str, &str)]) -> Result<Option<Self>> {
         let Some(network) = Network::new(3) else { return Ok(None) };
         let names = NameServers::start(&network)?;
-        let mut cluster = Cluster::unstarted_in(&network, settings);
+        let mut cluster = Cluster::unstarted_in(crate::harness::Kind::Kelda, &network, settings);
         let authority = Authority::new("Kelda test CA")?;
         for (index, node) in cluster.nodes.iter_mut().enumerate() {
             node.set_mount_namespace(names.mount_namespace());
