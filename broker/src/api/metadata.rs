@@ -19,6 +19,7 @@ use protocol_compat::mentions::distinct;
 
 use super::{CLUSTER_OPERATIONS, OPERATIONS_NOT_ASKED, TOPIC_OPERATIONS};
 use crate::authorization::Origin;
+use crate::cluster::peer_watch;
 use crate::core::Core;
 use crate::health::suspects::replaced;
 use crate::kraft::auto_create::create_for;
@@ -90,6 +91,10 @@ pub(super) async fn respond_to(
     let is_named = partitions.any(|partition| partition.leader_id == own);
     let requested = if all { &[][..] } else { &topics };
     MetadataResponse::default()
+        .with_unknown_tagged_fields(peer_watch::response_tags(
+            &request.unknown_tagged_fields,
+            &image,
+        ))
         .with_brokers(brokers(core, &image, context, is_named, requested))
         .with_cluster_id(Some(text(&core.shared.cluster_id)))
         .with_controller_id(BrokerId(controller_id(&image)))

@@ -3,7 +3,7 @@
 pub mod apply;
 pub(crate) mod clocks;
 pub mod departed;
-mod peer_watch;
+pub(crate) mod peer_watch;
 pub mod register;
 mod topic_configs;
 mod unsynced;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use bytes::Bytes;
 use controller::MetadataImage;
 use controller::decide::maintenance::demotion;
 use controller::image::BrokerRegistration;
@@ -14,6 +15,7 @@ use futures_util::stream::FuturesUnordered;
 use kafka_protocol::messages::{MetadataRequest, MetadataResponse};
 use kafka_protocol::protocol::Request;
 use kelda_config::topic::is_self_healing;
+use protocol_compat::ids::BrokerId;
 use storage::mutation::Protection;
 use tokio::time::timeout;
 
@@ -29,6 +31,25 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// A proxy accepts connections for a broker that it cannot reach.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 const METADATA: (i16, i16) = (MetadataRequest::KEY, 12);
+/// In a Metadata request, this tagged field asks for the metadata offset that the response is based on.
+const OFFSET_TAG: i32 = 19_273;
+
+type Tags = BTreeMap<i32, Bytes>;
+
+/// The tagged fields of the response to a Metadata request with these.
+pub(crate) fn response_tags(request: &Tags, image: &MetadataImage) -> Tags {
+    let offset = |_| (OFFSET_TAG, Bytes::copy_from_slice(&image.offset().0.to_be_bytes()));
+    request.get(&OFFSET_TAG).map(offset).into_iter().collect()
+}
+
+/// Whether a peer omits this broker, and its metadata is at least as new. Older metadata may only have missed an unfencing.
+fn proves_fencing(response: &MetadataResponse, me: BrokerId, own_offset: i64) -> bool {
+    let field = response.unknown_tagged_fields.get(&OFFSET_TAG);
+    let offset = field.and_then(|it| Some(i64::from_be_bytes(it[..].try_into().ok()?)));
+    offset >= Some(own_offset)
+        && !response.brokers.is_empty()
+        && response.brokers.iter().all(|it| it.node_id.0 != me.0)
+}
 
 pub(super) async fn run(shared: Arc<Shared>) {
     if shared.config.is_alone {
@@ -102,12 +123,11 @@ async fn check_fencing(shared: &Shared) {
         }));
         let ask_until_fenced = async |(peer, link): &(_, Link)| {
             let request = MetadataRequest::default().with_topics(Some(Vec::new()));
+            let request = request.with_unknown_tagged_field(OFFSET_TAG, Bytes::new());
             while is_doubtful() {
                 let response: Option<MetadataResponse> = link.ask(METADATA, &request).await;
-                let is_listed = |it: MetadataResponse| {
-                    it.brokers.iter().any(|it| it.node_id.0 == shared.node_id().0)
-                };
-                if response.filter(|it| !it.brokers.is_empty()).is_some_and(|it| !is_listed(it)) {
+                let offset = shared.controller.image().offset().0;
+                if response.is_some_and(|it| proves_fencing(&it, shared.node_id(), offset)) {
                     return Some(*peer);
                 }
                 tasks::pause(2 * STEP).await;
@@ -119,5 +139,27 @@ async fn check_fencing(shared: &Shared) {
             shared.is_reported_fenced.store(true, Ordering::Relaxed);
             tracing::warn!(%peer, "the active controller is not reachable, and a peer reports this broker as fenced: redirecting clients to other brokers");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kafka_protocol::messages::metadata_response::MetadataResponseBroker;
+
+    use super::*;
+
+    #[test]
+    fn only_metadata_that_is_as_new_proves_a_fencing() {
+        let image = MetadataImage::default();
+        let peer = MetadataResponseBroker::default().with_node_id(2.into());
+        let from_kafka = MetadataResponse::default().with_brokers(vec![peer]);
+        let tags = response_tags(&Tags::from([(OFFSET_TAG, Bytes::new())]), &image);
+        let (response, offset) =
+            (from_kafka.clone().with_unknown_tagged_fields(tags), image.offset().0);
+        assert!(proves_fencing(&response, BrokerId(1), offset));
+        assert!(!proves_fencing(&response, BrokerId(1), offset + 1));
+        assert!(!proves_fencing(&response, BrokerId(2), offset));
+        assert!(!proves_fencing(&from_kafka, BrokerId(1), offset));
+        assert!(response_tags(&Tags::new(), &image).is_empty());
     }
 }
