@@ -31,6 +31,7 @@ pub mod mixed;
 mod not_controller;
 mod observer;
 pub mod peers;
+pub mod racks;
 pub mod raft;
 pub mod records;
 pub mod repair;

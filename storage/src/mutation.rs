@@ -107,6 +107,8 @@ pub enum Protection {
     SlowFollowers,
     /// A broker that its peers accuse gives up leadership.
     Demotion,
+    /// The high watermark stands still while the ISR spans too few racks.
+    MinRacks,
 }
 
 thread_local! {

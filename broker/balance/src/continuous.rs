@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::cluster::{Cluster, Place, State};
 use crate::execution::Execution;
-use crate::plan::{Blocked, Move, Options, Scope, plan, repair};
+use crate::plan::{Blocked, LeaderRacks, Move, Options, Scope, plan_with_leader_racks, repair};
 use crate::throttles::Throttles;
 
 /// The most partitions that the balancer copies at once.
@@ -55,6 +55,37 @@ pub enum Need {
     Sizes,
 }
 
+/// Why a balancer that may move replicas starts no move, or not all.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Wait {
+    /// A broker is fenced, but not yet for the timeout.
+    FencedBroker,
+    /// A broker is in maintenance mode or demoted, so only repairs go on.
+    Maintenance,
+    /// Earlier moves have not completed.
+    Moves,
+    /// No broker can take some replicas of a dead one.
+    NoDestination,
+}
+
+impl Wait {
+    /// All reasons.
+    pub const ALL: &[Self] =
+        &[Self::FencedBroker, Self::Maintenance, Self::Moves, Self::NoDestination];
+
+    /// The label in metrics.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::FencedBroker => "fenced_broker",
+            Self::Maintenance => "maintenance",
+            Self::Moves => "moves",
+            Self::NoDestination => "no_destination",
+        }
+    }
+}
+
 /// The requests of one round, in the order in which to send them.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Round {
@@ -80,6 +111,9 @@ pub struct Balancer {
     now_ms: u64,
     next_ms: u64,
     repair: Repair,
+    leader_racks: LeaderRacks,
+    /// What the last round has found.
+    found: Vec<Wait>,
     /// For how long each fenced broker has been so.
     fenced_ms: BTreeMap<i32, u64>,
     moving_since_ms: BTreeMap<Place, u64>,
@@ -94,6 +128,32 @@ impl Balancer {
     /// Takes the value of `kelda.balancer.repair`.
     pub fn set_repair(&mut self, repair: Repair) {
         self.repair = repair;
+    }
+
+    /// Takes the racks that topics prefer for their leaders.
+    pub fn set_leader_racks(&mut self, racks: LeaderRacks) {
+        self.leader_racks = racks;
+    }
+
+    /// Whether replacements come only from the rack of a dead broker.
+    #[must_use]
+    pub fn stays_in_rack(&self, policy: Policy) -> bool {
+        !policy.is_enabled && self.repair == Repair::Rack
+    }
+
+    /// What the balancer waits for, as of its last round.
+    #[must_use]
+    pub fn waits(&self, policy: Policy) -> Vec<Wait> {
+        let has_dead_broker = self.dead_brokers(policy).next().is_some();
+        let applies = |wait: &Wait| match wait {
+            Wait::FencedBroker => self.fenced_ms.values().any(|ms| *ms < policy.broker_timeout_ms),
+            Wait::Maintenance => policy.is_enabled && self.found.contains(wait),
+            Wait::Moves => {
+                self.execution.is_some() || policy.is_enabled && self.found.contains(wait)
+            }
+            Wait::NoDestination => has_dead_broker && !self.blocked.is_empty(),
+        };
+        Wait::ALL.iter().copied().filter(|it| self.moves_replicas(policy) && applies(it)).collect()
     }
 
     fn moves_replicas(&self, policy: Policy) -> bool {
@@ -183,6 +243,10 @@ impl Balancer {
             !states.values().any(|it| matches!(it, State::Down | State::Maintenance { .. }));
         let needs_repair = || cluster.partitions.values().any(|it| it.replicas.iter().any(is_dead));
         let balances = policy.is_enabled && is_calm;
+        let is_maintained = states.values().any(|it| matches!(it, State::Maintenance { .. }));
+        let found = [(Wait::Maintenance, is_maintained), (Wait::Moves, !planned.is_empty())];
+        self.found =
+            found.into_iter().filter_map(|(wait, applies)| applies.then_some(wait)).collect();
         if need == Need::Sizes && (balances && planned.is_empty() || needs_repair()) {
             let moves = self.plan(&cluster, (policy, balances), &mut round);
             let execution = (!moves.is_empty()).then(|| Execution::new(moves, COPIES_MAX));
@@ -247,9 +311,11 @@ impl Balancer {
             max_disk_percent: policy.max_disk_percent,
             tolerance_percent: TOLERANCE_PERCENT,
         };
-        let stays_in_rack = !policy.is_enabled && self.repair == Repair::Rack;
-        let plan =
-            if balances { plan(cluster, options) } else { repair(cluster, options, stays_in_rack) };
+        let plan = if balances {
+            plan_with_leader_racks(cluster, options, &self.leader_racks)
+        } else {
+            repair(cluster, options, self.stays_in_rack(policy))
+        };
         round.planned = (!plan.moves.is_empty()).then(|| (plan.moves.len(), plan.bytes()));
         round.elect = plan.elections;
         if !self.blocked.iter().map(|it| &it.place).eq(plan.blocked.iter().map(|it| &it.place)) {
@@ -349,6 +415,7 @@ mod tests {
     fn the_next_controller_completes_the_work_and_removes_all_throttles() {
         let mut world = World::new();
         assert_eq!(world.run(5), COPIES_MAX);
+        assert_eq!(world.balancer.waits(POLICY), [Wait::Moves]);
         world.balancer = Balancer::default();
         assert_eq!(world.run(5), 0);
         assert_eq!(world.throttles.planned().len(), COPIES_MAX);
@@ -399,8 +466,10 @@ mod tests {
         let mut world = World::new();
         world.set(2, State::Down);
         assert_eq!(world.run(5), 0);
+        assert_eq!(world.balancer.waits(POLICY), [Wait::FencedBroker]);
         world.settle();
         assert_eq!(world.counts(), [60, 0, 60]);
+        assert_eq!(world.balancer.waits(POLICY), []);
     }
 
     #[test]
@@ -408,6 +477,7 @@ mod tests {
         let mut world = World::new();
         world.set(1, State::Maintenance { is_cordoned: false });
         assert_eq!(world.run(10), 0);
+        assert_eq!(world.balancer.waits(POLICY), [Wait::Maintenance]);
         world.set(2, State::Down);
         world.settle();
         assert_eq!(world.counts(), [60, 0, 60]);
@@ -431,6 +501,8 @@ mod tests {
             world.set(2, State::Down);
             world.settle();
             assert_eq!(world.counts(), expected, "{repair:?}, {spare_rack}");
+            let is_blocked = (repair, spare_rack) == (Repair::Rack, "c");
+            assert_eq!(world.balancer.waits(world.policy) == [Wait::NoDestination], is_blocked);
         }
     }
 

@@ -13,11 +13,12 @@ mod resize;
 mod throttles;
 
 pub use cluster::{Broker, Cluster, Disk, Partition, Place, State};
-pub use continuous::{Balancer, Need, Policy, Repair, Round};
+pub use continuous::{Balancer, Need, Policy, Repair, Round, Wait};
 pub use execution::{ELECTIONS_MAX, Execution, Progress, Step};
 pub use handover::{Handover, handover};
 pub use plan::{
-    Blocked, Load, Move, Obstacle, Options, Plan, Reason, Scope, Shortfall, plan, shortfalls,
+    Blocked, LeaderRacks, Load, Move, Obstacle, Options, Plan, Reason, Scope, Shortfall, plan,
+    plan_with_leader_racks, shortfalls, shortfalls_with_leader_racks,
 };
 pub use resize::{ResizeError, resize};
 pub use throttles::{RATES, REPLICA_LISTS, Resource, Throttles};

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kelda_balance::{
-    Broker, Cluster, Disk, Load, Obstacle, Options, Partition, Plan, Reason, Scope, Shortfall,
-    State, plan, shortfalls,
+    Broker, Cluster, Disk, LeaderRacks, Load, Obstacle, Options, Partition, Plan, Reason, Scope,
+    Shortfall, State, plan, plan_with_leader_racks, shortfalls,
 };
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -159,6 +159,18 @@ fn the_successors_of_each_leader_are_spread_without_a_copy() {
     let pairs = mended.partitions.values().filter(|it| it.replicas[..2] == ids[..2]);
     assert_eq!(pairs.count(), 10);
     assert!(plan(&mended, ALL).is_empty());
+}
+
+#[test]
+fn leaders_are_even_within_their_preferred_rack_and_other_topics_stay_spread() {
+    let mut cluster = brokers("aabbcc");
+    add_topic(&mut cluster, "pinned", &[GIB; 12], 3, &[1, 3, 5, 2, 4, 6]);
+    add_topic(&mut cluster, "free", &[GIB; 12], 3, &[1, 3, 5, 2, 4, 6]);
+    let racks = LeaderRacks::from([("pinned".to_owned(), "b".to_owned())]);
+    let plan = plan_with_leader_racks(&cluster, ALL, &racks);
+    let cluster = apply(&cluster, &plan);
+    assert_eq!(shares(&cluster, "pinned")[1], [0, 0, 6, 6, 0, 0]);
+    assert_eq!((&shares(&cluster, "free")[1][..], copies(&plan)), (&[2; 6][..], 0));
 }
 
 #[test]
@@ -318,6 +330,23 @@ proptest! {
         prop_assert!(second.is_empty(), "{second:?}");
         prop_assert_eq!(second.before, first.after);
         prop_assert_eq!(second.blocked, first.blocked);
+    }
+
+    #[test]
+    fn a_preferred_rack_leads_where_it_can_and_for_good(mut cluster in any_cluster(), options in any_options()) {
+        cluster.brokers.values_mut().for_each(|broker| broker.disk = None);
+        let racks = [("t0", "a"), ("t1", "b"), ("t2", "unknown")];
+        let racks = LeaderRacks::from(racks.map(|(topic, rack)| (topic.to_owned(), rack.to_owned())));
+        let cluster = apply(&cluster, &plan_with_leader_racks(&cluster, options, &racks));
+        let second = plan_with_leader_racks(&cluster, options, &racks);
+        prop_assert!(second.is_empty(), "{second:?}");
+        for ((topic, _), it) in &cluster.partitions {
+            let is_free = it.replicas.iter().all(|id| cluster.brokers[id].state == State::Active);
+            let is_preferred = |id: &i32| racks.get(topic).is_some_and(|it| cluster.brokers[id].rack.as_ref() == Some(it));
+            if is_free && it.leader.is_some() && !it.is_reassigning() {
+                prop_assert!(it.replicas.iter().position(is_preferred) <= Some(0), "{topic}: {it:?}");
+            }
+        }
     }
 
     #[test]

@@ -245,9 +245,9 @@ mod tests {
 
     #[test]
     fn tables_are_whole() {
-        assert_eq!(all().count(), 384 + 58);
+        assert_eq!(all().count(), 384 + 60);
         // 38 of Kafka, two of Kelda, and two for schema id validation.
-        assert_eq!(topic().len(), 42);
+        assert_eq!(topic().len(), 44);
         assert_eq!(group().len(), 27);
         for known in all() {
             if let Some(default) = known.default {

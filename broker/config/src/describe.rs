@@ -241,8 +241,10 @@ impl Sources<'_> {
     fn topic(&self, own: Option<&ConfigMap>) -> Vec<ConfigEntry> {
         // Kafka lacks these configs, so they appear only where they are set.
         let is_set_extension = |name: &str| {
+            let maps = [own, self.broker, self.all];
             (name.starts_with("confluent.") || name.starts_with("kelda."))
-                && own.is_some_and(|map| map.get(name).is_some())
+                && (maps.into_iter().flatten().any(|map| map.get(name).is_some())
+                    || self.static_values.settings.explicit_value(name).is_some())
         };
         definition::topic()
             .iter()

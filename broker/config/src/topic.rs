@@ -55,6 +55,12 @@ pub fn is_self_healing(broker: &BrokerConfig, configs: &ConfigsImage) -> bool {
     dynamic_flag(broker, configs, "kelda.self.healing.enable").unwrap_or(true)
 }
 
+/// The value of `kelda.min.insync.racks` for a topic.
+#[must_use]
+pub fn min_insync_racks(broker: &BrokerConfig, configs: &ConfigsImage, topic: &str) -> u32 {
+    Sources::of(broker, configs, configs.of_topic(topic)).size(controller::racks::MIN_INSYNC_RACKS)
+}
+
 /// `None` if neither a dynamic config nor the file has the setting.
 fn dynamic_flag(broker: &BrokerConfig, configs: &ConfigsImage, name: &str) -> Option<bool> {
     let resources = [ConfigResource::broker(broker.node_id), ConfigResource::broker_default()];
@@ -127,12 +133,7 @@ impl TopicConfig {
     }
 
     fn of_key(broker: &BrokerConfig, configs: &ConfigsImage, key: Key<'_>) -> Self {
-        let sources = Sources {
-            topic: key.overrides,
-            broker: configs.of(&ConfigResource::broker(broker.node_id)),
-            broker_default: configs.of(&ConfigResource::broker_default()),
-            settings: &broker.settings,
-        };
+        let sources = Sources::of(broker, configs, key.overrides);
         // Most topics have no overrides, and then all use one thing.
         let is_default =
             sources.topic.is_none() && sources.broker.is_none() && sources.broker_default.is_none();
@@ -161,10 +162,7 @@ impl TopicConfig {
     ) -> TieredTopic {
         // Only an override enables tiering.
         let Some(overrides) = configs.of_topic(topic) else { return TieredTopic::default() };
-        let [own, all] = dynamic_of(configs, broker.node_id);
-        let settings = &broker.settings;
-        let sources =
-            Sources { topic: Some(overrides), broker: own, broker_default: all, settings };
+        let sources = Sources::of(broker, configs, Some(overrides));
         let may_be_tiered = system_topics::rules(topic).may_be_tiered;
         let tiered = sources.tiered(&self.log);
         let is_enabled = tiered.is_enabled && may_be_tiered && !self.log.cleanup_policy.compact;
@@ -225,6 +223,15 @@ pub(super) fn default_value<'a>(
 }
 
 impl<'a> Sources<'a> {
+    fn of(
+        broker: &'a BrokerConfig,
+        configs: &'a ConfigsImage,
+        topic: Option<&'a ConfigMap>,
+    ) -> Self {
+        let [own, all] = dynamic_of(configs, broker.node_id);
+        Self { topic, broker: own, broker_default: all, settings: &broker.settings }
+    }
+
     fn value(&self, name: &str) -> Cow<'a, str> {
         let known = definition::topic().binary_search_by_key(&name, |known| known.name);
         let known = &definition::topic()[known.expect("only names of the table are asked for")];

@@ -120,7 +120,7 @@ fn replicated(
                 }
                 let isr = replica.isr().ok_or(ErrorCode::NotLeaderOrFollower)?;
                 // Below the minimum ISR, an eligible replica outside it may become the next leader.
-                let is_replicated = isr.members().len() >= partition.min_isr()
+                let is_replicated = replica.has_min_isr()
                     && isr.lowest_start().is_none_or(|lowest| lowest >= start);
                 if replica.log().log_start_offset() < start {
                     // The topic was recreated or the log was truncated in the meantime.

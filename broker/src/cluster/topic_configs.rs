@@ -5,7 +5,7 @@ use std::rc::Rc;
 use controller::MetadataImage;
 use controller::image::configs::{ConfigResource, ConfigResourceKind};
 use controller::mirror::{self, MirrorChanges};
-use kelda_config::topic::{EffectiveConfigs, TopicConfig, is_topic_default};
+use kelda_config::topic::{EffectiveConfigs, TopicConfig, is_topic_default, min_insync_racks};
 
 use crate::core::Core;
 use crate::partition::{self, Topic};
@@ -82,8 +82,11 @@ impl<'a> TopicConfigs<'a> {
         topic.set_mirrored(mirrored, resyncing);
         let before = topic.config();
         topic.set_config(Rc::clone(&config));
+        let racks = min_insync_racks(self.core.config(), self.image.configs(), &topic.name);
+        let has_same_racks = topic.min_insync_racks.replace(racks) == racks;
         // Replicas keep copies of only these configs.
         if topic.tiered.replace(tiered) == tiered
+            && has_same_racks
             && config.log == before.log
             && config.min_insync_replicas == before.min_insync_replicas
         {
@@ -93,6 +96,12 @@ impl<'a> TopicConfigs<'a> {
             {
                 let mut replica = partition.replica.borrow_mut();
                 replica.set_min_isr(partition.min_isr());
+                if let Some(image) = self.image.topics().partition(topic.id, partition.index) {
+                    let min_racks = topic.min_racks(self.image, image);
+                    let members = replica.isr().map_or(&image.isr[..], |isr| isr.members());
+                    partition.lacks_racks.set(!min_racks.is_met_by(members.iter().copied()));
+                    replica.set_min_racks(min_racks);
+                }
                 replica.set_log_config(config.log.clone());
                 replica.log_mut().set_local_retention(topic.local_retention(self.core));
             }

@@ -269,8 +269,8 @@ async fn read_cold(
 fn priority(partition: &Partition, rules: ReadRules) -> Option<Priority> {
     let Some((follower, _)) = rules.follower else { return Some(Priority::CatchUp) };
     let replica = partition.replica.borrow();
-    let is_awaited = replica.isr().is_some_and(|isr| isr.waits_for(follower))
-        || partition.isr_count.get() < partition.min_isr();
+    let is_awaited =
+        replica.isr().is_some_and(|isr| isr.waits_for(follower)) || partition.is_under_min_isr();
     (!is_awaited).then_some(Priority::Replication)
 }
 

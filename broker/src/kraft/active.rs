@@ -74,6 +74,12 @@ impl ActiveController {
         self.links.as_ref().map(|links| Arc::clone(links.memory()))
     }
 
+    /// Whether this node runs the balancer, and that waits for this reason.
+    pub(crate) fn is_balancer_waiting(&self, reason: kelda_balance::Wait) -> bool {
+        let links = self.links.as_ref();
+        links.is_some_and(|it| crate::runtime::lock(&it.shared.balancer_waits).contains(&reason))
+    }
+
     /// This node's part of the quorum.
     #[must_use]
     pub fn own(&self) -> &ControllerHandle {

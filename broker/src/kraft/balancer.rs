@@ -8,15 +8,16 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use controller::decide::maintenance::{demotion, is_in_maintenance};
+use controller::decide::maintenance::is_avoided;
 use controller::image::BrokerRegistration;
 use controller::image::configs::{ConfigResource, ConfigResourceKind};
+use controller::racks::LEADER_RACK;
 use controller::{ControllerHandle, MetadataImage};
 use kafka_protocol::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse};
 use kafka_protocol::protocol::Request;
 use kelda_balance::{
-    Balancer, Broker, Cluster, Disk, Move, Need, Partition, Policy, Repair, Resource, Round, State,
-    Throttles,
+    Balancer, Broker, Cluster, Disk, LeaderRacks, Move, Need, Partition, Policy, Repair, Resource,
+    Round, State, Throttles,
 };
 use kelda_client::admin::{self, partition_name};
 use kelda_client::client::name_of;
@@ -30,8 +31,7 @@ use super::Links;
 use super::codes::Codes;
 use crate::net::dial::Destination;
 use crate::net::link::Link;
-use crate::runtime::host;
-use crate::runtime::tasks;
+use crate::runtime::{host, lock, tasks};
 
 const TICK: Duration = Duration::from_secs(1);
 const LOG_DIRS_TIMEOUT: Duration = Duration::from_secs(10);
@@ -59,6 +59,7 @@ pub(super) async fn run(links: Links, controller: ControllerHandle) {
             () = has_ended => {}
             () = balance(&links, &controller) => {}
         }
+        lock(&links.shared.balancer_waits).clear();
         if leadership.has_changed().is_err() {
             return tasks::retire();
         }
@@ -76,6 +77,7 @@ async fn balance(links: &Links, controller: &ControllerHandle) {
         let fenced = image.brokers().filter(|it| it.fenced).map(|it| it.id.0).collect();
         let now_ms = start.elapsed().as_millis().try_into().unwrap_or(u64::MAX);
         let need = balancer.tick(now_ms, &fenced, policy);
+        *lock(&links.shared.balancer_waits) = balancer.waits(policy);
         store_fenced_ms(controller, &image, |stored| balancer.share_fenced_ms(stored, policy))
             .await;
         let log_dirs = match need {
@@ -91,15 +93,18 @@ async fn balance(links: &Links, controller: &ControllerHandle) {
         // A plan can take seconds, and this thread also carries the quorum's messages.
         let (sender, receiver) = oneshot::channel();
         let mut moved = std::mem::take(&mut balancer);
+        let settings =
+            dynamic::effective(&links.config().settings, image.configs(), links.config().node_id);
+        let default_rack = settings.explicit_value(LEADER_RACK).map(str::to_owned);
         let spawned = host::spawn_low_priority(move || {
+            moved.set_leader_racks(leader_racks(&image, default_rack.as_deref()));
             let round = moved.round(need, snapshot(&image, &log_dirs), &stored, policy);
             let _ = sender.send((moved, round, stored));
         });
         match tasks::idle(receiver).await {
             Ok((returned, round, stored)) => {
                 balancer = returned;
-                submit(controller, round, &stored, !policy.is_enabled && repair == Repair::Rack)
-                    .await;
+                submit(controller, round, &stored, balancer.stays_in_rack(policy)).await;
             }
             Err(_) if spawned.is_ok() => tasks::propagate(),
             Err(_) => tracing::warn!(error = ?spawned.err(), "the balancer failed to plan"),
@@ -147,6 +152,14 @@ fn policy(config: &BrokerConfig, image: &MetadataImage) -> (Policy, Repair) {
         max_disk_percent: number("kelda.balancer.disk.max.percent").try_into().unwrap_or(u8::MAX),
     };
     (policy, repair)
+}
+
+fn leader_racks(image: &MetadataImage, default: Option<&str>) -> LeaderRacks {
+    let racks = image.topics().iter().filter_map(|topic| {
+        let own = image.configs().of_topic(topic.name()).and_then(|it| it.get(LEADER_RACK));
+        Some((topic.name().to_string(), own.map(|it| &**it).or(default)?.trim().to_owned()))
+    });
+    racks.collect()
 }
 
 async fn describe_log_dirs(links: &Links, image: &MetadataImage) -> LogDirs {
@@ -220,9 +233,7 @@ fn broker(
     log_dirs: Option<&DescribeLogDirsResponse>,
 ) -> Broker {
     let state = if registration.is_active() {
-        let id = registration.id;
-        let is_avoided = is_in_maintenance(image, id) || demotion(image, id).is_some();
-        State::running(is_avoided, registration.is_cordoned())
+        State::running(is_avoided(image, registration.id), registration.is_cordoned())
     } else {
         State::Down
     };

@@ -105,6 +105,8 @@ struct Shared {
     /// Why a controller shares no version of a Raft request with this node, once one does not.
     incompatible: OnceLock<String>,
     said: Mutex<Said>,
+    /// Empty unless this node is the active controller.
+    balancer_waits: Mutex<Vec<kelda_balance::Wait>>,
     histories: Mutex<Histories>,
     /// Lines of the log about controllers of other histories.
     strangers: Mutex<Quiet>,
@@ -212,6 +214,7 @@ impl Links {
             askers: Mutex::default(),
             incompatible: OnceLock::new(),
             said: Mutex::default(),
+            balancer_waits: Mutex::default(),
             histories: Mutex::default(),
             strangers: Mutex::new(Quiet::new(1, STRANGERS_TOLD_EVERY)),
             config,

@@ -43,7 +43,7 @@ pub struct LedView {
     pub replicas: usize,
     /// Of them in sync.
     pub in_sync: usize,
-    /// `min.insync.replicas` of its topic, as far as it has replicas.
+    /// `min.insync.replicas` of its topic, as far as it has replicas. An ISR that lacks a rack needs one more than it has.
     pub min_isr: usize,
     /// Whether the first of them leads.
     pub is_preferred: bool,
@@ -104,7 +104,11 @@ impl PartitionView {
             let led = known.filter(|_| replica.leads()).map(|known| LedView {
                 replicas: known.replicas.len().saturating_sub(known.adding_replicas.len()),
                 in_sync: known.isr.len(),
-                min_isr: partition.min_isr(),
+                min_isr: partition.min_isr().max(if partition.lacks_racks.get() {
+                    known.isr.len() + 1
+                } else {
+                    0
+                }),
                 is_preferred: known.replicas.first() == Some(&core.shared.node_id()),
                 is_reassigning: known.is_reassigning(),
             });

@@ -109,7 +109,7 @@ impl Copier {
     pub(super) fn check_capacity(&self) -> Result<(), Halt> {
         let partition = self.leader()?;
         let replica = partition.replica.borrow();
-        if partition.isr_count.get() < partition.min_isr() {
+        if partition.is_under_min_isr() {
             Err("the ISR is smaller than min.insync.replicas".into())
         } else if replica.log().high_watermark() < replica.log().staged()
             && self.purpose != Purpose::Verify
@@ -309,6 +309,7 @@ impl Copier {
         if self.purpose == Purpose::Resync {
             // A follower that has not fetched yet still has the records that were set aside.
             let is_done = replica.isr().is_some_and(|it| it.is_confirmed(partition.min_isr()))
+                && replica.has_min_isr()
                 && replica.log().high_watermark() == replica.log().staged();
             if is_done {
                 link.note(self.key, self.leader_epoch.0, json!({"is_resynced": true}));

@@ -98,7 +98,8 @@ fn exclusion(core: &Core, partition: &Partition, id: BrokerId) -> Option<Exclusi
     }
     let replicas = (core.shared.node_id(), &state.replicas[..]);
     let is_unreachable = core.shared.laggards.is_unreachable(id);
-    Some(Exclusion::new(&image, replicas, id, partition.min_isr(), is_unreachable))
+    let minimum = (partition.min_isr(), partition.topic.min_racks(&image, state));
+    Some(Exclusion::new(&image, replicas, id, minimum, is_unreachable))
 }
 
 /// Makes the next progress of a leader derive its exclusion from the current metadata.

@@ -164,6 +164,8 @@ pub struct Partition {
     new_files: RefCell<Option<NewFiles>>,
     /// In-sync replicas, as the metadata image has them.
     pub isr_count: Cell<usize>,
+    /// The ISR spans fewer racks than `kelda.min.insync.racks`.
+    pub(crate) lacks_racks: Cell<bool>,
     /// All its replicas, as the metadata image has them.
     pub replica_count: Cell<usize>,
     /// The machine.
@@ -231,6 +233,12 @@ impl Partition {
     #[must_use]
     pub fn min_isr(&self) -> usize {
         self.topic.config().min_insync_replicas.min(self.replica_count.get())
+    }
+
+    /// Whether the ISR has too few replicas or racks to commit records.
+    #[inline]
+    pub(crate) fn is_under_min_isr(&self) -> bool {
+        self.isr_count.get() < self.min_isr() || self.lacks_racks.get()
     }
 
     /// The bytes of the log that are in remote storage, as of the last periodic check. Segments that
@@ -482,6 +490,7 @@ impl Partitions {
             directory,
             space,
             isr_count: Cell::new(0),
+            lacks_racks: Cell::new(false),
             replica_count: Cell::new(0),
             replica: RefCell::new(replica),
             slot: u32::try_from(at).expect("fewer partitions than u32 counts"),

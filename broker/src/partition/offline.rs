@@ -133,8 +133,7 @@ pub(super) fn set(
         Cause::Damaged(_) => Some(DIRECTORY_LOST),
         Cause::Restoring => None,
         Cause::Shortage | Cause::NoSpace | Cause::Panic => {
-            let min_isr = topic.config().min_insync_replicas;
-            (is_repeated && eligibility::is_dispensable(me, image, min_isr))
+            (is_repeated && image.isr.contains(&me) && topic.can_spare(me, &metadata, image))
                 .then_some(DIRECTORY_WITHDRAWN)
         }
         // A withdrawn replica whose files are gone is not intact any more.

@@ -69,8 +69,7 @@ pub(crate) fn admit(
     if checks.counts_request {
         core.count(&partition.topic, Flow::ProduceRequests, 1);
     }
-    if checks.needs_min_isr && acks == Acks::All && partition.isr_count.get() < partition.min_isr()
-    {
+    if checks.needs_min_isr && acks == Acks::All && partition.is_under_min_isr() {
         return Err(ErrorCode::NotEnoughReplicas);
     }
     Ok(())

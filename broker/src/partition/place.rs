@@ -147,9 +147,8 @@ pub(crate) fn set_withdrawn(core: &Core, partition: &Partition, is_withdrawn: bo
     let Some(image) = metadata.topics().partition(partition.topic.id, partition.index) else {
         return;
     };
-    if !is_withdrawn
-        || eligibility::is_dispensable(core.shared.node_id(), image, partition.min_isr())
-    {
+    let me = core.shared.node_id();
+    if !is_withdrawn || image.isr.contains(&me) && partition.topic.can_spare(me, &metadata, image) {
         partition.is_withdrawn.set(is_withdrawn);
         tell_directory(core, partition, image);
     }
@@ -193,6 +192,8 @@ fn assume(core: &Rc<Core>, partition: &Rc<Partition>, image: &PartitionImage) {
     partition.replica_count.set(image.replicas.len());
     let mut replica = partition.replica.borrow_mut();
     replica.set_min_isr(partition.min_isr());
+    replica.set_min_racks(topic.min_racks(&core.image(), image));
+    partition.lacks_racks.set(!replica.min_racks().is_met_by(image.isr.iter().copied()));
     if partition.is_in_isr.replace(image.isr.contains(&me)) && !partition.is_in_isr.get() {
         partition.left_isr.set(Some(core.now()));
         // The consumers that wait at its end must go to the leader.

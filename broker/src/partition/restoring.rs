@@ -95,7 +95,7 @@ impl Restoring<'_> {
         let (shared, metadata) = (&self.core.shared, self.core.image());
         let (me, key) = (shared.node_id(), (self.topic.id, self.index));
         let Some(image) = metadata.topics().partition(key.0, key.1) else { return false };
-        if eligibility::is_dispensable(me, image, self.topic.config().min_insync_replicas) {
+        if image.isr.contains(&me) && self.topic.can_spare(me, &metadata, image) {
             shared.assignments.queue(&metadata, key, DIRECTORY_WITHDRAWN);
         }
         image.leader.is_some_and(|leader| leader != me) && !image.isr.contains(&me)

@@ -6,10 +6,13 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use crate::core::Core;
+use controller::MetadataImage;
+use controller::image::PartitionImage;
 use controller::mirror::MirroredTopic;
+use controller::racks::{MinRacks, Zone};
 use kelda_config::tiered::TieredTopic;
 use kelda_config::topic::TopicConfig;
-use protocol_compat::ids::{PartitionIndex, TopicId, TopicPartition};
+use protocol_compat::ids::{BrokerId, PartitionIndex, TopicId, TopicPartition};
 use protocol_compat::system_topics::{self, TopicRules};
 use storage::log::LocalRetention;
 
@@ -64,6 +67,8 @@ pub struct Topic {
     pub traffic: Traffic,
     config: RefCell<Rc<TopicConfig>>,
     pub(crate) tiered: Cell<TieredTopic>,
+    /// `kelda.min.insync.racks`.
+    pub(crate) min_insync_racks: Cell<u32>,
     pub(crate) schema_ids: SchemaIds,
     mirrored: RefCell<Option<Rc<MirroredTopic>>>,
     resyncing: RefCell<BTreeSet<PartitionIndex>>,
@@ -83,12 +88,32 @@ impl Topic {
             traffic: Traffic::default(),
             config: RefCell::new(config),
             tiered: Cell::default(),
+            min_insync_racks: Cell::new(1),
             schema_ids: SchemaIds::default(),
             mirrored: RefCell::default(),
             resyncing: RefCell::default(),
             places: RefCell::default(),
             leaderships: RefCell::default(),
         }
+    }
+
+    /// The racks that the ISR of one of its partitions must span.
+    pub(crate) fn min_racks(&self, metadata: &MetadataImage, image: &PartitionImage) -> MinRacks {
+        let replicas = (&image.replicas[..], &image.adding_replicas[..]);
+        MinRacks::new(self.min_insync_racks.get(), replicas, |id| Zone::of(metadata, id))
+    }
+
+    /// Whether the ISR of one of its partitions keeps its minimum of replicas and racks without this one.
+    pub(crate) fn can_spare(
+        &self,
+        id: BrokerId,
+        metadata: &MetadataImage,
+        image: &PartitionImage,
+    ) -> bool {
+        let others = || image.isr.iter().copied().filter(|it| *it != id);
+        others().count()
+            >= self.config.borrow().min_insync_replicas.clamp(1, image.replicas.len().max(1))
+            && self.min_racks(metadata, image).is_met_by(others())
     }
 
     /// Keeps the ISR of a partition that is about to be closed, for when it is opened again.

@@ -23,11 +23,6 @@ pub(crate) fn may_replicate_again(me: BrokerId, image: &PartitionImage) -> bool 
     follows(me, image) && !image.isr.contains(&me) && !is_withdrawn(me, image)
 }
 
-/// Whether the partition keeps accepting writes if this ISR member withdraws.
-pub(crate) fn is_dispensable(me: BrokerId, image: &PartitionImage, min_isr: usize) -> bool {
-    image.isr.contains(&me) && image.isr.len() > min_isr.max(1)
-}
-
 /// The number of followers in the ISR whose id is higher.
 pub(crate) fn followers_after(me: BrokerId, image: &PartitionImage) -> usize {
     image.isr.iter().filter(|id| **id > me && Some(**id) != image.leader).count()

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use controller::MetadataImage;
 use controller::decide::maintenance::is_in_maintenance;
+use controller::racks::{MinRacks, Zone};
 use protocol_compat::ids::{BrokerId, Offset};
 
 /// A shorter delay is no evidence,
@@ -106,6 +107,7 @@ pub(crate) struct Exclusion {
     pub(super) id: BrokerId,
     /// The other members that must remain.
     members_min: usize,
+    min_racks: MinRacks,
     /// One of these must be among them, or the ISR would shrink into one rack.
     other_racks: Option<Vec<BrokerId>>,
     /// The replicas that an operator is about to stop, which do not count.
@@ -117,11 +119,10 @@ impl Exclusion {
         image: &MetadataImage,
         (leader, replicas): (BrokerId, &[BrokerId]),
         id: BrokerId,
-        min_isr: usize,
+        (min_isr, min_racks): (usize, MinRacks),
         is_unreachable: bool,
     ) -> Self {
-        // A broker without a rack is a zone of its own.
-        let rack = |id: BrokerId| image.broker(id).and_then(|it| it.rack.as_deref()).ok_or(id);
+        let rack = |id| Zone::of(image, id);
         let others = || replicas.iter().copied().filter(|it| *it != id);
         // A distant replica may be intended, and a slow link can look like silence.
         let spans_racks = !is_unreachable && rack(id) != rack(leader);
@@ -129,6 +130,7 @@ impl Exclusion {
             id,
             // One copy is left no sooner than after `replica.lag.time.max.ms`.
             members_min: min_isr.max(2),
+            min_racks,
             other_racks: spans_racks
                 .then(|| others().filter(|it| rack(*it) != rack(leader)).collect()),
             leaving: others().filter(|it| is_in_maintenance(image, *it)).collect(),
@@ -139,6 +141,7 @@ impl Exclusion {
     pub(super) fn is_allowed(&self, members: &[BrokerId]) -> bool {
         let staying = || members.iter().filter(|it| **it != self.id && !self.leaving.contains(it));
         staying().count() >= self.members_min
+            && self.min_racks.is_met_by(staying().copied())
             && self.other_racks.as_ref().is_none_or(|ids| staying().any(|it| ids.contains(it)))
     }
 }
@@ -187,14 +190,17 @@ mod tests {
         let ids = |ids: &[i32]| Vec::from_iter(ids.iter().copied().map(BrokerId));
         let new = |min_isr| {
             let replicas = (BrokerId(1), &ids(&[1, 2, 3, 4])[..]);
-            Exclusion::new(&MetadataImage::default(), replicas, BrokerId(3), min_isr, false)
+            let minimum = (min_isr, MinRacks::default());
+            Exclusion::new(&MetadataImage::default(), replicas, BrokerId(3), minimum, false)
         };
+        let min_racks = MinRacks::new(3, (&ids(&[1, 2, 3, 4]), &[]), |id| Zone::new(id, None));
         for (exclusion, members, expected) in [
             (new(1), &[1, 2, 3][..], true),
             (new(1), &[1, 3], false),
             (new(3), &[1, 2, 3], false),
             (Exclusion { other_racks: Some(ids(&[4])), ..new(2) }, &[1, 2, 3], false),
             (Exclusion { other_racks: Some(ids(&[4])), ..new(2) }, &[1, 4], true),
+            (Exclusion { min_racks, ..new(2) }, &[1, 2, 3], false),
             (Exclusion { leaving: ids(&[2]), ..new(2) }, &[1, 2], false),
         ] {
             assert_eq!(exclusion.is_allowed(&ids(members)), expected, "{exclusion:?}, {members:?}");

@@ -19,6 +19,7 @@ mod watches;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
+use controller::racks::MinRacks;
 use protocol_compat::ErrorCode;
 use protocol_compat::batch::BatchHeader;
 use protocol_compat::batch::produce::CheckedBatch;
@@ -27,6 +28,7 @@ use protocol_compat::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, Timestamp
 use storage::log::{
     AppendError, Appended, Durability, LeaderAppend, Log, LogConfig, RemotePart, StageOutcome,
 };
+use storage::mutation::Protection;
 
 use crate::replica::copies::Copies;
 use crate::replica::isr::{Assignment, Ends, Isr, NewIsr, Outcome};
@@ -84,6 +86,7 @@ pub struct Replica<T> {
     role: Role,
     /// How many must be in sync for anything to be committed.
     min_isr: usize,
+    min_racks: MinRacks,
     waiting_written: AppendWaiters<T>,
     waiting_committed: AppendWaiters<T>,
     /// Consumers that wait for committed records.
@@ -113,6 +116,7 @@ impl<T> Replica<T> {
                 log_start: log.log_start_offset(),
             },
             min_isr: 1,
+            min_racks: MinRacks::default(),
             waiting_written: AppendWaiters::default(),
             waiting_committed: AppendWaiters::default(),
             watchers: Watchers::default(),
@@ -359,7 +363,7 @@ impl<T> Replica<T> {
         let to = match &self.role {
             // What is about to go may be others' by now.
             _ if self.log.is_cutting() => before,
-            Role::Leader { isr, .. } if isr.members().len() < self.min_isr => before,
+            Role::Leader { .. } if !self.has_min_isr() => before,
             Role::Leader { isr, .. } => isr.high_watermark(own),
             Role::Follower { high_watermark, .. } => own.min(*high_watermark),
         };
@@ -439,6 +443,24 @@ impl<T> Replica<T> {
     /// Sets how many must be in sync: `min.insync.replicas`, but no more than there are replicas.
     pub fn set_min_isr(&mut self, min_isr: usize) {
         self.min_isr = min_isr;
+    }
+
+    pub(crate) fn set_min_racks(&mut self, min_racks: MinRacks) {
+        self.min_racks = min_racks;
+    }
+
+    pub(crate) fn min_racks(&self) -> &MinRacks {
+        &self.min_racks
+    }
+
+    /// Whether this replica leads an ISR with enough replicas and racks to commit records.
+    #[inline]
+    pub(crate) fn has_min_isr(&self) -> bool {
+        let members = self.isr().map(Isr::members);
+        let has_racks = |ids: &[BrokerId]| {
+            self.min_racks.is_met_by(ids.iter().copied()) || Protection::MinRacks.is_disabled()
+        };
+        members.is_some_and(|it| it.len() >= self.min_isr && has_racks(it))
     }
 
     /// Checks the epoch that whoever asks believes in (KIP-320).

@@ -153,8 +153,12 @@ async fn propose(core: &Rc<Core>, changed: BTreeSet<Key>) {
         let Some(new) = replica.propose_isr(lag_max) else { continue };
         let own = (core.shared.node_id(), BrokerEpoch(core.shared.broker_epoch()));
         let data = proposal(own, key.1, replica.leader_epoch(), &new);
-        let before = replica.isr().map_or(0, |isr| isr.members().len());
-        asked.push((key, new.members.len() > before));
+        let before = replica.isr().map_or(&[][..], |isr| isr.members());
+        let after = Vec::from_iter(new.members.iter().map(|(id, _)| *id));
+        let differing =
+            before.iter().chain(&after).filter(|id| before.contains(id) != after.contains(id));
+        let changes = Vec::from_iter(differing.map(|id| (after.contains(id), id.0)));
+        asked.push((key, after.len() > before.len(), changes));
         match topics.last_mut().filter(|topic| topic.topic_id == key.0.0) {
             Some(topic) => topic.partitions.push(data),
             None => {
@@ -177,8 +181,8 @@ async fn propose(core: &Rc<Core>, changed: BTreeSet<Key>) {
         topic.partitions.iter().map(|it| ((topic.topic_id, it.partition_index), it))
     });
     let answers: BTreeMap<_, _> = answers.collect();
-    let mut taken = 0;
-    for (key, is_more) in asked {
+    let (mut taken, mut brokers) = (0, [BTreeSet::new(), BTreeSet::new()]);
+    for (key, is_more, changes) in asked {
         let answer = answers.get(&(key.0.0, key.1.0)).copied();
         let counts = &core.counters.replication;
         let count = match answer.map(|answer| answer.error_code) {
@@ -187,11 +191,17 @@ async fn propose(core: &Rc<Core>, changed: BTreeSet<Key>) {
             _ => &counts.isr_failures,
         };
         count.update(|count| count + 1);
-        taken += usize::from(answer.is_some_and(|answer| answer.error_code == 0));
+        if answer.is_some_and(|answer| answer.error_code == 0) {
+            taken += 1;
+            changes
+                .into_iter()
+                .for_each(|(has_joined, id)| _ = brokers[usize::from(has_joined)].insert(id));
+        }
         settle(core, key, answer);
     }
     if taken > 0 {
-        tracing::info!(partitions = taken, "ISR updated");
+        let [removed, added] = brokers.map(Vec::from_iter);
+        tracing::info!(partitions = taken, ?removed, ?added, "ISR updated");
     }
 }
 
@@ -204,6 +214,8 @@ fn settle(core: &Rc<Core>, key: Key, answer: Option<&Answer>) {
         Outcome::Taken(Assignment { isr, .. }) => {
             tracing::debug!(partition = %partition.name(), ?isr, "ISR updated");
             partition.isr_count.set(isr.len());
+            let has_racks = partition.replica.borrow().min_racks().is_met_by(isr.iter().copied());
+            partition.lacks_racks.set(!has_racks);
         }
         Outcome::Refused => {}
         Outcome::Unclear => {

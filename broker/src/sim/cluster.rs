@@ -180,9 +180,12 @@ impl Cluster {
         if settings.iter().any(|it| it == "kelda.cores=3") {
             settings.push("kelda.disk.operations.per.second=200".to_owned());
         }
-        for setting in &self.overrides {
+        // `ID:NAME=VALUE` applies to one node.
+        let prefix = format!("{}:", node.id);
+        let own = self.overrides.iter().map(|it| it.strip_prefix(&prefix).unwrap_or(it));
+        for setting in own.filter(|it| !it.starts_with(|first: char| first.is_ascii_digit())) {
             settings.retain(|it| it.split('=').next() != setting.split('=').next());
-            settings.push(setting.clone());
+            settings.push(setting.to_owned());
         }
         let settings = Settings::load(None, [], &settings).expect("known settings");
         BrokerConfig::of(settings).expect("valid settings")

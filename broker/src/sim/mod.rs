@@ -36,6 +36,7 @@ pub(crate) mod os;
 mod partial_failures;
 mod peer_clock;
 mod pushes;
+mod racks;
 mod random;
 mod registry;
 mod runner;

@@ -53,6 +53,7 @@ enum Scenario {
     Mirror,
     FullDisks,
     PartialFailures,
+    Racks,
     /// The crash model of `storage`, whose own tests plant the fault.
     CrashModel,
 }
@@ -109,6 +110,7 @@ const TABLE: &[Row] = &[
     (P(SilentFollowers), PartialFailures, OnRequest, &["stall for"]),
     (P(SlowFollowers), PartialFailures, OnRequest, &["stay slow"]),
     (P(Demotion), PartialFailures, OnRequest, &["stall for", "stay slow"]),
+    (P(MinRacks), Racks, Always, &["in one rack"]),
 ];
 
 /// `Protection` is not exhaustive for this crate, so the test reads the variants in the source.
@@ -144,6 +146,7 @@ mod detection {
     use super::super::isolation::bystander_beside_parties;
     use super::super::mirror::two_clusters;
     use super::super::partial_failures::lasting_partial_failure;
+    use super::super::racks::two_racks;
     use super::super::registry::operated_registry;
     use super::super::runner::{Runner, selection};
     use super::super::scenario::{power_failure, random_faults};
@@ -207,5 +210,6 @@ mod detection {
         a_disabled_safeguard_of_the_mirror_is_detected: Mirror => two_clusters,
         a_disabled_safeguard_of_full_disks_is_detected: FullDisks => lasting_full_disks,
         a_disabled_step_of_self_healing_is_detected: PartialFailures => lasting_partial_failure,
+        a_commit_in_one_rack_is_detected: Racks => two_racks,
     }
 }

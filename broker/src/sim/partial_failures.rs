@@ -80,7 +80,11 @@ struct Progress {
 }
 
 /// Asks `preferred` first, as a client does that is still connected to it.
-async fn find_leader(client: &mut Client, topic: &str, preferred: BrokerId) -> Outcome<BrokerId> {
+pub(super) async fn find_leader(
+    client: &mut Client,
+    topic: &str,
+    preferred: BrokerId,
+) -> Outcome<BrokerId> {
     let topic = MetadataRequestTopic::default().with_name(Some(TopicName(text(topic))));
     let request = MetadataRequest::default().with_topics(Some(vec![topic]));
     let mut last = Err("no broker".into());

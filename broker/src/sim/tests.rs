@@ -66,6 +66,11 @@ fn partitions_make_progress_during_a_partial_failure() {
 }
 
 #[test]
+fn acknowledged_records_span_the_minimum_of_racks() {
+    Runner::new(super::racks::two_racks).run_all(seeds(0..4));
+}
+
+#[test]
 fn the_same_seed_gives_the_same_trace() {
     assert_deterministic(&Runner::new(random_faults));
 }

@@ -1,6 +1,7 @@
 //! Configs of topics: Apache Kafka 4.4.0's `LogConfig`, Kelda's own and schema id validation.
 
 use super::{ConfigDef, Kind, Valid, def};
+use crate::racks::{LEADER_RACK, MIN_INSYNC_RACKS};
 
 /// The table, in order of names; what is not shown to clients is marked internal.
 pub const TOPIC: &[ConfigDef] = &[
@@ -244,5 +245,8 @@ pub const TOPIC: &[ConfigDef] = &[
         &[("kelda.durability", 1)],
     )
     .internal(),
+    def(LEADER_RACK, Kind::String, None, Valid::Any, &[(LEADER_RACK, 1)]).internal(),
+    def(MIN_INSYNC_RACKS, Kind::Int, Some("1"), Valid::AtLeast(1), &[(MIN_INSYNC_RACKS, 1)])
+        .internal(),
     def(super::restore::PLAN, Kind::String, None, Valid::Any, &[]).internal(),
 ];

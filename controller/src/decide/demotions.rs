@@ -15,6 +15,7 @@ use super::partitions::{is_available, may_lead};
 use crate::accusations::{Accusation, Reason};
 use crate::image::configs::ConfigResourceKind;
 use crate::image::{ConfigResource, MetadataImage};
+use crate::racks::Zone;
 use crate::records::MetadataRecord;
 use crate::records::metadata::ConfigRecord;
 
@@ -47,6 +48,23 @@ impl Case {
             Self::DeadLink => 10_000,
         }
     }
+
+    fn evidence(self, id: BrokerId, accusers: &[BrokerId]) -> String {
+        let names = Vec::from_iter(accusers.iter().map(ToString::to_string)).join(", ");
+        match self {
+            Self::Proven(Reason::Unreachable) => format!("brokers {names} could not connect to it"),
+            Self::Proven(Reason::Slow) if accusers == [id] => {
+                "its disk was slower than its followers".to_owned()
+            }
+            Self::Proven(Reason::Slow) => {
+                format!("brokers {names} waited for it much longer than for other followers")
+            }
+            Self::Unopposed => {
+                format!("broker {names} waited for it much longer than for the third")
+            }
+            Self::DeadLink => format!("its link to broker {names} was dead"),
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -61,6 +79,8 @@ pub(crate) struct Demotions {
     accusations: BTreeMap<BrokerId, BTreeSet<Accusation>>,
     /// The case against each broker that is not demoted, and since when it has held.
     cases: BTreeMap<BrokerId, (Case, u64)>,
+    /// The brokers whose case suffices, while too many others are demoted.
+    withheld: BTreeSet<BrokerId>,
     histories: BTreeMap<BrokerId, History>,
 }
 
@@ -115,7 +135,7 @@ impl Demotions {
         if accusers.contains(&id) {
             return Some(vec![id]);
         }
-        let zone = |id| zone(context.image, id);
+        let zone = |id| Zone::of(context.image, id);
         let zones = BTreeSet::from_iter(accusers.iter().map(|it| zone(*it)));
         let mut others = context.image.brokers().filter(|it| it.id != id && it.is_active());
         // One zone cannot tell a broken link from a broken broker, and distance may be intended.
@@ -155,7 +175,7 @@ impl Demotions {
         else {
             return None;
         };
-        let [own, first, second] = [id, first, second].map(|id| zone(context.image, id));
+        let [own, first, second] = [id, first, second].map(|id| Zone::of(context.image, id));
         let is_opposed = self.accusers(context, accuser, Reason::Slow).contains(&id);
         (!is_opposed && (first != second || own == first)).then_some(accusers)
     }
@@ -163,11 +183,6 @@ impl Demotions {
     /// The case for a new demotion, and its accusers.
     fn case(&self, context: &Context<'_>, id: BrokerId) -> Option<(Case, Vec<BrokerId>)> {
         if self.accusations.is_empty() || !context.is_active(id) {
-            return None;
-        }
-        let active = || context.image.brokers().filter(|it| it.is_active());
-        let faulty = active().filter(|it| self.is_faulty(context, it.id, id)).count();
-        if 2 * (faulty + 1) >= active().count() {
             return None;
         }
         let proven = |reason| Some((Case::Proven(reason), self.proof(context, id, reason)?));
@@ -183,6 +198,13 @@ impl Demotions {
         })
     }
 
+    /// Whether most brokers can still lead if this one is demoted.
+    fn has_room_for(&self, context: &Context<'_>, id: BrokerId) -> bool {
+        let active = || context.image.brokers().filter(|it| it.is_active());
+        let faulty = active().filter(|it| self.is_faulty(context, it.id, id)).count();
+        2 * (faulty + 1) < active().count()
+    }
+
     /// Begins or ends the demotion of a broker that has just sent a heartbeat. A dead broker is
     /// accused too, but only fenced.
     pub(super) fn judge(
@@ -191,7 +213,7 @@ impl Demotions {
         id: BrokerId,
         now_ms: u64,
     ) -> Option<MetadataRecord> {
-        let earlier = self.cases.remove(&id);
+        let (earlier, was_withheld) = (self.cases.remove(&id), self.withheld.remove(&id));
         if demotion(context.image, id).is_some() {
             let is_accused = REASONS.iter().any(|it| !self.accusers(context, id, *it).is_empty());
             let history =
@@ -206,28 +228,26 @@ impl Demotions {
             });
         }
         let (case, accusers) = self.case(context, id)?;
-        let since_ms = earlier.filter(|it| it.0 == case).map_or(now_ms, |it| it.1);
+        let has_room = self.has_room_for(context, id);
+        // The accusations of a faulty broker outlast its fault by a moment, so the patience begins again.
+        let continues = |it: &(Case, u64)| it.0 == case && !(was_withheld && has_room);
+        let since_ms = earlier.filter(continues).map_or(now_ms, |it| it.1);
         if now_ms < since_ms + case.patience_ms() {
             self.cases.insert(id, (case, since_ms));
+            return None;
+        }
+        let evidence = case.evidence(id, &accusers);
+        if !has_room {
+            if !was_withheld {
+                tracing::warn!(broker = %id, "not demoting the broker, because at most half of the brokers would be left to lead: {evidence}");
+            }
+            self.cases.insert(id, (case, since_ms));
+            self.withheld.insert(id);
             return None;
         }
         let recent = self.histories.get(&id).filter(|it| now_ms < it.accused_ms + FORGET_MS);
         let doublings = recent.map_or(0, |it| DOUBLINGS_MAX.min(it.doublings + 1));
         self.histories.insert(id, History { accused_ms: now_ms, doublings });
-        let names = Vec::from_iter(accusers.iter().map(ToString::to_string)).join(", ");
-        let evidence = match case {
-            Case::Proven(Reason::Unreachable) => format!("brokers {names} could not connect to it"),
-            Case::Proven(Reason::Slow) if accusers == [id] => {
-                "its disk was slower than its followers".to_owned()
-            }
-            Case::Proven(Reason::Slow) => {
-                format!("brokers {names} waited for it much longer than for other followers")
-            }
-            Case::Unopposed => {
-                format!("broker {names} waited for it much longer than for the third")
-            }
-            Case::DeadLink => format!("its link to broker {names} was dead"),
-        };
         tracing::warn!(broker = %id, "demoting the broker: {evidence}");
         Some(record(id, Some(evidence)))
     }
@@ -286,11 +306,6 @@ fn is_enabled(context: &Context<'_>) -> bool {
         || context.settings.switch(name, true),
         |it| it.trim().eq_ignore_ascii_case("true"),
     )
-}
-
-/// A broker without a rack is a zone of its own.
-fn zone(image: &MetadataImage, id: BrokerId) -> Result<&str, BrokerId> {
-    image.broker(id).and_then(|it| it.rack.as_deref()).ok_or(id)
 }
 
 fn record(id: BrokerId, value: Option<String>) -> MetadataRecord {

@@ -104,7 +104,7 @@ fn without(
     context: &Context<'_>,
     topic: &TopicImage,
     (index, partition): (PartitionIndex, &PartitionImage),
-    rules: Rules,
+    rules: Rules<'_>,
     (broker, is_lost): (BrokerId, bool),
 ) -> Option<PartitionChangeRecord> {
     let is_lost = is_lost && is_compared(context, partition, broker);

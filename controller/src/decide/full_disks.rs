@@ -96,9 +96,12 @@ mod tests {
         bed.assigned("new", &[&[1, 2, 3]]);
         assert_eq!(bed.partition("new", 0).leader, Some(BrokerId(3)));
         bed.decide(|context, _, _| {
-            let placed = partitions::place(context, 6, 1).expect("placed");
+            let placed = partitions::place(context, (6, 1), None).expect("placed");
             assert!(placed.iter().all(|it| it.replicas == [BrokerId(3)]));
-            assert!(partitions::place(context, 1, 2).is_ok(), "with a full broker if need be");
+            assert!(
+                partitions::place(context, (1, 2), None).is_ok(),
+                "with a full broker if need be"
+            );
             Decision { records: Vec::new(), response: () }
         });
         report(&mut bed, 2, false);

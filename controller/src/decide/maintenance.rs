@@ -23,7 +23,8 @@ pub fn demotion(image: &MetadataImage, id: BrokerId) -> Option<&str> {
 }
 
 /// Whether a broker leads only as a last resort.
-pub(super) fn is_avoided(image: &MetadataImage, id: BrokerId) -> bool {
+#[must_use]
+pub fn is_avoided(image: &MetadataImage, id: BrokerId) -> bool {
     is_in_maintenance(image, id) || demotion(image, id).is_some()
 }
 

@@ -8,23 +8,28 @@ use protocol_compat::ids::{BrokerId, DirectoryId, PartitionIndex, TopicId};
 
 use super::Context;
 use crate::image::topics::{DIRECTORY_UNASSIGNED, LeaderRecoveryState};
-use crate::image::{PartitionImage, TopicImage};
+use crate::image::{MetadataImage, PartitionImage, TopicImage};
+use crate::racks::{MIN_INSYNC_RACKS, MinRacks, Zone};
 
 /// What holds for all partitions of a topic.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Rules {
+#[derive(Clone, Copy)]
+pub(crate) struct Rules<'a> {
     /// `eligible.leader.replicas.version` is above 0.
     pub(crate) elr_enabled: bool,
     /// `min.insync.replicas`.
     pub(crate) min_isr: usize,
+    /// [`MIN_INSYNC_RACKS`], with the image that knows the racks.
+    pub(crate) min_racks: Option<(u32, &'a MetadataImage)>,
     /// `unclean.leader.election.enable`.
     pub(crate) unclean_election: bool,
 }
 
-impl Rules {
+impl<'a> Rules<'a> {
     /// Those of a topic now.
-    pub(crate) fn of(context: &Context<'_>, topic: &TopicImage) -> Self {
+    pub(crate) fn of(context: &Context<'a>, topic: &TopicImage) -> Self {
+        let min_racks = context.topic_config(topic.name(), MIN_INSYNC_RACKS);
         Self {
+            min_racks: min_racks.and_then(|text| Some((text.trim().parse().ok()?, context.image))),
             elr_enabled: context.elr_enabled(),
             min_isr: context.min_isr(topic.name()),
             unclean_election: context.unclean_election(topic.name()),
@@ -65,13 +70,20 @@ impl Replicas {
 
     /// Takes the removed ones away once all that are added are in sync; the ISR goes with them.
     /// The remaining ISR must reach the minimum, because removed replicas delete their copies.
-    fn complete(&mut self, isr: &mut Vec<BrokerId>, min_isr: usize) {
+    fn complete(&mut self, isr: &mut Vec<BrokerId>, rules: Rules<'_>) {
         let remaining =
             |ids: &[BrokerId]| ids.iter().filter(|id| !self.removing.contains(id)).count();
-        let needed = if self.removing.is_empty() { 1 } else { min_isr.min(remaining(&self.all)) };
+        let needed =
+            if self.removing.is_empty() { 1 } else { rules.min_isr.min(remaining(&self.all)) };
+        let keeps_racks = |(setting, image)| {
+            let min = MinRacks::new(setting, (&self.all, &self.removing), |id| Zone::of(image, id));
+            self.removing.is_empty()
+                || min.is_met_by(isr.iter().copied().filter(|id| !self.removing.contains(id)))
+        };
         if (self.adding.is_empty() && self.removing.is_empty())
             || !self.adding.iter().all(|id| isr.contains(id))
             || remaining(isr) < needed.max(1)
+            || !rules.min_racks.is_none_or(keeps_racks)
         {
             return;
         }
@@ -108,7 +120,7 @@ pub(crate) struct PartitionChange<'a, F: Fn(BrokerId) -> bool> {
     pub(crate) replicas: Option<Replicas>,
     /// Log directory of a replica that is new.
     pub(crate) new_directory: &'a dyn Fn(BrokerId) -> DirectoryId,
-    pub(crate) rules: Rules,
+    pub(crate) rules: Rules<'a>,
     /// They lead only where nobody else can, the first of them first.
     pub(crate) last_choice: &'a [BrokerId],
 }
@@ -118,7 +130,7 @@ impl<'a, F: Fn(BrokerId) -> bool> PartitionChange<'a, F> {
     pub(crate) fn new(
         topic: TopicId,
         (index, partition): (PartitionIndex, &'a PartitionImage),
-        rules: Rules,
+        rules: Rules<'a>,
         acceptable: F,
     ) -> Self {
         Self {
@@ -153,7 +165,7 @@ impl<'a, F: Fn(BrokerId) -> bool> PartitionChange<'a, F> {
             .copied()
             .filter(|&id| !gone(id) && replicas.all.contains(&id))
             .collect();
-        replicas.complete(&mut isr, self.rules.min_isr);
+        replicas.complete(&mut isr, self.rules);
         let mut elr = self.target_elr(&isr, &replicas.all);
         let mut last_known = before.last_known_elr.clone();
         let mut recovery = if self.is_recovered {
@@ -314,8 +326,9 @@ mod tests {
     use super::*;
     use protocol_compat::ids::{LeaderEpoch, Uuid};
 
-    const RULES: Rules = Rules { elr_enabled: true, min_isr: 1, unclean_election: false };
-    const WITHOUT_ELR: Rules = Rules { elr_enabled: false, ..RULES };
+    const RULES: Rules<'_> =
+        Rules { elr_enabled: true, min_isr: 1, min_racks: None, unclean_election: false };
+    const WITHOUT_ELR: Rules<'_> = Rules { elr_enabled: false, ..RULES };
 
     fn ids(ids: &[i32]) -> Vec<BrokerId> {
         ids.iter().copied().map(BrokerId).collect()
@@ -349,10 +362,21 @@ mod tests {
     #[test]
     fn a_reassignment_removes_no_replica_that_the_minimum_isr_needs() {
         let mut replicas = Replicas { all: ids(&[1, 2, 3]), adding: ids(&[]), removing: ids(&[3]) };
-        replicas.complete(&mut ids(&[2, 3]), 2);
+        replicas.complete(&mut ids(&[2, 3]), Rules { min_isr: 2, ..RULES });
         assert_eq!(replicas.all, ids(&[1, 2, 3]));
-        replicas.complete(&mut ids(&[1, 2, 3]), 3);
+        replicas.complete(&mut ids(&[1, 2, 3]), Rules { min_isr: 3, ..RULES });
         assert_eq!(replicas.all, ids(&[1, 2]));
+    }
+
+    #[test]
+    fn a_reassignment_removes_no_replica_that_the_minimum_of_racks_needs() {
+        let image = MetadataImage::default();
+        for (isr, expected) in [(&[1, 3][..], &[1, 2, 3][..]), (&[1, 2, 3], &[1, 2])] {
+            let mut replicas =
+                Replicas { all: ids(&[1, 2, 3]), adding: ids(&[]), removing: ids(&[3]) };
+            replicas.complete(&mut ids(isr), Rules { min_racks: Some((2, &image)), ..RULES });
+            assert_eq!(replicas.all, ids(expected));
+        }
     }
 
     /// As Apache Kafka 4.4.0 wrote it when its only broker shut down.

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::racks::{LEADER_RACK, Zone};
 use crate::records::metadata::{MetadataRecord, PartitionRecord};
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka_protocol::messages::create_partitions_response::CreatePartitionsTopicResult;
@@ -49,11 +50,11 @@ fn numbers(ids: &[BrokerId]) -> Vec<i32> {
     ids.iter().map(|id| id.0).collect()
 }
 
-/// Places new partitions by the controller's own choice.
+/// Places new partitions by the controller's own choice. The replicas in `leader_rack` come first.
 pub(crate) fn place(
     context: &mut Context<'_>,
-    count: usize,
-    factor: usize,
+    (count, factor): (usize, usize),
+    leader_rack: Option<&str>,
 ) -> Result<Vec<NewPartition>, RequestError> {
     let bad = |why: &str| RequestError::new(ErrorCode::InvalidReplicationFactor, why);
     let [a, b, c, d, ..] = *(context.new_id)().as_bytes();
@@ -66,7 +67,14 @@ pub(crate) fn place(
     let placed = placement::place(brokers, count, factor, start).map_err(|why| bad(&why))?;
     placed
         .into_iter()
-        .map(|replicas| {
+        .map(|mut replicas| {
+            if leader_rack.is_some() {
+                let is_first = |id| {
+                    context.is_active(id)
+                        && Zone::of(context.image, id) == Zone::new(id, leader_rack)
+                };
+                replicas.sort_by_key(|id| !is_first(*id));
+            }
             let partition = with_directories(context, replicas);
             if partition.isr.is_empty() {
                 return Err(bad("All brokers are currently fenced or in controlled shutdown."));
@@ -258,7 +266,10 @@ fn create_one(
         .next()
         .map_or(1, |(_, it)| it.replicas.len().saturating_sub(it.removing_replicas.len()).max(1));
     let partitions = match &request.assignments {
-        None => place(context, additional, factor)?,
+        None => {
+            let leader_rack = context.topic_config(name, LEADER_RACK);
+            place(context, (additional, factor), leader_rack.as_deref().map(str::trim))?
+        }
         Some(assignments) if assignments.len() != additional => {
             return Err(refusal(
                 ErrorCode::InvalidReplicaAssignment,

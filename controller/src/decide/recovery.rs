@@ -111,7 +111,7 @@ impl<'a, 'c> Comparison<'a, 'c> {
         self.context.image.broker(*id).is_none_or(|it| it.is_active() && !self.is_expected(*id))
     }
 
-    fn choose(&self, rules: Rules, now_ms: u64) -> Option<Candidate> {
+    fn choose(&self, rules: Rules<'_>, now_ms: u64) -> Option<Candidate> {
         let partition = self.partition;
         let best = most_complete(&self.intact)?;
         let has_waited = |candidate: &Candidate| now_ms >= candidate.since_ms + GRACE_MS;
@@ -157,7 +157,7 @@ impl<'a, 'c> Comparison<'a, 'c> {
             && (intact > 0 || self.damaged.iter().any(is_covered))
     }
 
-    fn elect(&self, leader: BrokerId, rules: Rules) -> Option<MetadataRecord> {
+    fn elect(&self, leader: BrokerId, rules: Rules<'_>) -> Option<MetadataRecord> {
         let place = (self.index, self.partition);
         let mut change = PartitionChange::new(self.topic.id(), place, rules, |id| id == leader);
         // The election of an ELR member is still clean.

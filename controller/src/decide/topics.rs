@@ -23,6 +23,7 @@ use super::{Context, Decision, UNKNOWN_TOPIC_ID_TEXT, UNKNOWN_TOPIC_TEXT, names,
 use crate::config_defs;
 use crate::error::RequestError;
 use crate::image::{ConfigResource, TopicImage};
+use crate::racks::LEADER_RACK;
 
 /// Most partitions that one request may name.
 const PARTITIONS_MAX: usize = 10_000;
@@ -144,7 +145,10 @@ pub(super) fn create_one(
         );
     }
     let configs = creation_configs(context, topic)?;
-    let partitions = new_partitions(context, topic)?;
+    // A deleted topic of this name may have left overrides, which the empty name has not.
+    let leader_rack =
+        configs.get(LEADER_RACK).cloned().or_else(|| context.topic_config("", LEADER_RACK));
+    let partitions = new_partitions(context, topic, leader_rack.as_deref().map(str::trim))?;
     context.charge_partitions(partitions.len())?;
 
     let id = TopicId((context.new_id)());
@@ -199,6 +203,7 @@ fn creation_configs(
 fn new_partitions(
     context: &mut Context<'_>,
     topic: &CreatableTopic,
+    leader_rack: Option<&str>,
 ) -> Result<Vec<NewPartition>, RequestError> {
     let refuse = |code, message: &str| Err(RequestError::new(code, message));
     if !topic.assignments.is_empty() {
@@ -232,7 +237,7 @@ fn new_partitions(
         .unwrap_or_else(|_| context.settings.number("num.partitions", 1));
     let factor = usize::try_from(topic.replication_factor)
         .unwrap_or_else(|_| context.settings.number("default.replication.factor", 1));
-    partitions::place(context, count, factor).map_err(|error| {
+    partitions::place(context, (count, factor), leader_rack).map_err(|error| {
         let why = error.message();
         let message = format!("Unable to replicate the partition {factor} time(s): {why}");
         RequestError::new(error.code(), message)

@@ -21,6 +21,7 @@ mod matrix;
 mod misplaced_files;
 mod partial;
 mod power_loss;
+mod racks;
 mod remedies;
 mod repairs;
 mod silence;

@@ -3,7 +3,7 @@
 
 use std::process::Command;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use integration::harness::{Cluster, Network, build_kelda};
 use integration::wire::router::Router;
 
@@ -39,10 +39,11 @@ impl Rig {
         self.network.cut(b, a);
     }
 
-    fn await_status(&mut self, text: &str) -> Result<()> {
+    fn await_status(&self, bootstrap: i32, text: &str) -> Result<()> {
         let mut status = Command::new(build_kelda());
-        status.args(["cluster", "status", "-b", &self.cluster.node(self.ids[0]).address()]);
-        until(text, || Ok(execute(&status).unwrap_or_else(|it| format!("{it:#}")).contains(text)))
+        status.args(["cluster", "status", "-b", &self.cluster.addresses()[bootstrap as usize - 1]]);
+        let output = || execute(&status).unwrap_or_else(|it| format!("{it:#}"));
+        until(text, || Ok(output().contains(text))).with_context(output)
     }
 
     /// Ends the fault, and expects a full ISR with both records.
@@ -61,23 +62,23 @@ const LONG_SESSIONS: &[(&str, &str)] = &[("broker.session.timeout.ms", "60000")]
 
 #[test]
 fn a_follower_behind_a_dead_link_leaves_the_isr_until_the_link_returns() -> Result<()> {
-    let Some(mut rig) = Rig::start(LONG_SESSIONS)? else { return Ok(()) };
+    let Some(rig) = Rig::start(LONG_SESSIONS)? else { return Ok(()) };
     let [_, leader, third] = rig.ids;
     rig.cut(leader, third);
     write(&rig.router, "t", 0, "during", 1)?;
-    rig.await_status(&format!("broker {third} is kept out of the ISR"))?;
+    rig.await_status(rig.ids[0], &format!("broker {third} is kept out of the ISR"))?;
     assert_eq!(rig.router.partition("t", 0)?.leader_id.0, leader);
     rig.heal()
 }
 
 #[test]
 fn a_leader_that_its_peers_cannot_reach_is_demoted() -> Result<()> {
-    let Some(mut rig) = Rig::start(LONG_SESSIONS)? else { return Ok(()) };
+    let Some(rig) = Rig::start(LONG_SESSIONS)? else { return Ok(()) };
     let [_, leader, third] = rig.ids;
     rig.network.block_port(leader as usize - 1, 9092);
     write(&rig.router, "t", 0, "during", 1)?;
     assert_eq!(rig.router.partition("t", 0)?.leader_id.0, third);
-    rig.await_status("could not connect to it")?;
+    rig.await_status(rig.ids[0], "could not connect to it")?;
     assert_eq!(rig.cluster.metric(leader, "kelda_broker_demoted")?, 1.0);
     rig.heal()
 }
@@ -111,6 +112,7 @@ fn a_broker_that_loses_only_the_controller_learns_from_a_peer_that_it_is_fenced(
     rig.cut(leader, controller);
     until("the broker is stale", || Ok(rig.cluster.metric(leader, "kelda_broker_stale")? == 1.0))?;
     write(&rig.router, "t", 0, "during", 1)?;
+    rig.await_status(leader, ") is fenced")?;
     rig.heal()?;
     until("the broker is current", || Ok(rig.cluster.metric(leader, "kelda_broker_stale")? == 0.0))
 }

@@ -48,7 +48,10 @@ impl Counted {
             Self::Replicas => layout.fits(partition, to) && layout.may_move(partition, from, to),
             Self::Leaders => {
                 let replicas = &layout.items[partition].replicas;
-                replicas[0] == from && replicas.contains(&to) && layout.is_free(partition)
+                replicas[0] == from
+                    && replicas.contains(&to)
+                    && layout.is_free(partition)
+                    && layout.may_lead(partition, to)
             }
         }
     }

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
-use super::{Load, Move, Options, Reason, Scope};
+use super::{LeaderRacks, Load, Move, Options, Reason, Scope};
 use crate::cluster::{Cluster, Partition, Place, State};
 
 /// A broker. Elsewhere in the planner, a broker is its index in [`Layout::nodes`].
@@ -33,6 +33,8 @@ pub(super) struct Item<'a> {
     /// Copies of what the inner loops need from `source`, which is rarely in the CPU cache.
     size: u64,
     is_settled: bool,
+    /// The rack that its topic prefers for leaders, if a broker has it.
+    leader_rack: Option<usize>,
     pub(super) replicas: Vec<usize>,
     /// The position in [`Node::held`] of each broker in `replicas`.
     positions: Vec<usize>,
@@ -77,6 +79,7 @@ impl<'a> Layout<'a> {
                 topic: ranks[&*place.0],
                 size: source.size,
                 is_settled: source.leader.is_some() && !source.is_reassigning(),
+                leader_rack: None,
                 replicas: Vec::new(),
                 positions: Vec::new(),
                 reason: None,
@@ -106,6 +109,29 @@ impl<'a> Layout<'a> {
             }
         }
         layout
+    }
+
+    pub(super) fn prefer(&mut self, cluster: &Cluster, leader_racks: &LeaderRacks) {
+        let name = |node: &Node| cluster.brokers.get(&node.id)?.rack.as_ref();
+        let racks =
+            BTreeMap::from_iter(self.nodes.iter().filter_map(|it| Some((name(it)?, it.rack))));
+        for item in &mut self.items {
+            item.leader_rack =
+                leader_racks.get(&item.place.0).and_then(|it| racks.get(it)).copied();
+        }
+    }
+
+    /// Whether a broker is in the rack that a partition's topic prefers for leaders.
+    pub(super) fn is_preferred(&self, partition: usize, broker: usize) -> bool {
+        self.items[partition].leader_rack == Some(self.nodes[broker].rack)
+    }
+
+    /// Whether a replica may lead: it is in the preferred rack, or none is.
+    pub(super) fn may_lead(&self, partition: usize, broker: usize) -> bool {
+        let Item { leader_rack, replicas, .. } = &self.items[partition];
+        leader_rack.is_none()
+            || self.is_preferred(partition, broker)
+            || !replicas.iter().any(|other| self.is_preferred(partition, *other))
     }
 
     /// The number of changes so far.
@@ -171,6 +197,9 @@ impl<'a> Layout<'a> {
             && (self.options.scope == Scope::Cluster || self.is_new(partition, from))
             && self.crowding(partition, from, to) <= self.crowding(partition, from, from)
             && self.is_free(partition)
+            && (!self.is_preferred(partition, from)
+                || self.is_preferred(partition, to)
+                || self.crowding(partition, from, from) > 0)
     }
 
     /// For each broker, whether any replica on `from` may move to its rack. This spares a search

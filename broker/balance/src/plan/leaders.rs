@@ -11,6 +11,7 @@ use super::layout::Layout;
 use super::sizes;
 
 pub(super) fn level(layout: &mut Layout<'_>) {
+    move_to_preferred_racks(layout);
     spread_directly(layout);
     let mut chains = Chains::new(layout);
     for topic in 0..layout.topics.len() {
@@ -29,6 +30,19 @@ pub(super) fn level(layout: &mut Layout<'_>) {
     }
 }
 
+/// Takes the leader and its successor from the preferred rack, as far as that has replicas.
+fn move_to_preferred_racks(layout: &mut Layout<'_>) {
+    for (partition, slot) in (0..layout.items.len()).flat_map(|it| [(it, 0), (it, 1)]) {
+        let replicas = &layout.items[partition].replicas;
+        let first = replicas.iter().skip(slot).find(|at| layout.is_preferred(partition, **at));
+        match first.filter(|at| **at != replicas[slot] && layout.is_free(partition)) {
+            Some(&to) if slot == 0 => layout.promote(partition, to),
+            Some(&to) => layout.make_successor(partition, to),
+            None => {}
+        }
+    }
+}
+
 /// Does most of the work of [`Chains::spread_topic`], without a search.
 fn spread_directly(layout: &mut Layout<'_>) {
     loop {
@@ -36,7 +50,11 @@ fn spread_directly(layout: &mut Layout<'_>) {
         for partition in 0..layout.items.len() {
             let rank = |at: usize| (layout.share(partition, at).leaders, layout.nodes[at].leaders);
             if let [leader, followers @ ..] = &layout.items[partition].replicas[..]
-                && let Some(to) = followers.iter().copied().min_by_key(|at| rank(*at))
+                && let Some(to) = followers
+                    .iter()
+                    .copied()
+                    .filter(|at| layout.may_lead(partition, *at))
+                    .min_by_key(|at| rank(*at))
                 && rank(to).0 + 1 < rank(*leader).0
                 && layout.is_free(partition)
             {
@@ -155,6 +173,7 @@ impl Chains {
                 let handovers = led.flat_map(|&partition| {
                     let followers = layout.items[partition].replicas[1..].iter();
                     followers
+                        .filter(move |broker| layout.may_lead(partition, **broker))
                         .map(move |&broker| (Stop::Topic { topic, broker, level }, Some(partition)))
                 });
                 exit.into_iter().chain(handovers).collect()

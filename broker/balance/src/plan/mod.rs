@@ -1,10 +1,10 @@
 //! The planner: a deterministic function from a snapshot to reassignments.
 //!
 //! The goals, in order of priority: empty the leaving brokers, spread each partition over racks,
-//! relieve full disks, even out the replicas (their counts, each topic, their bytes), even out the
-//! preferred leaders (each topic, their counts, their bytes), and spread their successors. No step
-//! harms an earlier goal, so the search ends. It ends only when no step applies, so a second plan is
-//! empty, unless it can use disk space that the first one freed.
+//! relieve full disks, even out the replicas (their counts, each topic, their bytes), take leaders
+//! from their preferred racks, even out the preferred leaders (each topic, their counts, their bytes),
+//! and spread their successors. No step harms an earlier goal, so the search ends. It ends only when
+//! no step applies, so a second plan is empty, unless it can use disk space that the first one freed.
 
 mod counts;
 mod layout;
@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 
 use self::counts::Counted;
 use self::layout::Layout;
-pub use self::shortfalls::{Shortfall, shortfalls};
+pub use self::shortfalls::{Shortfall, shortfalls, shortfalls_with_leader_racks};
 use self::topics::Exchanges;
 use crate::cluster::{Cluster, Partition, Place, State};
 
@@ -209,7 +209,18 @@ impl Plan {
 /// untouched.
 #[must_use]
 pub fn plan(cluster: &Cluster, options: Options) -> Plan {
+    plan_with_leader_racks(cluster, options, &LeaderRacks::new())
+}
+
+/// The value of `kelda.leader.rack` for each topic that has one.
+pub type LeaderRacks = BTreeMap<String, String>;
+
+/// As [`plan`], with the leaders of some topics in a preferred rack. No replica is copied for that,
+/// but none leaves that rack for the sake of balance if it is the last one there.
+#[must_use]
+pub fn plan_with_leader_racks(cluster: &Cluster, options: Options, racks: &LeaderRacks) -> Plan {
     let mut layout = Layout::new(cluster, options);
+    layout.prefer(cluster, racks);
     let before = layout.loads();
     let blocked = loop {
         let steps = layout.steps();

@@ -42,12 +42,12 @@ fn evacuate_one(
     let sources: Vec<_> = item.replicas.iter().copied().filter(must_go).collect();
     let mut open: Vec<_> =
         layout.active.iter().copied().filter(|broker| !item.replicas.contains(broker)).collect();
-    let ids = Vec::from_iter(layout.nodes.iter().map(|node| node.id));
     // The brokers that may replace one another form disjoint sets.
     let replaceable = |open: &[usize]| {
         let mut open = open.to_vec();
         let mut take = |from: usize| {
-            let at = open.iter().position(|to| may_replace(ids[from], ids[*to]));
+            let at =
+                open.iter().position(|to| may_replace(layout.nodes[from].id, layout.nodes[*to].id));
             at.map(|at| open.swap_remove(at)).is_some()
         };
         sources.iter().filter(|from| take(**from)).count()
@@ -66,7 +66,10 @@ fn evacuate_one(
         return Err(Obstacle::NoSpace { size, percent });
     }
     for from in sources {
-        let allowed = open.iter().copied().filter(|to| may_replace(ids[from], ids[*to]));
+        let allowed = open
+            .iter()
+            .copied()
+            .filter(|to| may_replace(layout.nodes[from].id, layout.nodes[*to].id));
         if let Some(to) = best(layout, partition, from, allowed) {
             open.retain(|broker| *broker != to);
             layout.shift(partition, from, to, Reason::Leaving);
@@ -117,7 +120,7 @@ fn destinations(layout: &Layout<'_>, partition: usize, from: usize) -> impl Iter
     layout.active.iter().copied().filter(open)
 }
 
-/// The least loaded candidate in the least crowded rack.
+/// The least loaded candidate in the least crowded rack. Among such racks, the one preferred for leaders wins.
 fn best(
     layout: &Layout<'_>,
     partition: usize,
@@ -126,6 +129,7 @@ fn best(
 ) -> Option<usize> {
     candidates.min_by_key(|to| {
         let node = &layout.nodes[*to];
-        (layout.crowding(partition, from, *to), node.held.len(), node.bytes)
+        let is_preferred = layout.is_preferred(partition, *to);
+        (layout.crowding(partition, from, *to), !is_preferred, node.held.len(), node.bytes)
     })
 }

@@ -40,6 +40,7 @@ fn improve(
         let count = |broker: &usize| counts.get(broker).copied().unwrap_or(0);
         if let [_, current, others @ ..] = &layout.items[partition].replicas[..]
             && let Some(better) = others.iter().copied().min_by_key(count)
+            && (layout.is_preferred(partition, better) || !layout.is_preferred(partition, *current))
             && count(&better) + difference <= count(current)
         {
             *counts.entry(*current).or_default() -= 1;

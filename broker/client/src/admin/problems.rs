@@ -145,7 +145,7 @@ impl Status {
             &self.under_min_isr,
             true,
             "below min.insync.replicas, so writes with acks=all fail",
-            "start the missing replicas; lowering min.insync.replicas reduces durability",
+            "start the missing replicas, also those that kelda.min.insync.racks needs; lowering either minimum reduces durability",
         );
         add(
             &self.under_replicated,

@@ -5,11 +5,13 @@ use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
+use controller::racks::{MIN_INSYNC_RACKS, MinRacks, Zone};
 use kafka_protocol::messages::MetadataRequest;
 use kelda_config::MAINTENANCE;
 use kelda_config::cordon::{CORDONED_LOG_DIRS, covers};
 use kelda_config::valid::boolean;
 use protocol_compat::ErrorCode;
+use protocol_compat::ids::BrokerId;
 
 use super::topology::partitions_of;
 use super::{Broker, Cluster, LogDir, Partition, Place, Quorum, Reassignment};
@@ -91,6 +93,20 @@ impl Status {
         self.partitions.keys().map(|(topic, _)| topic.as_str()).collect()
     }
 
+    /// Whether a partition's ISR spans fewer racks than this value of `kelda.min.insync.racks` demands.
+    fn lacks_racks(&self, place: &Place, setting: u32) -> bool {
+        let ids = |ids: &[i32]| Vec::from_iter(ids.iter().copied().map(BrokerId));
+        let zone = |id: BrokerId| {
+            let broker = self.brokers.iter().find(|it| it.broker.id == id.0);
+            Zone::new(id, broker.and_then(|it| it.broker.rack.as_deref()))
+        };
+        let adding = self.reassignments.get(place).map_or(&[][..], |it| &it.adding);
+        self.partitions.get(place).is_some_and(|it| {
+            !MinRacks::new(setting, (&ids(&it.replicas), &ids(adding)), zone)
+                .is_met_by(ids(&it.isr))
+        })
+    }
+
     /// Derives the counts of each broker, and the offline and under-replicated partitions.
     fn classify(&mut self) {
         let has_no_quorum = matches!(self.quorum, QuorumState::Lost(_));
@@ -133,7 +149,38 @@ impl Cluster {
     }
 
     /// Queries the quorum and all brokers concurrently. Each must respond `within` this time.
+    ///
+    /// If only the bootstrap server misses the active controller, another broker takes its place.
     pub fn status(&mut self, within: Duration) -> Result<Status, CliError> {
+        let status = self.status_by_bootstrap(within)?;
+        let Some(address) = self.broker_with_quorum(&status, within) else { return Ok(status) };
+        self.connect.bootstrap_server = address;
+        self.status_by_bootstrap(within)
+    }
+
+    /// The address of a broker that reaches the active controller, if the bootstrap server does not.
+    fn broker_with_quorum(&self, status: &Status, within: Duration) -> Option<String> {
+        let is_lost = matches!(status.quorum, QuorumState::Lost(_)) && status.brokers.len() > 1;
+        let reachable = status
+            .brokers
+            .iter()
+            .filter(|it| is_lost && !it.broker.is_fenced && it.error.is_none());
+        let ask = |address: &String| {
+            let connect =
+                Connect { bootstrap_server: address.clone(), ..impatient(&self.connect, within) };
+            Self::unconnected(connect).quorum().is_ok().then(|| address.clone())
+        };
+        thread::scope(|scope| {
+            let spawn = |it: &'_ BrokerStatus| {
+                let address = it.broker.address.clone();
+                thread::Builder::new().spawn_scoped(scope, move || ask(&address)).ok()
+            };
+            let threads = Vec::from_iter(reachable.take(THREADS_MAX).filter_map(spawn));
+            threads.into_iter().find_map(|it| it.join().ok().flatten())
+        })
+    }
+
+    fn status_by_bootstrap(&mut self, within: Duration) -> Result<Status, CliError> {
         let request =
             MetadataRequest::default().with_topics(None).with_allow_auto_topic_creation(false);
         let metadata = self.reconnecting(|it| it.call_any(&request))?;
@@ -171,15 +218,20 @@ impl Cluster {
             status.gaps.push(format!("{hidden} of the topics: the ACLs deny DESCRIBE"));
         }
         let topics: BTreeSet<&str> = status.under_replicated.iter().map(|it| &*it.0).collect();
-        let configs =
-            self.reconnecting(|it| it.topic_configs(topics.iter().copied(), &[MIN_ISR]))?;
+        let configs = self.reconnecting(|it| {
+            it.topic_configs(topics.iter().copied(), &[MIN_ISR, MIN_INSYNC_RACKS])
+        })?;
         if configs.len() < topics.len() {
             let count = topics.len() - configs.len();
             status.gaps.push(format!("{MIN_ISR} of {count} of the topics: DescribeConfigs failed"));
         }
-        let min_isr = |topic: &str| configs.get(topic)?.get(MIN_ISR)?.value.as_ref()?.parse().ok();
         let is_below = |place: &&Place| {
-            status.partitions.get(*place).is_some_and(|it| Some(it.isr.len()) < min_isr(&place.0))
+            let number =
+                |name| configs.get(&place.0)?.get(name)?.value.as_ref()?.parse::<u32>().ok();
+            let has_too_few =
+                |min| status.partitions.get(*place).is_some_and(|it| it.isr.len() < min as usize);
+            number(MIN_ISR).is_some_and(has_too_few)
+                || number(MIN_INSYNC_RACKS).is_some_and(|min| status.lacks_racks(place, min))
         };
         status.under_min_isr = status.under_replicated.iter().filter(is_below).cloned().collect();
         Ok(status)

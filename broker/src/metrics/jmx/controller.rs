@@ -1,6 +1,7 @@
 //! The controller and its quorum, of nodes of all roles.
 
 use controller::{Leadership, MetadataImage};
+use kelda_balance::Wait;
 use kelda_exposition::text::{Kind, Labels, Text};
 
 use super::times;
@@ -23,6 +24,11 @@ pub struct Member<'a> {
 pub fn write(text: &mut Text, member: &Member<'_>) {
     cluster(text, member);
     quorum(text, member);
+    let waits = Wait::ALL.iter().map(|it| (Labels::new(&[("reason", it.name())]), *it));
+    let help = "Whether this node runs the balancer, and that holds moves back for this reason.";
+    text.each("kelda_balancer_waiting", help, &Vec::from_iter(waits), |wait| {
+        u8::from(member.controller.is_balancer_waiting(*wait))
+    });
 }
 
 /// What brokers tell besides: how far they have applied the metadata.

@@ -105,7 +105,8 @@ fn may_yield(core: &Core, partition: &Partition) -> bool {
     let image = || metadata.topics().partition(partition.topic.id, partition.index);
     let has_just_left = |at| core.now() < at + core.config().replica_lag_time_max;
     (partition.replica.borrow().lag() > 0 || is_empty(partition))
-        && image().is_some_and(|it| !it.isr.contains(&me) && it.isr.len() >= partition.min_isr())
+        && image()
+            .is_some_and(|it| !it.isr.contains(&me) && partition.topic.can_spare(me, &metadata, it))
         && !partition.left_isr.get().is_some_and(has_just_left)
 }
 

@@ -554,10 +554,10 @@ fn take_room(core: &Core, partition: &Partition, records: &[u8]) -> bool {
         return false;
     };
     let is_in_sync = image.isr.contains(&me);
-    let is_needed = image.isr.len() - usize::from(is_in_sync) < partition.min_isr();
+    let is_needed = || !partition.topic.can_spare(me, &metadata, image);
     let is_system = partition.topic.rules.low_space != LowSpace::RefusesAll;
     match (is_system, is_in_sync) {
-        _ if are_markers(records) || (is_system && is_needed) => take(Need::Essential),
+        _ if are_markers(records) || (is_system && is_needed()) => take(Need::Essential),
         (true, _) => take(Need::Recovery),
         (false, true) => take(Need::Replication),
         // A reassignment must not fill the disk until the broker's other partitions reject producers.

@@ -5,9 +5,12 @@ use std::thread::sleep;
 use std::time::Instant;
 
 use controller::decide::maintenance::MAINTENANCE;
+use controller::racks::{MIN_INSYNC_RACKS, MinRacks, Zone};
 use kelda_balance::{Cluster, ELECTIONS_MAX, Handover, Partition, Place, State, handover};
 use kelda_client::CliError;
+use kelda_client::admin::partition_name;
 use kelda_client::connect::RETRY;
+use protocol_compat::ids::BrokerId;
 use serde_json::json;
 
 use super::Mode;
@@ -31,16 +34,27 @@ pub(super) fn run(
     let cluster = session.snapshot()?.cluster;
     let before = cluster.brokers.get(&id).ok_or_else(|| unknown_broker(id))?.state;
     let state = before.name();
-    let configs = session.persist(|it| Ok(topic_configs(it, topics(&cluster), &[MIN_ISR])?))?;
+    let configs = session
+        .persist(|it| Ok(topic_configs(it, topics(&cluster), &[MIN_ISR, MIN_INSYNC_RACKS])?))?;
     let min_isr = |topic: &str| -> Option<usize> { configs.get(topic)?.get(MIN_ISR)?.parse().ok() };
     let plan = |cluster: &Cluster| handover(cluster, id, |topic| min_isr(topic).unwrap_or(1));
     let refusal = refusal(&cluster, id);
+    let min_racks = |topic: &str| configs.get(topic)?.get(MIN_INSYNC_RACKS)?.parse().ok();
+    let check_racks = |cluster: &Cluster| match &without_racks(cluster, id, min_racks)[..] {
+        all @ [first, ..] if !is_forced => Err(CliError::Failed(format!(
+            "{refusal}: {} blocked; {}: the ISR would span fewer racks than {MIN_INSYNC_RACKS}",
+            counted(all.len(), "partition"),
+            partition_name(first)
+        ))),
+        _ => Ok(()),
+    };
     let Handover { elections, blocked } = plan(&cluster);
     if is_forced {
         report.blocked(&blocked);
     } else {
         report.refuse(&blocked, &refusal)?;
     }
+    check_racks(&cluster)?;
     let count = counted(elections.len(), "partition");
     let object = json!({"id": id, "state": state, "elections": place_objects(&elections)});
     report.fact(
@@ -54,12 +68,13 @@ pub(super) fn run(
     }
     session.configure(id, MAINTENANCE, Some("true"))??;
     // Someone else may have put another broker into maintenance at the same time.
-    let Handover { elections, blocked } = plan(&session.snapshot()?.cluster);
-    if !is_forced && !blocked.is_empty() {
+    let cluster = session.snapshot()?.cluster;
+    let (Handover { elections, blocked }, racks) = (plan(&cluster), check_racks(&cluster));
+    if !is_forced && !blocked.is_empty() || racks.is_err() {
         if !matches!(before, State::Maintenance { .. }) {
             session.configure(id, MAINTENANCE, None)??;
         }
-        report.refuse(&blocked, &refusal)?;
+        report.refuse(&blocked, &refusal).and(racks)?;
     }
     let kept = elect(session, elections, |partition| partition.leader != Some(id))?;
     if kept > 0 {
@@ -73,6 +88,23 @@ pub(super) fn run(
         format!("Broker {id} is in maintenance mode, also after a restart. --cancel ends it.");
     report.fact("maintenance", json!(true), &text);
     Ok(())
+}
+
+/// The partitions whose ISR would span too few racks without this broker and the others in maintenance.
+fn without_racks(cluster: &Cluster, id: i32, setting: impl Fn(&str) -> Option<u32>) -> Vec<&Place> {
+    let ids = |ids: &[i32]| Vec::from_iter(ids.iter().copied().map(BrokerId));
+    let broker = |id: BrokerId| cluster.brokers.get(&id.0);
+    let zone = |id| Zone::new(id, broker(id).and_then(|it| it.rack.as_deref()));
+    let stays = |other: &BrokerId| {
+        let is_up = |state| !matches!(state, State::Maintenance { .. } | State::Down);
+        other.0 != id && broker(*other).is_some_and(|it| is_up(it.state))
+    };
+    let lacking = cluster.partitions.iter().filter(|((topic, _), it)| {
+        let min = |setting| MinRacks::new(setting, (&ids(&it.replicas), &ids(&it.adding)), zone);
+        let is_unmet = |setting| !min(setting).is_met_by(ids(&it.isr).into_iter().filter(stays));
+        it.isr.contains(&id) && setting(topic).is_some_and(is_unmet)
+    });
+    lacking.map(|(place, _)| place).collect()
 }
 
 /// Names the other brokers in maintenance mode, because they count as stopped despite full ISRs.

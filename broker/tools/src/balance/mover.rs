@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use controller::racks::LEADER_RACK;
 use kelda_balance::{
-    Blocked, Execution, Move, Obstacle, Options, Place, Plan, Progress, Scope, Shortfall, State,
-    plan, shortfalls,
+    Blocked, Execution, LeaderRacks, Move, Obstacle, Options, Place, Plan, Progress, Scope,
+    Shortfall, State, plan_with_leader_racks, shortfalls_with_leader_racks,
 };
 use kelda_client::CliError;
 use kelda_client::admin::{Cluster, Outcomes, partition_name};
@@ -16,7 +17,7 @@ use protocol_compat::ErrorCode;
 
 use super::print::Report;
 use super::progress::Bars;
-use super::session::{Session, Snapshot, TopicIds};
+use super::session::{Session, Snapshot, TopicIds, topics};
 use super::throttle::{self, Throttler};
 use super::{Limits, ReplicationFactor};
 use crate::counted;
@@ -79,9 +80,18 @@ impl<'a> Mover<'a> {
         let max_disk_percent = self.limits.max_disk_percent;
         let cluster = &snapshot.cluster;
         let options = Options { scope, max_disk_percent, tolerance_percent: 0 };
+        let mut racks = LeaderRacks::new();
+        if self.resize.is_none() {
+            let configs = self
+                .session
+                .persist(|it| Ok(it.topic_configs(topics(cluster), &[LEADER_RACK])?))?;
+            racks.extend(configs.into_iter().filter_map(|(topic, it)| {
+                Some((topic, it.get(LEADER_RACK)?.value.as_deref()?.trim().to_owned()))
+            }));
+        }
         let mut plan = match self.resize {
             Some(change) => change.plan(self.session, &snapshot)?,
-            None => plan(cluster, options),
+            None => plan_with_leader_racks(cluster, options, &racks),
         };
         let mut inherited = Vec::new();
         let is_in_scope = |place: &&Place| self.resize.is_none_or(|it| it.topic == place.0);
@@ -100,8 +110,11 @@ impl<'a> Mover<'a> {
         }
         let is_final = inherited.is_empty() && !plan.moves.iter().any(Move::copies);
         let is_rebalance = scope == Scope::Cluster && self.resize.is_none();
-        let shortfalls =
-            if is_final && is_rebalance { shortfalls(cluster, options) } else { Vec::new() };
+        let shortfalls = if is_final && is_rebalance {
+            shortfalls_with_leader_racks(cluster, options, &racks)
+        } else {
+            Vec::new()
+        };
         Ok(Proposal { snapshot, plan, inherited, shortfalls })
     }
 

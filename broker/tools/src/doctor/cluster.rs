@@ -3,8 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use controller::racks::{LEADER_RACK, MIN_INSYNC_RACKS};
 use kelda_backup::restore::topic::PLAN_CONFIG;
-use kelda_client::admin::{Area, Configs, Diagnosis, Quorum, QuorumState, Status, examples};
+use kelda_client::admin::{
+    Area, Configs, Diagnosis, Quorum, QuorumState, Resource, Status, examples,
+};
 use kelda_client::clock::wall_clock;
 use kelda_client::connect::Connect;
 use kelda_client::error::CliError;
@@ -16,6 +19,7 @@ use crate::{counted, mirror};
 
 const CONNECTION: Check = Check("connection");
 const REPLICATION: Check = Check("replication");
+const REPAIR: Check = Check("repair");
 const MIRROR: Check = Check("mirror");
 const CLOCK: Check = Check("clock");
 
@@ -29,12 +33,20 @@ pub(super) fn check(connect: &Connect, within: Duration, admin: Option<&Listener
     let (connected, diagnosis) = diagnosis::of_cluster(connect, within, admin);
     let after_ms = wall_clock().0.max(before_ms);
     let inspected = connected.and_then(|(mut cluster, status)| {
-        let keys = [MIN_ISR, UNCLEAN, DURABILITY, PLAN_CONFIG];
+        let keys = [MIN_ISR, UNCLEAN, DURABILITY, PLAN_CONFIG, MIN_INSYNC_RACKS, LEADER_RACK];
         let mirrors = cluster.reconnecting(|it| mirror::status::fetch(it.bootstrap()?, None));
         let mirrors = mirror::status::parse(mirrors.unwrap_or_default()).unwrap_or_default();
-        Ok((cluster.reconnecting(|it| it.topic_configs(status.topics(), &keys))?, status, mirrors))
+        let live = status.brokers.iter().find(|it| !it.broker.is_fenced && it.error.is_none());
+        let settings = live.and_then(|it| cluster.configs(Resource::Broker(it.broker.id)).ok());
+        let repair = settings.and_then(|it| repair(&status, &it));
+        Ok((
+            cluster.reconnecting(|it| it.topic_configs(status.topics(), &keys))?,
+            status,
+            mirrors,
+            repair,
+        ))
     });
-    let (configs, status, mirrors) = match inspected {
+    let (configs, status, mirrors, repair) = match inspected {
         Ok(inspected) => inspected,
         Err(error) => {
             let fix = match error {
@@ -49,6 +61,7 @@ pub(super) fn check(connect: &Connect, within: Duration, admin: Option<&Listener
         vec![CONNECTION.ok(format!("cluster {} over {protocol}", status.cluster_id))];
     findings.extend(Area::ALL.into_iter().flat_map(|area| health(&status, &diagnosis, area)));
     findings.extend(replication(&status, &configs));
+    findings.extend(repair);
     findings.extend(mirrors.iter().map(|it| match it.problems().first() {
         Some(problem) => MIRROR.fail(
             format!("mirror {}: {problem}", it.name),
@@ -135,6 +148,10 @@ enum Risk {
     OneRack,
     RackLoss,
     IsrInOneRack,
+    FewerRacksThanMin,
+    MinRacksIsAll,
+    NoReplicaInLeaderRack,
+    LeaderOutsideRack,
     UnfinishedRestore,
 }
 
@@ -171,6 +188,21 @@ impl Risk {
                 "an ISR in one rack, so new records do not survive the loss of that rack",
                 "restore the replicas in the other racks; `kelda cluster status` names them",
             ),
+            Self::FewerRacksThanMin => (
+                "replicas in fewer racks than kelda.min.insync.racks, so records are acknowledged in fewer",
+                "set broker.rack on every broker, and run `kelda cluster rebalance` or add replicas",
+            ),
+            Self::MinRacksIsAll => (
+                "no rack to spare for kelda.min.insync.racks, so the loss of one fails writes with acks=all",
+                "place replicas in a further rack, or lower kelda.min.insync.racks",
+            ),
+            Self::NoReplicaInLeaderRack => (
+                "a partition without a replica in kelda.leader.rack",
+                "check the rack's name, and add or reassign replicas",
+            ),
+            Self::LeaderOutsideRack => {
+                ("a preferred leader outside kelda.leader.rack", "kelda cluster rebalance")
+            }
             Self::UnfinishedRestore => (
                 "an unfinished restore, so groups lack their offsets and a new replica needs the backup",
                 "unless `kelda restore --topic` is still running, repeat it or delete the topic",
@@ -203,6 +235,11 @@ fn risks<'a>(
         let survivors = partition.replicas.iter().map(outside).min();
         // With more racks, a rebalance can spread them.
         let is_crowded = (2..rack_count.min(factor)).contains(&own);
+        let min_racks =
+            value(MIN_INSYNC_RACKS).and_then(|it| it.parse::<usize>().ok()).unwrap_or(1);
+        let leader_rack = value(LEADER_RACK).map(str::trim).filter(|it| !it.is_empty());
+        let is_preferred = |id: &i32| racks.get(id).map(|it| it.as_str()) == leader_rack;
+        let first_preferred = leader_rack.map(|_| partition.replicas.iter().position(is_preferred));
         for (risk, applies) in [
             (Risk::OneReplica, factor == 1 && status.brokers.len() > 1),
             (Risk::OnlyInPageCache, factor == 1 && value(DURABILITY) == Some("page-cache")),
@@ -212,6 +249,10 @@ fn risks<'a>(
             (Risk::OneRack, factor > 1 && rack_count > 1 && own == 1),
             (Risk::RackLoss, is_crowded && survivors < min_isr),
             (Risk::IsrInOneRack, own > 1 && spread(&partition.isr) == 1),
+            (Risk::FewerRacksThanMin, min_racks > own.max(1)),
+            (Risk::MinRacksIsAll, min_racks > 1 && min_racks == own),
+            (Risk::NoReplicaInLeaderRack, first_preferred == Some(None)),
+            (Risk::LeaderOutsideRack, first_preferred.flatten() > Some(0)),
             (Risk::UnfinishedRestore, value(PLAN_CONFIG).is_some_and(|id| !id.is_empty())),
         ] {
             if applies {
@@ -237,6 +278,32 @@ fn replication(status: &Status, configs: &BTreeMap<String, Configs>) -> Vec<Find
         ));
     }
     REPLICATION.or_ok(findings, format!("no risky settings in {}", counted(topics, "topic")))
+}
+
+/// Suggests the repair mode where it is off and a broker could take another's replicas. That is a
+/// warning only while a broker is fenced, because moving data is the operator's choice.
+fn repair(status: &Status, settings: &Configs) -> Option<Finding> {
+    let value = |name: &str| settings.get(name)?.value.as_deref();
+    let has_spare =
+        status.partitions.values().any(|it| (2..status.brokers.len()).contains(&it.replicas.len()));
+    if !has_spare
+        || value("kelda.balancer.repair")? != "off"
+        || value("kelda.balancer.enable")? == "true"
+    {
+        return None;
+    }
+    let racks = BTreeSet::from_iter(status.brokers.iter().map(|it| &it.broker.rack));
+    let mode = if racks.len() < status.brokers.len() { "rack" } else { "cluster" };
+    let command = format!("kelda config set --cluster kelda.balancer.repair={mode}");
+    Some(match status.brokers.iter().find(|it| it.broker.is_fenced && it.replicas > 0) {
+        Some(it) => REPAIR.warn(
+            format!("no other broker will take the replicas of fenced broker {}", it.broker.id),
+            format!("unless the broker returns, run `{command}`"),
+        ),
+        None => REPAIR.ok(format!(
+            "off; to replace the replicas of a dead broker automatically, run `{command}`"
+        )),
+    })
 }
 
 fn clock(offset_ms: i64) -> Finding {
@@ -274,6 +341,12 @@ mod tests {
             ("strict", &[0, 2], MIN_ISR, "2"),
             ("lax", &[0, 1, 2], MIN_ISR, "1"),
             ("unclean", &[0, 1], UNCLEAN, "true"),
+            ("three racks", &[0, 2], MIN_INSYNC_RACKS, "3"),
+            ("two racks", &[0, 2], MIN_INSYNC_RACKS, "2"),
+            ("spare rack", &[0, 2, 4], MIN_INSYNC_RACKS, "2"),
+            ("absent", &[0, 2], LEADER_RACK, "2"),
+            ("second", &[0, 2], LEADER_RACK, "1"),
+            ("first", &[0, 2], LEADER_RACK, "0"),
             ("restoring", &[0, 2], PLAN_CONFIG, "id"),
         ] {
             let isr = if topic == "shrunk" { &replicas[..1] } else { replicas };
@@ -295,6 +368,10 @@ mod tests {
             (Risk::OneRack, "unclean"),
             (Risk::RackLoss, "crowded"),
             (Risk::IsrInOneRack, "shrunk"),
+            (Risk::FewerRacksThanMin, "three racks"),
+            (Risk::MinRacksIsAll, "two racks"),
+            (Risk::NoReplicaInLeaderRack, "absent"),
+            (Risk::LeaderOutsideRack, "second"),
             (Risk::UnfinishedRestore, "restoring"),
         ];
         let expected = expected.map(|(risk, topic)| (risk, BTreeSet::from([topic])));

@@ -166,7 +166,10 @@ impl Editor<'_, '_> {
         if source.partitions > count {
             let first = local.partitions().next();
             let factor = first.map_or(1, |(_, it)| it.replicas.len() - it.removing_replicas.len());
-            let placed = partitions::place(self.context, source.partitions - count, factor.max(1))?;
+            let leader_rack = self.context.topic_config(local.name(), crate::racks::LEADER_RACK);
+            let size = (source.partitions - count, factor.max(1));
+            let placed =
+                partitions::place(self.context, size, leader_rack.as_deref().map(str::trim))?;
             for (index, partition) in (i32::try_from(count).unwrap_or(i32::MAX)..).zip(&placed) {
                 let mut record = partition.record(id, index);
                 record.leader_epoch = topic.epoch;

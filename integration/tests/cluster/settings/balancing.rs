@@ -3,7 +3,11 @@
 use anyhow::ensure;
 use integration::harness::retry_write;
 use integration::wire::batch::Batch;
+use integration::wire::requests::topic_name;
 use integration::wire::router::success;
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::CreatePartitionsRequest;
+use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 
 use super::rig::{Rig, equal, record, stays, takes_at_least, until};
 use super::{Case, case};
@@ -52,6 +56,32 @@ pub(super) fn cases() -> Vec<Case> {
         })
         .given("kelda.balancer.disk.max.percent=100 kelda.balancer.interval.ms=100")
         .given("kelda.balancer.broker.timeout.ms=0 broker.session.timeout.ms=60000")
+        .nodes(3),
+        case("topic:kelda.leader.rack=rack-2", |rig| {
+            let request =
+                CreatePartitionsRequest::default().with_timeout_ms(30_000).with_topics(vec![
+                    CreatePartitionsTopic::default()
+                        .with_name(topic_name("t"))
+                        .with_count(12)
+                        .with_assignments(None),
+                ]);
+            equal(rig.call(3, &request).results[0].error_code, 0)?;
+            rig.cluster.await_metadata()?;
+            (1..12).try_for_each(|index| {
+                let replicas = rig.router().partition("t", index)?.replica_nodes;
+                ensure!(replicas.iter().skip(1).all(|id| id.0 != 2), "{replicas:?}");
+                Ok(())
+            })
+        })
+        .nodes(3),
+        case("topic:kelda.min.insync.racks=2", |rig| {
+            rig.cluster.node(3).stop();
+            let mut leader = rig.cluster.node(2).connect();
+            until(|| {
+                let response = leader.try_produce(9, "t", 0, -1, Batch::value("v").bytes());
+                response.is_ok_and(|it| it.error_code == ResponseError::NotEnoughReplicas.code())
+            })
+        })
         .nodes(3),
         case("kelda.self.healing.enable=false", |rig| {
             rig.router().create("u", &[&[1, 2, 3]], &[])?;
