@@ -1,6 +1,7 @@
 //! The controller on its node: decides while it leads, follows the log while another does, and says what is committed.
 
 mod history;
+mod periodic;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -634,7 +635,14 @@ impl Core {
         self.append(&records)
     }
 
+    /// A controller that misses the voters may itself be cut off. Its records would wait, and fence
+    /// healthy brokers once the quorum is back.
     fn fence_stale(&mut self) -> Result<(), ControllerError> {
+        let now = self.clock.now_ms();
+        if !self.node.hears_majority(now) {
+            self.sessions.defer(now);
+            return Ok(());
+        }
         while let Some((ids, records)) =
             self.with_context(|context, sessions, now| brokers::fence_stale(context, sessions, now))
         {
@@ -684,44 +692,6 @@ impl Core {
             interval => self.last_append_ms.saturating_add(interval),
         };
         session.unwrap_or(u64::MAX).min(idle).min(quorum)
-    }
-
-    /// Timed work of the log.
-    pub(crate) fn tick(&mut self) -> Result<(), ControllerError> {
-        self.balance_leaders()?;
-        if self.leads() {
-            let now = self.clock.now_ms();
-            let records = self.tokens.sweep(self.replay.image(), now, clock::now_ms());
-            if !records.is_empty() {
-                tracing::info!(count = records.len(), "removed expired delegation tokens");
-            }
-            self.append(&records)?;
-        }
-        self.node.tick(self.clock.now_ms(), clock::now_ms());
-        Ok(())
-    }
-
-    /// Brokers that were away lead again what they should.
-    fn balance_leaders(&mut self) -> Result<(), ControllerError> {
-        let settings = &self.settings;
-        let every = settings.number("leader.imbalance.check.interval.seconds", 300_u64) * 1_000;
-        let now = self.clock.now_ms();
-        if !self.leads() || now < self.last_balance_ms.saturating_add(every) {
-            return Ok(());
-        }
-        self.last_balance_ms = now;
-        if !settings.switch("auto.leader.rebalance.enable", true) {
-            return Ok(());
-        }
-        let records = self.with_context(|context, _, _| elections::balance(context));
-        if records.len() == elections::BALANCED_MAX {
-            // The others follow with the next look.
-            self.last_balance_ms = 0;
-        }
-        if !records.is_empty() {
-            tracing::info!(partitions = records.len(), "elected preferred leaders");
-        }
-        self.append(&records)
     }
 
     /// The snapshot that is due, if one is. What it holds must be committed: what only idle wrote may not be yet.

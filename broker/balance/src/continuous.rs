@@ -226,7 +226,10 @@ impl Balancer {
         // A move that cannot complete must not hold up the others.
         planned.retain(|place| {
             let Some(partition) = moving(place) else { return false };
-            let needs_dead_broker = partition.target().iter().any(is_dead);
+            // A partial repair keeps the dead replicas that nothing can replace.
+            let needs_dead_broker = partition.adding.iter().any(is_dead)
+                || partition.target().iter().any(is_dead)
+                    && !partition.removing.iter().any(is_dead);
             let is_stuck = needs_dead_broker || partition.leader.is_none();
             if needs_dead_broker && partition.origin().iter().any(|id| partition.isr.contains(id)) {
                 round.cancel.push(place.clone());
@@ -311,10 +314,12 @@ impl Balancer {
             max_disk_percent: policy.max_disk_percent,
             tolerance_percent: TOLERANCE_PERCENT,
         };
-        let plan = if balances {
-            plan_with_leader_racks(cluster, options, &self.leader_racks)
-        } else {
-            repair(cluster, options, self.stays_in_rack(policy))
+        let has_dead_broker = cluster.brokers.values().any(|it| it.state == State::Leaving);
+        let repairs = has_dead_broker.then(|| repair(cluster, options, self.stays_in_rack(policy)));
+        // Only a repair replaces a part of a partition's dead replicas.
+        let plan = match repairs {
+            Some(it) if !balances || !it.blocked.is_empty() && !it.moves.is_empty() => it,
+            _ => plan_with_leader_racks(cluster, options, &self.leader_racks),
         };
         round.planned = (!plan.moves.is_empty()).then(|| (plan.moves.len(), plan.bytes()));
         round.elect = plan.elections;
@@ -503,6 +508,22 @@ mod tests {
             assert_eq!(world.counts(), expected, "{repair:?}, {spare_rack}");
             let is_blocked = (repair, spare_rack) == (Repair::Rack, "c");
             assert_eq!(world.balancer.waits(world.policy) == [Wait::NoDestination], is_blocked);
+        }
+    }
+
+    #[test]
+    fn one_of_two_dead_replicas_is_replaced_if_the_other_cannot_be() {
+        for is_enabled in [false, true] {
+            let mut world = World::new();
+            world.policy.is_enabled = is_enabled;
+            world.balancer.set_repair(Repair::Cluster);
+            world.cluster.brokers.insert(4, Broker { rack: None, state: State::Down, disk: None });
+            world.cluster.partitions.values_mut().for_each(|it| it.replicas.push(4));
+            world.set(2, State::Down);
+            assert_eq!(world.run(10), COPIES_MAX);
+            assert_eq!(world.counts()[2], COPIES_MAX, "no move is cancelled");
+            world.settle();
+            assert_eq!(world.counts()[2], 60);
         }
     }
 

@@ -1,13 +1,13 @@
 //! The brokers that this one has found silent, slow or unreachable (docs/self-healing.md).
 //!
-//! The cores report evidence, which is rare, and read the verdict from atomics.
+//! The cores report their evidence in steps, and read the verdict from atomics.
 
 mod slowness;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering::Relaxed};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use controller::MetadataImage;
 use controller::accusations::{Accusation, Reason};
@@ -17,6 +17,7 @@ use kelda_client::escape;
 use protocol_compat::ids::{BrokerEpoch, BrokerId};
 use storage::mutation::Protection;
 
+pub(crate) use self::slowness::Samples;
 use self::slowness::{Change, Slowness};
 use crate::runtime::lock;
 use crate::runtime::placement::CoreId;
@@ -82,18 +83,11 @@ impl Laggards {
         Some(self.slow.load(Relaxed)).filter(|id| *id != NOBODY).map(BrokerId)
     }
 
-    /// A replica has acknowledged records so much later than the others.
-    #[cold]
-    pub(crate) fn note_delay(&self, id: BrokerId, delay: Duration, now: Instant) {
-        if self.is_enabled() && !Protection::SlowFollowers.is_disabled() {
-            lock(&self.state).slowness.note(id, delay, now);
+    /// Takes what a core has measured.
+    pub(crate) fn note(&self, samples: Samples, now: Instant) {
+        if !samples.is_empty() && self.is_enabled() && !Protection::SlowFollowers.is_disabled() {
+            lock(&self.state).slowness.note(samples, now);
         }
-    }
-
-    /// A follower gets a large part of a replica that it copies, which delays its other partitions.
-    #[cold]
-    pub(crate) fn note_copy(&self, id: BrokerId, now: Instant) {
-        lock(&self.state).slowness.excuse(id, now);
     }
 
     pub(crate) fn is_silent(&self, id: BrokerId) -> bool {
@@ -186,10 +180,20 @@ impl Laggards {
             Condition::Demoted
                 .finding(format!("the broker is demoted because {}", escape::line(evidence)))
         });
+        // The console of a peer cannot ask an unreachable broker, so one other broker speaks for it.
+        let speaker =
+            || image.brokers().find(|it| it.is_active() && demotion(image, it.id).is_none());
+        let unreachable =
+            state.unreachable.keys().filter(|_| speaker().is_some_and(|it| it.id == me));
+        let unreachable = unreachable.filter_map(|id| {
+            let evidence = escape::line(demotion(image, *id)?);
+            Some(Condition::Demoted.finding(format!("broker {id} is demoted because {evidence}")))
+        });
         silent
             .chain(slow)
             .map(|text| Condition::FollowerExcluded.finding(text))
             .chain(demoted)
+            .chain(unreachable)
             .collect()
     }
 }

@@ -252,8 +252,10 @@ async fn submit(
     stored: &Throttles,
     stays_in_rack: bool,
 ) {
+    let fenced =
+        Vec::from_iter(controller.image().brokers().filter(|it| it.fenced).map(|it| it.id.0));
     if let Some((moves, bytes)) = round.planned {
-        tracing::info!(moves, bytes, "the balancer planned reassignments");
+        tracing::info!(moves, bytes, ?fenced, "the balancer planned reassignments");
     }
     if let Some(first) = round.overdue.first() {
         tracing::warn!(
@@ -266,6 +268,7 @@ async fn submit(
     if let Some(first) = round.blocked.first() {
         tracing::warn!(
             partitions = round.blocked.len(),
+            ?fenced,
             "the balancer cannot move {} off a dead broker: {}{}",
             partition_name(&first.place),
             first.obstacle,

@@ -11,6 +11,7 @@ use storage::mutation::Protection;
 use self::silence::Silences;
 use super::Partition;
 use crate::core::Core;
+use crate::health::laggards::Samples;
 use crate::replica::Replica;
 use crate::replica::isr::Isr;
 use crate::replica::laggard::Exclusion;
@@ -22,6 +23,8 @@ const COPY_BYTES_MIN: u32 = 64 << 10;
 #[derive(Debug, Default)]
 pub(crate) struct Laggards {
     silences: RefCell<Silences>,
+    /// The evidence since the last step.
+    samples: RefCell<Samples>,
     /// The slow follower that the partitions know of.
     slow: Cell<Option<BrokerId>>,
     /// A verdict has ended since the last step.
@@ -43,15 +46,15 @@ impl Laggards {
     pub(crate) fn sent(&self, core: &Core, isr: &Isr, id: BrokerId, bytes: u32) {
         self.silences.borrow_mut().sent(id, bytes, core.now());
         if bytes >= COPY_BYTES_MIN && isr.is_copying(id) {
-            core.shared.laggards.note_copy(id, core.now());
+            self.samples.borrow_mut().add_copy(id);
         }
     }
 
     /// Call when a replica of a partition with followers has advanced, if this broker leads it.
     #[inline]
     pub(super) fn observe<T>(&self, core: &Core, partition: &Partition, replica: &mut Replica<T>) {
-        if let Some((id, delay)) = replica.observe_delays(core.now()) {
-            core.shared.laggards.note_delay(id, delay, core.now());
+        for (id, timing) in replica.observe_delays(core.now()).into_iter().flatten() {
+            self.samples.borrow_mut().add(id, timing);
         }
         let Some(isr) = replica.isr() else { return };
         let mut silences = self.silences.borrow_mut();
@@ -67,6 +70,7 @@ impl Laggards {
     /// Call every [`storage::journal::STEP`]. Returns whether the verdicts have changed.
     pub(crate) fn step(&self, core: &Core) -> bool {
         let shared = &core.shared.laggards;
+        shared.note(self.samples.take(), core.now());
         let slow = shared.slow().filter(|id| *id != core.shared.node_id());
         let mut has_news = self.has_news.take() | (self.slow.replace(slow) != slow);
         let is_enabled = shared.is_enabled() && !Protection::SilentFollowers.is_disabled();

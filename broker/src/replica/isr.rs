@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use protocol_compat::ids::{BrokerEpoch, BrokerId, Offset};
 
-use super::laggard::{Exclusion, Holder, Latency, Party};
+use super::laggard::{Exclusion, Holder, Latency, Party, Timing};
 
 /// A follower that catches up is waited for before it counts, or it would never get there while others write. Not for longer.
 const JOINING: Duration = Duration::from_secs(1);
@@ -381,19 +381,20 @@ impl Isr {
         self.delays.as_ref()?.0.get().filter(|id| self.members.contains(id))
     }
 
-    /// Call when any replica has advanced. The leader has all before `own`. Returns a replica that
-    /// was late, and by how much.
+    /// Call when any replica has advanced. The leader has all before `own`. Returns the timings
+    /// that have ended, with their replicas.
     pub(super) fn observe(
         &mut self,
         own: Offset,
         ends: Ends,
         now: Instant,
-    ) -> Option<(BrokerId, Duration)> {
+    ) -> [Option<(BrokerId, Timing)>; 2] {
         let excluded = self.exclusion();
         let (holder, latency) = &mut **self.delays.get_or_insert_default();
-        let acknowledged = self.followers.iter().filter_map(|it| it.end).max();
-        let latency =
-            latency.observe(acknowledged.unwrap_or(ends.high_watermark), ends.log_end, now);
+        let quickest = self.followers.iter().filter_map(|it| Some((it.end?, it.id))).max();
+        let acknowledged = quickest.map_or(ends.high_watermark, |it| it.0);
+        let measured = latency.observe(acknowledged, ends.log_end, now);
+        let latency = latency.last();
         let followers = self.followers.iter().filter_map(|it| {
             let lag = now.saturating_duration_since(it.caught_up).max(latency);
             let is_watched = Some(it.id) == excluded && it.end.is_some() && lag < CATCHING_UP;
@@ -402,7 +403,8 @@ impl Isr {
             (self.members.contains(&it.id) || is_watched).then_some(Party { id: it.id, end, lag })
         });
         let leader = Party { id: self.me, end: own, lag: latency };
-        holder.observe(followers.chain([leader]), now)
+        let delay = holder.observe(followers.chain([leader]), now);
+        [quickest.map(|it| it.1).zip(measured), delay.map(|(id, it)| (id, Timing::Delay(it)))]
     }
 
     /// What all replicas have that may count, where the leader has all before `own`.

@@ -12,7 +12,16 @@ use protocol_compat::ids::{BrokerId, Offset};
 const DELAY_MIN: Duration = Duration::from_millis(75);
 /// and neither is one below this multiple of the other followers' lag or latency, as under a general
 /// overload or between distant zones.
-const LAG_FACTOR: u32 = 3;
+pub(crate) const LAG_FACTOR: u32 = 3;
+
+/// A measurement that has ended, and is long enough to matter.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Timing {
+    /// A replica has acknowledged records so much later than the others.
+    Delay(Duration),
+    /// The quickest follower has taken this long to acknowledge records.
+    Latency(Duration),
+}
 
 /// A replica that acknowledges records.
 #[derive(Clone, Copy, Debug)]
@@ -41,21 +50,25 @@ pub(super) struct Latency {
 }
 
 impl Latency {
-    /// Takes the highest offset of any follower. Returns the last measurement.
+    pub(super) fn last(&self) -> Duration {
+        self.last
+    }
+
+    /// Takes the highest offset of any follower. Returns a measurement that has ended, if it can
+    /// excuse a delay.
     #[inline]
     pub(super) fn observe(
         &mut self,
         acknowledged: Offset,
         log_end: Offset,
         now: Instant,
-    ) -> Duration {
-        if let Some((since, _)) = self.pending.take_if(|(_, end)| acknowledged >= *end) {
-            self.last = now.saturating_duration_since(since);
-        }
+    ) -> Option<Timing> {
+        let ended = self.pending.take_if(|(_, end)| acknowledged >= *end);
         if acknowledged < log_end {
             self.pending.get_or_insert((now, log_end));
         }
-        self.last
+        self.last = now.saturating_duration_since(ended?.0);
+        (self.last > DELAY_MIN / LAG_FACTOR).then_some(Timing::Latency(self.last))
     }
 }
 

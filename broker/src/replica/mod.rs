@@ -544,10 +544,12 @@ impl<T> Replica<T> {
 
     /// See [`Isr::observe`].
     #[inline]
-    pub(crate) fn observe_delays(&mut self, now: Instant) -> Option<(BrokerId, Duration)> {
+    pub(crate) fn observe_delays(
+        &mut self,
+        now: Instant,
+    ) -> [Option<(BrokerId, laggard::Timing)>; 2] {
         let own = self.own_end();
-        let (isr, ends) = self.isr_and_ends()?;
-        isr.observe(own, ends, now)
+        self.isr_and_ends().map_or([None; 2], |(isr, ends)| isr.observe(own, ends, now))
     }
 
     /// See [`Isr::exclude`].

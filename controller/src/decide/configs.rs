@@ -20,6 +20,7 @@ use crate::config_defs::{self, Kind};
 use crate::error::RequestError;
 use crate::image::ConfigResource;
 use crate::image::configs::ConfigResourceKind;
+use crate::racks::{LEADER_RACK, MIN_INSYNC_RACKS};
 
 /// `metadata.version` 4.0-IV0.
 const GROUP_CONFIGS_SINCE: i16 = 22;
@@ -288,6 +289,7 @@ fn alter_one(
             format!("The topic '{}' does not exist.", resource.name),
         ));
     }
+    check_racks(resource, &altered)?;
     let clear_elr = context.elr_enabled() && altered.iter().any(|(name, _)| name == MIN_ISR);
     let mut records: Vec<_> = altered
         .into_iter()
@@ -321,6 +323,21 @@ fn check_level(
         return Err(RequestError::new(ErrorCode::UnsupportedVersion, message));
     }
     Ok(())
+}
+
+/// Leaders, the controller and the tools must agree on the rules for racks.
+fn check_racks(
+    resource: &ConfigResource,
+    altered: &[(String, Option<String>)],
+) -> Result<(), RequestError> {
+    let is_one_broker = resource.kind == ConfigResourceKind::Broker && !resource.name.is_empty();
+    let is_rule = |name: &str| [MIN_INSYNC_RACKS, LEADER_RACK].contains(&name);
+    match altered.iter().find(|(name, value)| is_one_broker && is_rule(name) && value.is_some()) {
+        Some((name, _)) => Err(invalid_config(format!(
+            "{name} cannot be set for one broker: set it for the cluster or for a topic."
+        ))),
+        None => Ok(()),
+    }
 }
 
 fn check_min_isr(

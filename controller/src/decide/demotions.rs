@@ -123,6 +123,12 @@ impl Demotions {
         demotion(context.image, id).is_some() && REASONS.into_iter().any(is_accused)
     }
 
+    /// Whether a broker is demoted, and still accused of being slow.
+    pub(super) fn is_still_slow(&self, context: &Context<'_>, id: BrokerId) -> bool {
+        demotion(context.image, id).is_some()
+            && !self.accusers(context, id, Reason::Slow).is_empty()
+    }
+
     /// As [`Self::reporters`], without the faulty brokers, which see their own fault in all others.
     fn accusers(&self, context: &Context<'_>, id: BrokerId, reason: Reason) -> Vec<BrokerId> {
         let counts = |it: &BrokerId| *it == id || !self.is_faulty(context, *it, id);
@@ -299,7 +305,7 @@ impl Demotions {
 }
 
 /// The value of `kelda.self.healing.enable` for the cluster. Brokers without it accuse nobody.
-fn is_enabled(context: &Context<'_>) -> bool {
+pub(super) fn is_enabled(context: &Context<'_>) -> bool {
     let name = "kelda.self.healing.enable";
     let dynamic = context.image.configs().get(&ConfigResource::broker_default(), name);
     dynamic.map_or_else(

@@ -28,6 +28,7 @@ pub mod reassignments;
 pub(crate) mod recovery;
 pub mod scram;
 pub(crate) mod sessions;
+mod succession;
 #[cfg(test)]
 pub(crate) mod testkit;
 pub mod tokens;

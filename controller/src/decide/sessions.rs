@@ -11,9 +11,10 @@ use protocol_compat::ids::{BrokerId, Offset};
 
 use super::Context;
 use super::activation::SUPPORTED;
-use super::demotions::Demotions;
+use super::demotions::{self, Demotions};
 use super::full_disks::FullDisks;
 use super::recovery::Reports;
+use super::succession::{Cause, Succession};
 use crate::image::{BrokerRegistration, MetadataImage};
 use crate::log_report::sends_reports;
 use crate::mixed::{KAFKA_SESSION_MS, KELDA_FEATURE};
@@ -107,12 +108,13 @@ pub(crate) struct Sessions {
     pub(crate) reports: Reports,
     pub(crate) full_disks: FullDisks,
     pub(crate) demotions: Demotions,
+    succession: Succession,
 }
 
 impl Sessions {
     /// Sessions of the brokers that stand in the image when the controller starts.
     pub(crate) fn new(timeout_ms: u64, image: &MetadataImage, now_ms: u64) -> Self {
-        let mut all = Self { timeout_ms, ..Self::default() };
+        let mut all = Self { timeout_ms, succession: Succession::new(now_ms), ..Self::default() };
         for broker in image.brokers() {
             // Since when it is fenced only the controller before knows.
             let caught_up_at = if broker.fenced { image.offset().0 } else { broker.epoch.0 };
@@ -160,11 +162,16 @@ impl Sessions {
         if session.epoch != fresh.epoch {
             *session = fresh;
         }
+        let silence_ms = now_ms.saturating_sub(session.heard_ms);
+        if broker.fenced
+            && session.gone_ms.is_none()
+            && session.held_until.is_none()
+            && (session.timeout_ms..KAFKA_SESSION_MS).contains(&silence_ms)
+        {
+            self.succession.note_lapse(broker.id, now_ms);
+        }
         // What has ended the session was an outage, and no pause.
-        let pause_ms = match now_ms.saturating_sub(session.heard_ms) {
-            pause_ms if pause_ms < session.timeout_ms => pause_ms,
-            _ => 0,
-        };
+        let pause_ms = if silence_ms < session.timeout_ms { silence_ms } else { 0 };
         session.pause_ms = pause_ms.max(session.pause_ms - session.pause_ms / FORGET);
         session.timeout_ms = least_ms.max((PAUSES * session.pause_ms).min(KAFKA_SESSION_MS));
         (session.heard_ms, session.is_heard, session.held_until) = (now_ms, true, None);
@@ -182,9 +189,20 @@ impl Sessions {
         back.into_iter().map(|(_, id)| id).collect()
     }
 
+    /// Why this controller should resign, if it should. Call about once a second.
+    pub(crate) fn cause_to_resign(&mut self, context: &Context<'_>, now_ms: u64) -> Option<Cause> {
+        let is_slow = self.demotions.is_still_slow(context, context.settings.node_id);
+        self.succession.cause(is_slow, now_ms).filter(|_| demotions::is_enabled(context))
+    }
+
     /// When the next unfenced broker must be fenced.
     pub(crate) fn next_deadline_ms(&self, context: &Context<'_>) -> Option<u64> {
         self.unfenced(context).map(|(_, session)| session.deadline_ms().max(self.deferred_ms)).min()
+    }
+
+    /// Puts all fencing off for a moment.
+    pub(crate) fn defer(&mut self, now_ms: u64) {
+        self.deferred_ms = now_ms + self.timeout_ms.div_ceil(10);
     }
 
     /// The brokers to fence now, in one change.

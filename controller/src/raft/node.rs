@@ -469,6 +469,11 @@ impl Node {
         self.quorum.fetch_ms() / 3
     }
 
+    /// Whether most voters have fetched from this leader within two leases, in which an idle one fetches twice.
+    pub(crate) fn hears_majority(&self, now_ms: u64) -> bool {
+        self.quorum.is_supported_since(now_ms.saturating_sub(2 * self.lease_ms()))
+    }
+
     /// All before is committed.
     pub(crate) fn high_watermark(&self) -> Offset {
         self.quorum.high_watermark()

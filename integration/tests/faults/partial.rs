@@ -4,7 +4,7 @@
 use std::process::Command;
 
 use anyhow::{Context, Result};
-use integration::harness::{Cluster, Network, build_kelda};
+use integration::harness::{Cluster, Network, build_kelda, http};
 use integration::wire::router::Router;
 
 use super::support::{batch, execute, until, values, write};
@@ -80,6 +80,8 @@ fn a_leader_that_its_peers_cannot_reach_is_demoted() -> Result<()> {
     assert_eq!(rig.router.partition("t", 0)?.leader_id.0, third);
     rig.await_status(rig.ids[0], "could not connect to it")?;
     assert_eq!(rig.cluster.metric(leader, "kelda_broker_demoted")?, 1.0);
+    let console = || http::get(rig.cluster.pages(third), "/console");
+    until("the console", || Ok(console()?.body.contains(&format!("broker {leader} is demoted"))))?;
     rig.heal()
 }
 

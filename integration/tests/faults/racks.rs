@@ -53,6 +53,7 @@ fn an_isr_in_too_few_racks_rejects_writes_and_the_tools_say_so() -> Result<()> {
     let mut rig = Rig::start(&[]);
     rig.router.create("t", &[&[1, 2, 3]], &[])?;
     write(&rig.router, "t", 0, "before", 1)?;
+    assert!(rig.kelda("config set --broker 1 kelda.min.insync.racks=2").contains("for one broker"));
     rig.kelda("config set --cluster kelda.min.insync.racks=2");
     rig.await_output("doctor", "no rack to spare")?;
     rig.await_output("broker maintenance 3", "fewer racks than kelda.min.insync.racks")?;
@@ -97,20 +98,21 @@ fn doctor_suggests_the_repair_mode_and_a_metric_says_why_it_waits() -> Result<()
         ("kelda.balancer.disk.max.percent", "100"),
     ]);
     rig.router.create("t", &[&[1, 2, 3]], &[])?;
+    rig.await_output("doctor", "to replace the replicas of a dead broker automatically")?;
     rig.cluster.node(3).stop();
-    let advice = "config set --cluster kelda.balancer.repair=rack";
-    rig.await_output("doctor", &format!("unless the broker returns, run `kelda {advice}`"))?;
     let await_reason = |reason: &str| {
         let series = format!("kelda_balancer_waiting{{reason=\"{reason}\"}}");
         until(reason, || {
             Ok([1, 2, 4].iter().any(|id| rig.cluster.scrape(*id).value(&series) == Some(1.0)))
         })
     };
-    rig.kelda(advice);
+    rig.kelda("config set --cluster kelda.balancer.repair=rack");
     await_reason("fenced_broker")?;
     rig.kelda("config set --cluster kelda.balancer.broker.timeout.ms=0");
     await_reason("no_destination")?;
-    rig.kelda("config set --cluster kelda.balancer.repair=cluster");
+    let advice = "config set --cluster kelda.balancer.repair=cluster";
+    rig.await_output("doctor", &format!("unless the broker returns, run `kelda {advice}`"))?;
+    rig.kelda(advice);
     until("the repair", || Ok(rig.router.partition("t", 0)?.isr_nodes.iter().any(|id| id.0 == 4)))?;
     until("the end of the wait", || Ok(rig.total("kelda_balancer_waiting")? == 0.0))
 }

@@ -256,8 +256,9 @@ pub(crate) fn repair(cluster: &Cluster, options: Options, stays_in_rack: bool) -
     let mut layout = Layout::new(cluster, options);
     let (before, rack) =
         (layout.loads(), |id| cluster.brokers.get(&id).and_then(|it| it.rack.as_ref()));
-    let blocked =
-        repairs::evacuate(&mut layout, &|from, to| !stays_in_rack || rack(from) == rack(to));
+    let may_replace = |from, to| !stays_in_rack || rack(from) == rack(to);
+    let blocked = repairs::evacuate(&mut layout, &may_replace);
+    repairs::evacuate_partly(&mut layout, &may_replace);
     Plan {
         moves: layout.moves().collect(),
         blocked,

@@ -27,6 +27,37 @@ pub(super) fn evacuate(
     blocked
 }
 
+/// Replaces as many replicas of leaving brokers as possible in the partitions that [`evacuate`] has
+/// left, because a partition with two dead replicas needs a copy most.
+pub(super) fn evacuate_partly(layout: &mut Layout<'_>, may_replace: &dyn Fn(i32, i32) -> bool) {
+    for partition in 0..layout.items.len() {
+        let item = &layout.items[partition];
+        let is_cordoned = |at: &usize| {
+            layout.nodes[*at].state.is_barred() && layout.nodes[*at].state != State::Leaving
+        };
+        if item.source.is_reassigning()
+            || item.source.leader.is_none()
+            || item.replicas.iter().any(is_cordoned)
+        {
+            continue;
+        }
+        let leaving =
+            item.replicas.iter().copied().filter(|at| layout.nodes[*at].state == State::Leaving);
+        for from in Vec::from_iter(leaving) {
+            let is_open = |to: &usize| {
+                !layout.items[partition].replicas.contains(to)
+                    && layout.fits(partition, *to)
+                    && may_replace(layout.nodes[from].id, layout.nodes[*to].id)
+            };
+            if let Some(to) =
+                best(layout, partition, from, layout.active.iter().copied().filter(is_open))
+            {
+                layout.shift(partition, from, to, Reason::Leaving);
+            }
+        }
+    }
+}
+
 /// Moves all replicas that must go, or none. They include those on cordoned brokers, because the
 /// controller rejects a target that names a cordoned broker.
 fn evacuate_one(

@@ -6,6 +6,8 @@ use std::time::{Duration, Instant};
 
 use protocol_compat::ids::BrokerId;
 
+use crate::replica::laggard::{LAG_FACTOR, Timing};
+
 const SECOND: Duration = Duration::from_secs(1);
 const WINDOW_SECONDS: u32 = 10;
 const WINDOW: u16 = (1 << WINDOW_SECONDS) - 1;
@@ -19,6 +21,36 @@ const HOLD: Duration = Duration::from_secs(30);
 const DOUBLINGS_MAX: u32 = 5;
 /// Earlier verdicts are forgotten after this time.
 const FORGET: Duration = Duration::from_secs(3_600);
+
+/// The longest timings of each broker on one core.
+#[derive(Debug, Default)]
+pub(crate) struct Samples(BTreeMap<BrokerId, Sample>);
+
+#[derive(Debug, Default)]
+struct Sample {
+    delay: Duration,
+    latency: Duration,
+    is_copying: bool,
+}
+
+impl Samples {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(crate) fn add(&mut self, id: BrokerId, timing: Timing) {
+        let sample = self.0.entry(id).or_default();
+        match timing {
+            Timing::Delay(time) => sample.delay = sample.delay.max(time),
+            Timing::Latency(time) => sample.latency = sample.latency.max(time),
+        }
+    }
+
+    /// A follower gets a large part of a replica that it copies, which delays its other partitions.
+    pub(crate) fn add_copy(&mut self, id: BrokerId) {
+        self.0.entry(id).or_default().is_copying = true;
+    }
+}
 
 /// What has led to a verdict.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -48,8 +80,24 @@ struct Peer {
     /// A bit for each second in which it was late. The lowest is the current one.
     late: u16,
     last_delay: Duration,
+    /// For each second, the longest time that it took as a partition's quickest follower.
+    latencies: [Duration; WINDOW_SECONDS as usize],
     /// When its last verdict ended, and how often that one's hold was doubled.
     history: Option<(Instant, u32)>,
+}
+
+impl Peer {
+    /// The latency that it has had in more than a few seconds.
+    fn usual_latency(&self) -> Duration {
+        let mut sorted = self.latencies;
+        sorted.sort_unstable_by(|a, b| b.cmp(a));
+        sorted[OTHERS_LATE_SECONDS_MAX as usize]
+    }
+}
+
+/// The seconds before the current one that a wait counts for.
+fn earlier_seconds(wait: Duration) -> usize {
+    wait.as_secs().min(WAIT_SECONDS_MAX - 1) as usize
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -73,20 +121,26 @@ impl Slowness {
         self.verdict.map(|it| (it.id, it.evidence))
     }
 
-    /// Takes a wait for a broker that has ended now.
-    pub(super) fn note(&mut self, id: BrokerId, delay: Duration, now: Instant) {
+    /// Takes waits that have just ended. A delay is no evidence if another follower takes a similar time
+    /// in any partition: huge batches then fill the leader's own link, and the followers get them in turn.
+    pub(super) fn note(&mut self, samples: Samples, now: Instant) {
         self.advance(now);
-        let seconds = delay.as_secs().min(WAIT_SECONDS_MAX - 1);
-        let peer = self.peers.entry(id).or_default();
-        peer.late = (peer.late | ((2 << seconds) - 1)) & WINDOW;
-        peer.last_delay = delay;
-    }
-
-    /// Forgets the delays of a broker that the leader itself keeps busy, unless it has a verdict.
-    pub(super) fn excuse(&mut self, id: BrokerId, now: Instant) {
-        self.advance(now);
-        if self.verdict.is_none_or(|it| it.id != id) {
-            self.peers.entry(id).and_modify(|peer| peer.late = 0);
+        for (id, Sample { latency, .. }) in &samples.0 {
+            let seconds =
+                &mut self.peers.entry(*id).or_default().latencies[..=earlier_seconds(*latency)];
+            seconds.iter_mut().for_each(|it| *it = *latency.max(it));
+        }
+        for (id, Sample { delay, is_copying, .. }) in samples.0 {
+            let others = self.peers.iter().filter(|(other, _)| **other != id);
+            let usual = others.map(|(_, it)| it.usual_latency()).max().unwrap_or_default();
+            let peer = self.peers.entry(id).or_default();
+            // The leader itself keeps a broker busy that copies a replica.
+            if is_copying && self.verdict.is_none_or(|it| it.id != id) {
+                peer.late = 0;
+            } else if delay > usual.saturating_mul(LAG_FACTOR) {
+                peer.late = (peer.late | ((2 << earlier_seconds(delay)) - 1)) & WINDOW;
+                peer.last_delay = delay;
+            }
         }
     }
 
@@ -126,6 +180,9 @@ impl Slowness {
             *start += SECOND * seconds;
             for peer in self.peers.values_mut() {
                 peer.late = peer.late.checked_shl(seconds).unwrap_or(0) & WINDOW;
+                let passed = seconds.min(WINDOW_SECONDS) as usize;
+                peer.latencies.rotate_right(passed);
+                peer.latencies[..passed].fill(Duration::ZERO);
             }
         }
     }
@@ -138,12 +195,19 @@ mod tests {
 
     const DELAY: Duration = Duration::from_millis(200);
 
+    fn samples(timings: impl IntoIterator<Item = (i32, Timing)>) -> Samples {
+        let mut samples = Samples::default();
+        timings.into_iter().for_each(|(id, timing)| samples.add(BrokerId(id), timing));
+        samples
+    }
+
     /// The seconds at which the verdict changes, if these brokers are late in each second.
     fn changes(late_in: impl Fn(u32) -> &'static [i32]) -> Vec<u32> {
         let (mut slowness, start) = (Slowness::default(), monotonic());
         let changes = |second: &u32| {
             let now = start + SECOND * *second;
-            late_in(*second).iter().for_each(|id| slowness.note(BrokerId(*id), DELAY, now));
+            slowness
+                .note(samples(late_in(*second).iter().map(|id| (*id, Timing::Delay(DELAY)))), now);
             slowness.judge(now).is_some()
         };
         (0..200).filter(changes).collect()
@@ -165,16 +229,36 @@ mod tests {
     fn a_broker_that_copies_a_replica_gets_none() {
         let (mut slowness, start) = (Slowness::default(), monotonic());
         for now in (0..30).map(|second| start + SECOND * second) {
-            slowness.excuse(BrokerId(2), now);
-            slowness.note(BrokerId(2), SECOND, now);
+            let mut samples = samples([(2, Timing::Delay(SECOND))]);
+            samples.add_copy(BrokerId(2));
+            slowness.note(samples, now);
             assert_eq!(slowness.judge(now), None);
+        }
+    }
+
+    #[test]
+    fn only_the_usual_latency_of_another_follower_excuses_a_delay() {
+        for (other, latency, every, is_slow) in [
+            (3, DELAY / 2, 1, false),
+            (3, DELAY / 4, 1, true),
+            (3, DELAY, 5, true),
+            (2, DELAY, 1, true),
+        ] {
+            let (mut slowness, start) = (Slowness::default(), monotonic());
+            let has_verdict = (0..30).any(|second| {
+                let latency = (second % every == 0).then_some((other, Timing::Latency(latency)));
+                let now = start + SECOND * second;
+                slowness.note(samples(latency.into_iter().chain([(2, Timing::Delay(DELAY))])), now);
+                slowness.judge(now).is_some()
+            });
+            assert_eq!(has_verdict, is_slow, "{other}, {latency:?}, {every}");
         }
     }
 
     #[test]
     fn one_long_stall_gives_none() {
         let (mut slowness, now) = (Slowness::default(), monotonic());
-        slowness.note(BrokerId(2), 20 * SECOND, now);
+        slowness.note(samples([(2, Timing::Delay(20 * SECOND))]), now);
         assert_eq!(slowness.judge(now), None);
     }
 

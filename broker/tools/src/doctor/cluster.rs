@@ -6,7 +6,7 @@ use std::time::Duration;
 use controller::racks::{LEADER_RACK, MIN_INSYNC_RACKS};
 use kelda_backup::restore::topic::PLAN_CONFIG;
 use kelda_client::admin::{
-    Area, Configs, Diagnosis, Quorum, QuorumState, Resource, Status, examples,
+    Area, Broker, Configs, Diagnosis, Quorum, QuorumState, Resource, Status, examples,
 };
 use kelda_client::clock::wall_clock;
 use kelda_client::connect::Connect;
@@ -198,7 +198,7 @@ impl Risk {
             ),
             Self::NoReplicaInLeaderRack => (
                 "a partition without a replica in kelda.leader.rack",
-                "check the rack's name, and add or reassign replicas",
+                "compare the value with the racks in `kelda cluster status`, and add or reassign replicas",
             ),
             Self::LeaderOutsideRack => {
                 ("a preferred leader outside kelda.leader.rack", "kelda cluster rebalance")
@@ -280,30 +280,36 @@ fn replication(status: &Status, configs: &BTreeMap<String, Configs>) -> Vec<Find
     REPLICATION.or_ok(findings, format!("no risky settings in {}", counted(topics, "topic")))
 }
 
-/// Suggests the repair mode where it is off and a broker could take another's replicas. That is a
-/// warning only while a broker is fenced, because moving data is the operator's choice.
+/// Suggests the repair mode where a broker could take another's replicas. That is a warning only
+/// while a broker is fenced, because moving data is the operator's choice.
 fn repair(status: &Status, settings: &Configs) -> Option<Finding> {
     let value = |name: &str| settings.get(name)?.value.as_deref();
+    let (mode, brokers) = (value("kelda.balancer.repair")?, &status.brokers);
     let has_spare =
-        status.partitions.values().any(|it| (2..status.brokers.len()).contains(&it.replicas.len()));
-    if !has_spare
-        || value("kelda.balancer.repair")? != "off"
-        || value("kelda.balancer.enable")? == "true"
-    {
+        status.partitions.values().any(|it| (2..brokers.len()).contains(&it.replicas.len()));
+    if !has_spare || mode == "cluster" || value("kelda.balancer.enable")? == "true" {
         return None;
     }
-    let racks = BTreeSet::from_iter(status.brokers.iter().map(|it| &it.broker.rack));
-    let mode = if racks.len() < status.brokers.len() { "rack" } else { "cluster" };
-    let command = format!("kelda config set --cluster kelda.balancer.repair={mode}");
-    Some(match status.brokers.iter().find(|it| it.broker.is_fenced && it.replicas > 0) {
-        Some(it) => REPAIR.warn(
-            format!("no other broker will take the replicas of fenced broker {}", it.broker.id),
-            format!("unless the broker returns, run `{command}`"),
-        ),
-        None => REPAIR.ok(format!(
-            "off; to replace the replicas of a dead broker automatically, run `{command}`"
-        )),
-    })
+    let suggest = |is_within_rack| {
+        let mode = if is_within_rack { "rack" } else { "cluster" };
+        format!("`kelda config set --cluster kelda.balancer.repair={mode}`")
+    };
+    let has_substitute = |of: &Broker| {
+        let mut others = brokers.iter().map(|it| &it.broker).filter(|it| it.id != of.id);
+        others.any(|it| !it.is_fenced && it.rack == of.rack)
+    };
+    let fenced =
+        brokers.iter().filter(|it| it.broker.is_fenced && it.replicas > 0).map(|it| &it.broker);
+    if let Some(it) = fenced.into_iter().find(|it| mode == "off" || !has_substitute(it)) {
+        return Some(REPAIR.warn(
+            format!("with kelda.balancer.repair={mode}, no other broker will take the replicas of fenced broker {}", it.id),
+            format!("unless the broker returns, run {}", suggest(has_substitute(it))),
+        ));
+    }
+    let command = suggest(brokers.iter().all(|it| has_substitute(&it.broker)));
+    let text =
+        format!("off; to replace the replicas of a dead broker automatically, run {command}");
+    (mode == "off").then(|| REPAIR.ok(text))
 }
 
 fn clock(offset_ms: i64) -> Finding {

@@ -48,7 +48,7 @@ pub(super) enum Target {
     WritesAndReads(u64),
     /// The 99th percentile returns to below 100 ms.
     Latency,
-    /// No broker is suspected or demoted, no ISR shrinks, and the clients are served.
+    /// No broker is suspected or demoted, no leader changes, and the clients are served.
     NoAction,
 }
 

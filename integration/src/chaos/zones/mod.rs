@@ -25,12 +25,8 @@ const LATENCY_MAX: Duration = Duration::from_millis(100);
 const STALL_MAX: Duration = Duration::from_secs(10);
 /// A fault moves a partition once. More elections are flapping.
 const ELECTIONS_MAX: i32 = 1;
-const ACTIONS: [&str; 4] = [
-    "kelda_suspicions_total",
-    "kelda_broker_demoted",
-    "kelda_broker_stale",
-    "kafka_server_replicamanager_isrshrinks_total",
-];
+const ACTIONS: [&str; 3] = ["kelda_suspicions_total", "kelda_broker_demoted", "kelda_broker_stale"];
+const SHRINKS: &str = "kafka_server_replicamanager_isrshrinks_total";
 
 #[derive(Clone, Copy, Debug)]
 struct Cell {
@@ -125,6 +121,8 @@ impl Cell {
         let elections = site.elections()? - elections;
         is_met &= elections <= if counts_actions { 0 } else { ELECTIONS_MAX };
         columns.push(elections.to_string());
+        let shrinks = (self.kind == Kind::Kelda).then(|| site.total(SHRINKS)).transpose()?;
+        columns.push(shrinks.map(|it| it.to_string()).unwrap_or_default());
         columns.push(if counts_actions { actions.abs().to_string() } else { String::new() });
         Ok((columns.join(" | "), is_met))
     }
@@ -149,7 +147,11 @@ pub fn run(words: &[String]) -> Result<()> {
     let cells = Vec::from_iter(cells().filter(is_wanted));
     ensure!(!cells.is_empty(), "no cell's name contains any of {words:?}");
     let columns = Library::ALL.map(|it| format!("{}: write s | read s | p99 ms", it.name()));
-    println!("| Cell | {} | Elections | Actions |\n|{}", columns.join(" | "), " --- |".repeat(9));
+    println!(
+        "| Cell | {} | Elections | ISR shrinks | Actions |\n|{}",
+        columns.join(" | "),
+        " --- |".repeat(10)
+    );
     let mut missed = Vec::new();
     for cell in cells {
         // The harness panics if a broker does not start, which must not end the other cells.
