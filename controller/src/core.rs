@@ -506,6 +506,7 @@ impl Core {
             quota: None,
             just_back: self.sessions.just_back(self.clock.now_ms()),
             full_disks: self.sessions.full_disks.clone(),
+            dead_links: self.sessions.demotions.dead_links(self.replay.image()),
         };
         f(&mut context, &mut self.sessions, self.clock.now_ms())
     }

@@ -93,15 +93,10 @@ impl<'a> TopicConfigs<'a> {
             return;
         }
         for partition in topic.here() {
+            partition.update_min_racks(self.image);
             {
                 let mut replica = partition.replica.borrow_mut();
                 replica.set_min_isr(partition.min_isr());
-                if let Some(image) = self.image.topics().partition(topic.id, partition.index) {
-                    let min_racks = topic.min_racks(self.image, image);
-                    let members = replica.isr().map_or(&image.isr[..], |isr| isr.members());
-                    partition.lacks_racks.set(!min_racks.is_met_by(members.iter().copied()));
-                    replica.set_min_racks(min_racks);
-                }
                 replica.set_log_config(config.log.clone());
                 replica.log_mut().set_local_retention(topic.local_retention(self.core));
             }

@@ -19,6 +19,7 @@ use storage::mutation::Protection;
 
 pub(crate) use self::slowness::Samples;
 use self::slowness::{Change, Slowness};
+use crate::replica::laggard::{PATIENCE, Timing};
 use crate::runtime::lock;
 use crate::runtime::placement::CoreId;
 
@@ -100,8 +101,16 @@ impl Laggards {
 
     /// Call several times a second.
     pub(crate) fn judge(&self, is_enabled: bool, now: Instant) {
-        let slowness = &mut lock(&self.state).slowness;
+        let State { slowness, silent, unreachable } = &mut *lock(&self.state);
         self.is_enabled.store(is_enabled, Relaxed);
+        // Behind a link that is full, a follower accepts connections, but no wait for it ends.
+        let mut samples = Samples::default();
+        for id in silent.keys().filter(|id| !unreachable.contains_key(id)) {
+            samples.add(*id, Timing::Delay(PATIENCE));
+        }
+        if !Protection::SlowFollowers.is_disabled() {
+            slowness.note(samples, now);
+        }
         if !is_enabled {
             *slowness = Slowness::default();
         }

@@ -241,6 +241,21 @@ impl Partition {
         self.isr_count.get() < self.min_isr() || self.lacks_racks.get()
     }
 
+    /// Call after a change of `kelda.min.insync.racks` or of the brokers' registrations. Returns
+    /// whether the racks that the ISR must span have changed.
+    pub(crate) fn update_min_racks(&self, metadata: &controller::MetadataImage) -> bool {
+        let Some(image) = metadata.topics().partition(self.topic.id, self.index) else {
+            return false;
+        };
+        let (min_racks, mut replica) =
+            (self.topic.min_racks(metadata, image), self.replica.borrow_mut());
+        let members = replica.isr().map_or(&image.isr[..], Isr::members);
+        self.lacks_racks.set(!min_racks.is_met_by(members.iter().copied()));
+        let has_changed = *replica.min_racks() != min_racks;
+        replica.set_min_racks(min_racks);
+        has_changed
+    }
+
     /// The bytes of the log that are in remote storage, as of the last periodic check. Segments that
     /// are also local count too.
     pub(crate) fn remote_size_bytes(&self) -> u64 {

@@ -9,7 +9,7 @@ use crate::core::Core;
 use controller::MetadataImage;
 use controller::image::PartitionImage;
 use controller::mirror::MirroredTopic;
-use controller::racks::{MinRacks, Zone};
+use controller::racks::MinRacks;
 use kelda_config::tiered::TieredTopic;
 use kelda_config::topic::TopicConfig;
 use protocol_compat::ids::{BrokerId, PartitionIndex, TopicId, TopicPartition};
@@ -100,7 +100,7 @@ impl Topic {
     /// The racks that the ISR of one of its partitions must span.
     pub(crate) fn min_racks(&self, metadata: &MetadataImage, image: &PartitionImage) -> MinRacks {
         let replicas = (&image.replicas[..], &image.adding_replicas[..]);
-        MinRacks::new(self.min_insync_racks.get(), replicas, |id| Zone::of(metadata, id))
+        MinRacks::of(metadata, self.min_insync_racks.get(), replicas)
     }
 
     /// Whether the ISR of one of its partitions keeps its minimum of replicas and racks without this one.

@@ -8,6 +8,8 @@ use controller::decide::maintenance::is_in_maintenance;
 use controller::racks::{MinRacks, Zone};
 use protocol_compat::ids::{BrokerId, Offset};
 
+/// For how long a follower may hold a high watermark without a Fetch request.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(2);
 /// A shorter delay is no evidence,
 const DELAY_MIN: Duration = Duration::from_millis(75);
 /// and neither is one below this multiple of the other followers' lag or latency, as under a general
@@ -206,7 +208,8 @@ mod tests {
             let minimum = (min_isr, MinRacks::default());
             Exclusion::new(&MetadataImage::default(), replicas, BrokerId(3), minimum, false)
         };
-        let min_racks = MinRacks::new(3, (&ids(&[1, 2, 3, 4]), &[]), |id| Zone::new(id, None));
+        let min_racks =
+            MinRacks::new(3, (&ids(&[1, 2, 3, 4]), &[]), |id| Some(Zone::new(id, None)));
         for (exclusion, members, expected) in [
             (new(1), &[1, 2, 3][..], true),
             (new(1), &[1, 3], false),

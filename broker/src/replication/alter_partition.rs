@@ -61,7 +61,9 @@ pub fn fetched(
 pub fn brokers_changed(core: &Rc<Core>, image: &MetadataImage) {
     for partition in core.partitions.all() {
         let is_active = |id, epoch| is_active(image, id, epoch);
-        if partition.replica.borrow_mut().judge_followers(is_active) {
+        let has_other_racks =
+            partition.topic.min_insync_racks.get() > 1 && partition.update_min_racks(image);
+        if partition.replica.borrow_mut().judge_followers(is_active) || has_other_racks {
             partition::progress(core, &partition);
             look(core, &partition);
         }

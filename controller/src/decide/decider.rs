@@ -81,6 +81,7 @@ impl Decider {
             quota: None,
             just_back: self.sessions.just_back(self.now_ms),
             full_disks: self.sessions.full_disks.clone(),
+            dead_links: self.sessions.demotions.dead_links(self.replay.image()),
         };
         let decision = decide(&mut context, &mut self.sessions, self.now_ms);
         self.commit(&decision.records);

@@ -9,7 +9,7 @@ use protocol_compat::ids::BrokerId;
 
 use super::Context;
 use super::elections::{BALANCED_MAX, change_of};
-use super::maintenance::{self, DEMOTED, demotion, preferred_leader};
+use super::maintenance::{self, DEMOTED, demotion, is_stranded, preferred_leader};
 use super::partition_change::{Election, PartitionChange, Rules};
 use super::partitions::{is_available, may_lead};
 use crate::accusations::{Accusation, Reason};
@@ -100,6 +100,19 @@ impl Demotions {
         } else {
             self.accusations.insert(accuser, current);
         }
+    }
+
+    /// Each demoted broker that is in service, with each broker that it cannot reach.
+    pub(crate) fn dead_links(&self, image: &MetadataImage) -> Vec<(BrokerId, BrokerId)> {
+        let is_active = |id| image.broker(id).is_some_and(|it| it.is_active());
+        let demoted = self
+            .accusations
+            .iter()
+            .filter(|(id, _)| demotion(image, **id).is_some() && is_active(**id));
+        let links = demoted.flat_map(|(from, all)| {
+            all.iter().filter(|it| it.2 == Reason::Unreachable).map(|it| (*from, it.0))
+        });
+        links.collect()
     }
 
     /// The active brokers that accuse one for this reason.
@@ -258,7 +271,8 @@ impl Demotions {
         Some(record(id, Some(evidence)))
     }
 
-    /// Moves the leadership of a demoted broker's partitions to replicas that have all committed records.
+    /// Moves the leadership of a demoted broker's partitions to replicas that have all committed records,
+    /// and that of the partitions which need it as a follower to leaders that it reaches.
     pub(super) fn move_leaders(&self, context: &Context<'_>, id: BrokerId) -> Vec<MetadataRecord> {
         if demotion(context.image, id).is_none() {
             return Vec::new();
@@ -269,10 +283,21 @@ impl Demotions {
         let partitions = context.image.topics().iter().flat_map(|topic| {
             topic.partitions().map(move |(index, partition)| (topic, index, partition))
         });
-        let led = partitions.filter(|(.., partition)| partition.leader == Some(id));
-        let moved = led.filter_map(|(topic, index, partition)| {
+        let moved = partitions.filter_map(|(topic, index, partition)| {
+            let leader = partition.leader?;
+            if leader != id {
+                let is_cut_off = context.dead_links.contains(&(id, leader))
+                    && is_stranded(context, topic, partition, leader);
+                let goal = is_cut_off
+                    .then(|| preferred_leader(context, topic, partition, &all_avoided))??;
+                let helps =
+                    !is_stranded(context, topic, partition, goal) && !all_avoided.contains(&goal);
+                return helps.then(|| {
+                    change_of(context, topic, index, Election::Preferred, &all_avoided)
+                })?;
+            }
             let has_successor = |avoided: &&[BrokerId]| {
-                let goal = preferred_leader(context, partition, avoided);
+                let goal = preferred_leader(context, topic, partition, avoided);
                 goal.is_some_and(|it| !avoided.contains(&it) && partition.isr.contains(&it))
             };
             let choices =
@@ -298,7 +323,7 @@ impl Demotions {
         });
         let moved = Vec::from_iter(moved.take(BALANCED_MAX));
         if !moved.is_empty() {
-            tracing::info!(broker = %id, partitions = moved.len(), "moving leaders off a demoted broker");
+            tracing::info!(broker = %id, partitions = moved.len(), "moving leaders because of a demoted broker");
         }
         moved
     }
@@ -400,6 +425,27 @@ mod tests {
             assert_eq!(round(&mut bed, 1_000, pairs, Unreachable), [0; 0]);
             for now_ms in [12_000, 100_000] {
                 assert_eq!(round(&mut bed, now_ms, pairs, Unreachable), expected, "{pairs:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_partition_that_needs_both_ends_of_a_dead_link_is_led_by_a_third_replica() {
+        for (min_isr, expected) in [("2", [1, 1]), ("3", [3, 3])] {
+            let mut bed = bed();
+            bed.commit(&[MetadataRecord::Config(ConfigRecord {
+                resource_type: ConfigResourceKind::Topic as i8,
+                resource_name: "t".to_owned(),
+                name: super::super::MIN_ISR.to_owned(),
+                value: Some(min_isr.to_owned()),
+            })]);
+            round(&mut bed, 1_000, &[(1, 2), (2, 1)], Unreachable);
+            for now_ms in [12_000, 100_000] {
+                assert_eq!(round(&mut bed, now_ms, &[(1, 2), (2, 1)], Unreachable), [2]);
+                assert_eq!(
+                    [0, 1].map(|it| bed.partition("t", it).leader),
+                    expected.map(|id| Some(BrokerId(id)))
+                );
             }
         }
     }

@@ -76,8 +76,8 @@ pub(crate) fn balance(context: &Context<'_>) -> Vec<MetadataRecord> {
             topic.partitions().map(move |(index, partition)| (&**topic, index, &**partition))
         }))
     };
-    let lacking = candidates.filter(|(.., partition)| {
-        preferred_leader(context, partition, avoided).is_some_and(|preferred| {
+    let lacking = candidates.filter(|(topic, _, partition)| {
+        preferred_leader(context, topic, partition, avoided).is_some_and(|preferred| {
             partition.leader != Some(preferred)
                 && partition.isr.contains(&preferred)
                 && !context.just_back.contains(&preferred)
@@ -101,14 +101,14 @@ pub(crate) fn leave_full_disks(
     let avoided = &maintenance::brokers(context.image);
     let is_full =
         |partition: &PartitionImage, id| context.full_disks.holds(id, partition.directory(id));
-    let has_successor = |partition: &PartitionImage| {
+    let has_successor = |topic: &TopicImage, partition: &PartitionImage| {
         partition.leader == Some(broker)
             && is_full(partition, broker)
-            && preferred_leader(context, partition, avoided)
+            && preferred_leader(context, topic, partition, avoided)
                 .is_some_and(|id| !is_full(partition, id) && !avoided.contains(&id))
     };
     let moved = context.image.topics().iter().flat_map(|topic| {
-        let led = topic.partitions().filter(|(_, partition)| has_successor(partition));
+        let led = topic.partitions().filter(|(_, partition)| has_successor(topic, partition));
         led.filter_map(|(index, _)| change_of(context, topic, index, Election::Preferred, avoided))
     });
     let moved = Vec::from_iter(moved.take(BALANCED_MAX));
@@ -182,7 +182,9 @@ fn elect_one(
         return refuse(unknown, format!("No such partition as {name}-{index}"));
     };
     let is_fine = match election {
-        Election::Preferred => partition.leader == preferred_leader(context, partition, avoided),
+        Election::Preferred => {
+            partition.leader == preferred_leader(context, topic, partition, avoided)
+        }
         Election::Unclean | Election::Online => partition.leader.is_some(),
     };
     if is_fine {
@@ -223,7 +225,7 @@ pub(super) fn change_of(
         may_lead(context, partition, id)
     });
     change.election = election;
-    change.preferred = preferred_leader(context, partition, avoided);
+    change.preferred = preferred_leader(context, topic, partition, avoided);
     change.build().map(MetadataRecord::PartitionChange)
 }
 

@@ -7,8 +7,9 @@
 use protocol_compat::ids::BrokerId;
 
 use super::Context;
+use super::partition_change::Rules;
 use super::partitions::may_lead;
-use crate::image::{ConfigResource, MetadataImage, PartitionImage};
+use crate::image::{ConfigResource, MetadataImage, PartitionImage, TopicImage};
 
 /// The per-broker config that enables maintenance mode.
 pub const MAINTENANCE: &str = "kelda.maintenance";
@@ -43,10 +44,29 @@ pub(super) fn brokers(image: &MetadataImage) -> Vec<BrokerId> {
     ids
 }
 
+/// Whether a leader could not have its minimum ISR, because of the replicas that cannot reach it.
+pub(super) fn is_stranded(
+    context: &Context<'_>,
+    topic: &TopicImage,
+    partition: &PartitionImage,
+    leader: BrokerId,
+) -> bool {
+    let PartitionImage { replicas, adding_replicas, .. } = partition;
+    let reaches = |id: &BrokerId| !context.dead_links.contains(&(*id, leader));
+    if replicas.iter().all(reaches) {
+        return false;
+    }
+    let rules = Rules::of(context, topic);
+    let usable = replicas.iter().copied().filter(|id| reaches(id) && context.is_active(*id));
+    usable.clone().count() < rules.min_isr.min(replicas.len())
+        || !rules.min_racks(replicas, adding_replicas).is_met_by(usable)
+}
+
 /// The goal of a preferred election: the first replica, unless that replica or the leader is in
-/// `avoided` or has a full disk, and another replica can lead.
+/// `avoided`, has a full disk or is stranded, and another replica can lead.
 pub(super) fn preferred_leader(
     context: &Context<'_>,
+    topic: &TopicImage,
     partition: &PartitionImage,
     avoided: &[BrokerId],
 ) -> Option<BrokerId> {
@@ -54,18 +74,15 @@ pub(super) fn preferred_leader(
     let is_avoided = |id: &BrokerId| {
         avoided.contains(id) || context.full_disks.holds(*id, partition.directory(*id))
     };
-    if !first.iter().chain(&partition.leader).any(is_avoided) {
+    let is_stranded = |id: &BrokerId| is_stranded(context, topic, partition, *id);
+    if !first.iter().chain(&partition.leader).any(|id| is_avoided(id) || is_stranded(id)) {
         return first;
     }
     let can_lead = |id: &BrokerId| {
         !is_avoided(id) && partition.isr.contains(id) && may_lead(context, partition, *id)
     };
-    first
-        .into_iter()
-        .chain(partition.leader)
-        .chain(partition.replicas.clone())
-        .find(can_lead)
-        .or(first)
+    let all = first.into_iter().chain(partition.leader).chain(partition.replicas.iter().copied());
+    all.filter(can_lead).min_by_key(is_stranded).or(first)
 }
 
 #[cfg(test)]

@@ -111,6 +111,8 @@ pub(crate) struct Context<'a> {
     /// Brokers that have come back a moment ago: see [`sessions::Sessions::just_back`].
     pub(crate) just_back: Vec<BrokerId>,
     pub(crate) full_disks: full_disks::FullDisks,
+    /// See [`demotions::Demotions::dead_links`].
+    pub(crate) dead_links: Vec<(BrokerId, BrokerId)>,
 }
 
 impl Context<'_> {

@@ -9,7 +9,7 @@ use protocol_compat::ids::{BrokerId, DirectoryId, PartitionIndex, TopicId};
 use super::Context;
 use crate::image::topics::{DIRECTORY_UNASSIGNED, LeaderRecoveryState};
 use crate::image::{MetadataImage, PartitionImage, TopicImage};
-use crate::racks::{MIN_INSYNC_RACKS, MinRacks, Zone};
+use crate::racks::{MIN_INSYNC_RACKS, MinRacks};
 
 /// What holds for all partitions of a topic.
 #[derive(Clone, Copy)]
@@ -34,6 +34,12 @@ impl<'a> Rules<'a> {
             min_isr: context.min_isr(topic.name()),
             unclean_election: context.unclean_election(topic.name()),
         }
+    }
+
+    /// The racks that an ISR of these replicas must span, if the `transient` ones are to go.
+    pub(crate) fn min_racks(self, replicas: &[BrokerId], transient: &[BrokerId]) -> MinRacks {
+        let of = |(setting, image)| MinRacks::of(image, setting, (replicas, transient));
+        self.min_racks.map(of).unwrap_or_default()
     }
 }
 
@@ -75,15 +81,12 @@ impl Replicas {
             |ids: &[BrokerId]| ids.iter().filter(|id| !self.removing.contains(id)).count();
         let needed =
             if self.removing.is_empty() { 1 } else { rules.min_isr.min(remaining(&self.all)) };
-        let keeps_racks = |(setting, image)| {
-            let min = MinRacks::new(setting, (&self.all, &self.removing), |id| Zone::of(image, id));
-            self.removing.is_empty()
-                || min.is_met_by(isr.iter().copied().filter(|id| !self.removing.contains(id)))
-        };
+        let staying = isr.iter().copied().filter(|id| !self.removing.contains(id));
         if (self.adding.is_empty() && self.removing.is_empty())
             || !self.adding.iter().all(|id| isr.contains(id))
             || remaining(isr) < needed.max(1)
-            || !rules.min_racks.is_none_or(keeps_racks)
+            || !(self.removing.is_empty()
+                || rules.min_racks(&self.all, &self.removing).is_met_by(staying))
         {
             return;
         }
@@ -370,7 +373,9 @@ mod tests {
 
     #[test]
     fn a_reassignment_removes_no_replica_that_the_minimum_of_racks_needs() {
-        let image = MetadataImage::default();
+        let mut bed = super::super::testkit::Bed::new();
+        bed.brokers(&[1, 2, 3]);
+        let image = bed.image().clone();
         for (isr, expected) in [(&[1, 3][..], &[1, 2, 3][..]), (&[1, 2, 3], &[1, 2])] {
             let mut replicas =
                 Replicas { all: ids(&[1, 2, 3]), adding: ids(&[]), removing: ids(&[3]) };

@@ -23,6 +23,7 @@ use super::partitions::{check_manual, may_lead};
 use super::{Context, Decision, maintenance, text};
 use crate::error::RequestError;
 use crate::image::{PartitionImage, TopicImage, TopicsImage};
+use crate::racks::MIN_INSYNC_RACKS;
 use crate::records::MetadataRecord;
 
 /// Decides partitions one by one.
@@ -159,6 +160,20 @@ fn back(
             format!(
                 "Unable to revert partition assignment for {}:{index} because it would require an unclean leader \
                  election.",
+                topic.name()
+            ),
+        ));
+    }
+    let min_racks =
+        Rules::of(context, topic).min_racks(&partition.replicas, &partition.adding_replicas);
+    if !min_racks.is_met_by(partition.isr.iter().filter(stays).copied())
+        && min_racks.is_met_by(partition.isr.iter().copied())
+    {
+        return Err(RequestError::new(
+            ErrorCode::InvalidReplicaAssignment,
+            format!(
+                "Unable to revert partition assignment for {}:{index} because committed records would remain in \
+                 fewer racks than {MIN_INSYNC_RACKS}.",
                 topic.name()
             ),
         ));

@@ -73,7 +73,9 @@ fn a_follower_behind_a_dead_link_leaves_the_isr_until_the_link_returns() -> Resu
 
 #[test]
 fn a_leader_that_its_peers_cannot_reach_is_demoted() -> Result<()> {
-    let Some(rig) = Rig::start(LONG_SESSIONS)? else { return Ok(()) };
+    let Some(rig) = Rig::start(&[LONG_SESSIONS[0], ("kelda.console.access", "open")])? else {
+        return Ok(());
+    };
     let [_, leader, third] = rig.ids;
     rig.network.block_port(leader as usize - 1, 9092);
     write(&rig.router, "t", 0, "during", 1)?;
@@ -117,4 +119,17 @@ fn a_broker_that_loses_only_the_controller_learns_from_a_peer_that_it_is_fenced(
     rig.await_status(leader, ") is fenced")?;
     rig.heal()?;
     until("the broker is current", || Ok(rig.cluster.metric(leader, "kelda_broker_stale")? == 0.0))
+}
+
+#[test]
+fn a_partition_that_needs_every_replica_moves_to_the_broker_that_reaches_all() -> Result<()> {
+    let Some(mut rig) = Rig::start(LONG_SESSIONS)? else { return Ok(()) };
+    let [controller, leader, third] = rig.ids;
+    rig.cluster.alter("t", "min.insync.replicas", "3");
+    rig.cut(leader, third);
+    let pending = rig.router.leader("t", 0)?.try_produce(9, "t", 0, 1, batch("uncommitted"))?;
+    assert_eq!(pending.error_code, 0);
+    until("the election", || Ok(rig.router.partition("t", 0)?.leader_id.0 == controller))?;
+    write(&rig.router, "t", 0, "during", 1)?;
+    rig.heal()
 }

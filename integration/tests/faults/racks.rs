@@ -4,8 +4,13 @@ use std::process::Command;
 
 use anyhow::Result;
 use integration::harness::{Cluster, build_kelda};
+use integration::wire::requests::topic_name;
 use integration::wire::router::Router;
 use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::AlterPartitionReassignmentsRequest;
+use kafka_protocol::messages::alter_partition_reassignments_request::{
+    ReassignablePartition, ReassignableTopic,
+};
 
 use super::support::{batch, execute, until, values, write};
 
@@ -115,4 +120,23 @@ fn doctor_suggests_the_repair_mode_and_a_metric_says_why_it_waits() -> Result<()
     rig.kelda(advice);
     until("the repair", || Ok(rig.router.partition("t", 0)?.isr_nodes.iter().any(|id| id.0 == 4)))?;
     until("the end of the wait", || Ok(rig.total("kelda_balancer_waiting")? == 0.0))
+}
+
+#[test]
+fn a_reassignment_that_provides_the_second_rack_cannot_be_cancelled() -> Result<()> {
+    let mut rig = Rig::start(&[("kelda.min.insync.racks", "2")]);
+    rig.router.create("t", &[&[1, 2, 3]], &[])?;
+    rig.cluster.node(3).stop();
+    // Without node 3, the remaining ISR would be below its minimum of three.
+    rig.cluster.alter("t", "min.insync.replicas", "3");
+    rig.router.reassign("t", 0, &[1, 3, 4])?;
+    write(&rig.router, "t", 0, "during", 1)?;
+    let partition = ReassignablePartition::default().with_replicas(None);
+    let topic =
+        ReassignableTopic::default().with_name(topic_name("t")).with_partitions(vec![partition]);
+    let request = AlterPartitionReassignmentsRequest::default().with_topics(vec![topic]);
+    let response = rig.router.any()?.try_call(0, &request)?;
+    let code = response.responses[0].partitions[0].error_code;
+    assert_eq!(code, ResponseError::InvalidReplicaAssignment.code());
+    Ok(())
 }

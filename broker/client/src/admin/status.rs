@@ -98,7 +98,7 @@ impl Status {
         let ids = |ids: &[i32]| Vec::from_iter(ids.iter().copied().map(BrokerId));
         let zone = |id: BrokerId| {
             let broker = self.brokers.iter().find(|it| it.broker.id == id.0);
-            Zone::new(id, broker.and_then(|it| it.broker.rack.as_deref()))
+            Some(Zone::new(id, broker?.broker.rack.as_deref()))
         };
         let adding = self.reassignments.get(place).map_or(&[][..], |it| &it.adding);
         self.partitions.get(place).is_some_and(|it| {

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 use protocol_compat::ids::BrokerId;
 use storage::journal::STEP;
 
-/// For how long a follower may hold a high watermark without a Fetch request,
-const PATIENCE: Duration = Duration::from_secs(2);
-/// in addition to the time that its last response takes at this rate.
+use crate::replica::laggard::PATIENCE;
+
+/// A follower also gets the time that its last response takes at this rate.
 const BYTES_PER_SECOND: f64 = 2e6;
 /// The reads within this time belong to one response.
 const RESPONSE_TIME: Duration = Duration::from_millis(20);

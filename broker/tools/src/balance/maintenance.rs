@@ -94,7 +94,7 @@ pub(super) fn run(
 fn without_racks(cluster: &Cluster, id: i32, setting: impl Fn(&str) -> Option<u32>) -> Vec<&Place> {
     let ids = |ids: &[i32]| Vec::from_iter(ids.iter().copied().map(BrokerId));
     let broker = |id: BrokerId| cluster.brokers.get(&id.0);
-    let zone = |id| Zone::new(id, broker(id).and_then(|it| it.rack.as_deref()));
+    let zone = |id| Some(Zone::new(id, broker(id)?.rack.as_deref()));
     let stays = |other: &BrokerId| {
         let is_up = |state| !matches!(state, State::Maintenance { .. } | State::Down);
         other.0 != id && broker(*other).is_some_and(|it| is_up(it.state))
