@@ -76,9 +76,11 @@ impl Index {
         });
         let mut has_changed = self.retired.len() != count;
         for chain in self.chains.iter_mut().filter(|it| !it.has_lost_records) {
-            let below = chain.chunks.iter_mut().take_while(|it| it.end <= log_start);
-            for chunk in below.filter(|it| it.expired.0 == 0) {
-                (chunk.expired, has_changed) = (now, true);
+            // The restore of an earlier state moves the log start back.
+            let is_outdated = |it: &&mut Chunk| (it.end <= log_start) != (it.expired.0 != 0);
+            for chunk in chain.chunks.iter_mut().filter(is_outdated) {
+                chunk.expired = if chunk.end <= log_start { now } else { Timestamp(0) };
+                has_changed = true;
             }
             let is_unused = |it: &&Chunk| it.expired.0 != 0 && it.expired <= since;
             let unused = chain.chunks.iter().take_while(is_unused).count();
@@ -103,7 +105,10 @@ impl Chain {
             || log.first_dirty_offset().is_some_and(|dirty| dirty <= self.end)
             || self.end >= log.active_segment_offset()
             || now.0.saturating_sub(self.synced.0) < log.config().delete_retention_ms / 2;
+        // A log that has come back from an earlier time may begin before the chain.
+        let start = self.chunks.first().map_or(self.end, |it| it.start);
         !self.is_closed
+            && start <= log.local_log_start_offset()
             && (log.local_log_start_offset()..=log.written()).contains(&self.end)
             && (self.chunks.is_empty() || is_on_history && has_all_deletes)
     }
