@@ -445,6 +445,10 @@ impl Server {
     }
 
     async fn stop_with(mut self, shutdown: &Shutdown) {
+        if self.shared.remote_storage.is_some() {
+            shutdown.wait_for("the last backup");
+            self.on_first_core(remote_log::backup::finish).await;
+        }
         self.shared.state.advance(BrokerState::PendingShutdown);
         if let Some(heartbeats) = self.heartbeats.take() {
             heartbeats.end();

@@ -124,7 +124,7 @@ impl Broker {
         let (is_held, is_new) = (owner.is_some(), !backup.has_lease());
         *lock(&backup.lease) = owner.map(|owner| (owner, end));
         if is_held && is_new {
-            backup.leased.notify_one();
+            backup.wake.notify_one();
             // Idle partitions may have uploads that waited for the lease.
             for id in shared.placement.cores() {
                 shared.mailbox(id).answer(|core| {

@@ -32,6 +32,9 @@ use crate::runtime::tasks::Task;
 
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 const POSITIONS_POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// A clean stop waits at most this long for its last backup.
+const STOP_DEADLINE: Duration = Duration::from_secs(10);
+const STOP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The budget of a broker for partitions that are not tiered.
 const BYTES_PER_SECOND: u64 = 32 << 20;
 const CONCURRENT_COPIES: usize = 4;
@@ -41,8 +44,10 @@ const CONCURRENT_COPIES: usize = 4;
 pub(super) struct Backup {
     /// The ownership, and the end of this broker's lease.
     lease: Mutex<Option<(Owner, Instant)>>,
-    /// Wakes the backup when the broker has got a lease.
-    leased: Notify,
+    /// Wakes the backup when the broker has got a lease, or is about to stop.
+    wake: Notify,
+    /// When a stop asked for a last backup.
+    stop_requested: Mutex<Option<Instant>>,
     /// The time as of which the backup is complete.
     completed: Mutex<Instant>,
     /// When the last round began that saved the positions.
@@ -66,7 +71,8 @@ impl Default for Backup {
         let [completed, surveyed] = [monotonic(); 2].map(Mutex::new);
         Self {
             lease,
-            leased: Notify::new(),
+            wake: Notify::new(),
+            stop_requested: Mutex::default(),
             completed,
             surveyed,
             schemas,
@@ -114,6 +120,31 @@ pub(crate) fn start(core: &Rc<Core>) {
 pub(crate) fn expedite(shared: &Shared) {
     if let Some(storage) = &shared.remote_storage {
         storage.backup.is_urgent.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Backs up what has changed since the last backup, before a clean stop. A failure ends the wait, and
+/// a disk that is nearly full needs the stop more than the backup.
+pub(crate) async fn finish(core: Rc<Core>) {
+    let storage = core.shared.remote_storage.as_ref();
+    let Some(storage) = storage.filter(|it| it.config().backup_interval.is_some()) else { return };
+    if !super::may_write(&core) || core.shared.directories.is_any_low() {
+        return;
+    }
+    let (backup, start) = (&storage.backup, monotonic());
+    let errors = backup.errors.load(Ordering::Relaxed);
+    *lock(&backup.stop_requested) = Some(start);
+    backup.wake.notify_one();
+    while *lock(&backup.completed) < start {
+        let has_failed = backup.errors.load(Ordering::Relaxed) > errors || !super::may_write(&core);
+        if has_failed || monotonic() >= start + STOP_DEADLINE {
+            let age = monotonic().saturating_duration_since(*lock(&backup.completed));
+            return tracing::warn!(
+                ?age,
+                "stopping without a last backup: the bucket lacks the newest records"
+            );
+        }
+        sleep(STOP_POLL_INTERVAL).await;
     }
 }
 

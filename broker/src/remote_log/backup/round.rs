@@ -76,10 +76,15 @@ pub(super) async fn run(core: Rc<Core>, storage: Arc<RemoteStorage>, interval: D
     let (mut last_round, mut failures) = (None, 0_u32);
     while !job.core.shared.is_stopping() {
         // A restore ignores segments until the backup has their topic, so it starts with the uploads.
-        let _ = tokio::time::timeout(interval.min(TICK), backup.leased.notified()).await;
+        let _ = tokio::time::timeout(interval.min(TICK), backup.wake.notified()).await;
         let pause = interval.min(URGENT_INTERVAL) * (1 << failures.saturating_sub(1).min(12));
-        let now = monotonic();
-        if !may_write(&job.core) || !has_passed(pause.min(BACKOFF_MAX), last_round, now) {
+        let (stop, now) = (*lock(&backup.stop_requested), monotonic());
+        // A backup that began before the stop does not have the last records.
+        job.begun.take_if(|begun| stop.is_some_and(|at| *begun < at));
+        let is_last = stop.is_some_and(|at| *lock(&backup.completed) < at);
+        if !may_write(&job.core)
+            || !(is_last || has_passed(pause.min(BACKOFF_MAX), last_round, now))
+        {
             continue;
         }
         let is_urgent = backup.is_urgent.swap(false, Ordering::Relaxed);

@@ -211,6 +211,39 @@ fn a_node_goes_back_to_the_time_before_a_mistake() -> Result<()> {
 }
 
 #[test]
+fn records_that_an_earlier_state_brings_back_stay_in_the_backup() -> Result<()> {
+    let mut it = Single::start(&RETAINED);
+    fill(&mut it.create("plain", &[("retention.ms", "-1")])?, "plain", 10)?;
+    let time = it.state_time()?;
+    assert_eq!(it.node().connect().delete_records("plain", 0, 10), (0, 10));
+    it.back_up_and_destroy()?;
+    // The deletion is now older than the retention.
+    it.node().set("kelda.backup.retention.ms", "0");
+    it.restore(&["--at", &time])?;
+    fill(&mut it.node().connect(), "plain", 16)?;
+    it.back_up_and_destroy()?;
+    it.restore(&[])?;
+    expect(&mut it.node().connect(), "plain", 0..16)
+}
+
+#[test]
+fn a_clean_stop_saves_the_last_records_and_offsets() -> Result<()> {
+    let mut it = Single::unstarted(&RETAINED);
+    it.node().set("kelda.backup.interval.ms", "3600000");
+    it.cluster.start_all();
+    eventually(|| it.backup_objects("positions").pop().context("no backup yet"))?;
+    fill(&mut it.create("plain", &[("retention.ms", "-1")])?, "plain", 10)?;
+    eventually(|| it.router.commit("group", "plain", 7))?;
+    it.node().stop();
+    it.node().lose_disk();
+    // Otherwise the restore would wait a minute for the lease to end.
+    it.node().set("kelda.remote.storage.read.only", "true");
+    it.restore(&[])?;
+    assert_eq!(eventually(|| it.router.committed("group"))?, Some(7));
+    expect(&mut it.node().connect(), "plain", 0..10)
+}
+
+#[test]
 fn the_objects_of_a_deleted_topic_go_once_the_retention_has_passed() -> Result<()> {
     let mut it = Single::start(&[("kelda.backup.retention.ms", "1500")]);
     let mut client = it.create("events", &TIERED)?;
