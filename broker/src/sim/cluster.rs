@@ -177,7 +177,8 @@ impl Cluster {
             format!("kelda.journal.bytes={}", random::pick(&[0, 128 << 10, 512 << 10, 512 << 10])),
         ]);
         // Nodes with three cores soon share a journal, and their other work takes turns.
-        if settings.iter().any(|it| it == "kelda.cores=3") {
+        let has_own_cores = self.overrides.iter().any(|it| it.starts_with("kelda.cores="));
+        if settings.iter().any(|it| it == "kelda.cores=3") && !has_own_cores {
             settings.push("kelda.disk.operations.per.second=200".to_owned());
         }
         // `ID:NAME=VALUE` applies to one node.

@@ -109,7 +109,14 @@ pub(super) async fn checkpoints_with_low_space() -> usize {
     let node = leader(&workload.cluster, &log);
     // After this checkpoint, the next is a whole interval away.
     eventually("no checkpoint at first", async || is_checkpointed(node, &log)).await;
-    workload.produce(&log, 1).await;
+    // An append may exceed the bound on unscanned bytes, which starts a checkpoint at once.
+    eventually("every append is checkpointed", async || {
+        workload.produce(&log, 1).await;
+        sleep(Duration::from_secs(2)).await;
+        ensure!(is_checkpointed(node, &log).is_err(), "{log} is checkpointed");
+        Ok(())
+    })
+    .await;
     let interval = Duration::from_secs(Pace::default().idle_calls.into());
     node.suffer(DiskFault::Full(512 << 20), 2 * interval).await;
     assert!(is_checkpointed(node, &log).is_err(), "{log} was checkpointed with low space");

@@ -119,7 +119,8 @@ impl Operator<'_> {
         }
         let _refusals = nodes.each_ref().map(|node| node.machine.conditions.may_refuse.hold());
         drop(down);
-        sleep(Duration::from_secs(1)).await;
+        // A node begins its start within a second.
+        sleep(Duration::from_secs(2)).await;
         let refused: Vec<_> = nodes.iter().filter(|node| node.machine.has_refused.take()).collect();
         let mut stopped = Vec::new();
         for node in refused {
