@@ -363,6 +363,17 @@ mod tests {
         bed
     }
 
+    fn bed_with_min_isr(value: &str) -> Bed {
+        let mut bed = bed();
+        bed.commit(&[MetadataRecord::Config(ConfigRecord {
+            resource_type: ConfigResourceKind::Topic as i8,
+            resource_name: "t".to_owned(),
+            name: super::super::MIN_ISR.to_owned(),
+            value: Some(value.to_owned()),
+        })]);
+        bed
+    }
+
     /// Each broker sends two heartbeats with its part of the pairs of accuser and accused, and the
     /// leaders are balanced. Returns the demoted brokers.
     fn round(bed: &mut Bed, now_ms: u64, pairs: &[(i32, i32)], reason: Reason) -> Vec<i32> {
@@ -432,13 +443,7 @@ mod tests {
     #[test]
     fn a_partition_that_needs_both_ends_of_a_dead_link_is_led_by_a_third_replica() {
         for (min_isr, expected) in [("2", [1, 1]), ("3", [3, 3])] {
-            let mut bed = bed();
-            bed.commit(&[MetadataRecord::Config(ConfigRecord {
-                resource_type: ConfigResourceKind::Topic as i8,
-                resource_name: "t".to_owned(),
-                name: super::super::MIN_ISR.to_owned(),
-                value: Some(min_isr.to_owned()),
-            })]);
+            let mut bed = bed_with_min_isr(min_isr);
             round(&mut bed, 1_000, &[(1, 2), (2, 1)], Unreachable);
             for now_ms in [12_000, 100_000] {
                 assert_eq!(round(&mut bed, now_ms, &[(1, 2), (2, 1)], Unreachable), [2]);
@@ -498,13 +503,7 @@ mod tests {
     #[test]
     fn an_unreachable_leader_that_is_alone_in_its_isr_yields_only_to_an_eligible_replica() {
         for (min_isr, expected) in [("2", 2), ("1", 1)] {
-            let mut bed = bed();
-            bed.commit(&[MetadataRecord::Config(ConfigRecord {
-                resource_type: ConfigResourceKind::Topic as i8,
-                resource_name: "t".to_owned(),
-                name: super::super::MIN_ISR.to_owned(),
-                value: Some(min_isr.to_owned()),
-            })]);
+            let mut bed = bed_with_min_isr(min_isr);
             for id in [3, 2] {
                 bed.set_fenced(id, true);
             }
