@@ -2,7 +2,7 @@
 
 use protocol_compat::ids::BrokerId;
 
-use crate::MetadataImage;
+use crate::image::MetadataImage;
 
 /// The topic and broker config with the number of racks that an ISR must span.
 pub const MIN_INSYNC_RACKS: &str = "kelda.min.insync.racks";

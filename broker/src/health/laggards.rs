@@ -3,6 +3,7 @@
 //! The cores report their evidence in steps, and read the verdict from atomics.
 
 mod slowness;
+pub(crate) mod timing;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -19,7 +20,7 @@ use storage::mutation::Protection;
 
 pub(crate) use self::slowness::Samples;
 use self::slowness::{Change, Slowness};
-use crate::replica::laggard::{PATIENCE, Timing};
+use self::timing::{PATIENCE, Timing};
 use crate::runtime::lock;
 use crate::runtime::placement::CoreId;
 

@@ -12,7 +12,8 @@ use std::time::{Duration, Instant};
 
 use protocol_compat::ids::{BrokerEpoch, BrokerId, Offset};
 
-use super::laggard::{Exclusion, Holder, Latency, Party, Timing};
+use super::laggard::{Exclusion, Holder, Latency, Party};
+use crate::health::laggards::timing::Timing;
 
 /// A follower that catches up is waited for before it counts, or it would never get there while others write. Not for longer.
 const JOINING: Duration = Duration::from_secs(1);

@@ -30,6 +30,7 @@ use storage::log::{
 };
 use storage::mutation::Protection;
 
+use crate::health::laggards::timing::Timing;
 use crate::replica::copies::Copies;
 use crate::replica::isr::{Assignment, Ends, Isr, NewIsr, Outcome};
 use crate::replica::waiters::{AppendWaiters, Watchers};
@@ -544,10 +545,7 @@ impl<T> Replica<T> {
 
     /// See [`Isr::observe`].
     #[inline]
-    pub(crate) fn observe_delays(
-        &mut self,
-        now: Instant,
-    ) -> [Option<(BrokerId, laggard::Timing)>; 2] {
+    pub(crate) fn observe_delays(&mut self, now: Instant) -> [Option<(BrokerId, Timing)>; 2] {
         let own = self.own_end();
         self.isr_and_ends().map_or([None; 2], |(isr, ends)| isr.observe(own, ends, now))
     }

@@ -58,7 +58,8 @@ pub(super) async fn two_racks() -> usize {
     }
     let await_write = async |what: &str| {
         let since = Instant::now();
-        let is_served = || (acknowledged.get().1 > since).then_some(()).ok_or("no write".into());
+        let is_served =
+            || (acknowledged.get().1 > since).then_some(()).ok_or_else(|| "no write".into());
         eventually(what, async || is_served()).await;
     };
     for node in [LONE_NODE, random::pick(&[1, 2]), random::pick(&[1, 2, 3])] {

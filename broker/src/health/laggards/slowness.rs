@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use protocol_compat::ids::BrokerId;
 
-use crate::replica::laggard::{LAG_FACTOR, Timing};
+use super::timing::{LAG_FACTOR, Timing};
 
 const SECOND: Duration = Duration::from_secs(1);
 const WINDOW_SECONDS: u32 = 10;

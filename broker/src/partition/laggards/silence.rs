@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use protocol_compat::ids::BrokerId;
 use storage::journal::STEP;
 
-use crate::replica::laggard::PATIENCE;
+use crate::health::laggards::timing::PATIENCE;
 
 /// A follower also gets the time that its last response takes at this rate.
 const BYTES_PER_SECOND: f64 = 2e6;

@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 
 use super::fault::Fault;
 use super::probe::{Library, PARTITIONS};
-use crate::harness::{CloudVolume, Cluster, Kind, Network, eventually, wait_for};
+use crate::harness::{CloudVolume, Cluster, Kind, Network, retry_write, wait_for};
 use crate::wire::router::Router;
 
 pub(super) const NODES: usize = 3;
@@ -49,6 +49,8 @@ impl Site {
             site.volumes.push(volume);
         }
         site.cluster.start_all();
+        let has_all = || site.router.metadata().ok().filter(|it| it.brokers.len() == NODES);
+        wait_for(CREATION_LIMIT, has_all).context("a broker stays fenced")?;
         for library in Library::ALL {
             site.create(library.name(), PARTITIONS, &[])?;
         }
@@ -64,7 +66,7 @@ impl Site {
     fn create(&self, topic: &str, partitions: i32, configs: &[(&str, &str)]) -> Result<()> {
         let lists = Vec::from_iter((0..partitions).map(|it| [0, 1, 2].map(|at| (it + at) % 3 + 1)));
         let lists = Vec::from_iter(lists.iter().map(|it| &it[..]));
-        eventually(|| self.router.create(topic, &lists, configs)).map(drop)
+        retry_write(|| self.router.create(topic, &lists, configs)).map(drop)
     }
 
     /// The sum of a metric of Kelda over all nodes.

@@ -233,7 +233,7 @@ fn a_clean_stop_saves_the_last_records_and_offsets() -> Result<()> {
     it.cluster.start_all();
     eventually(|| it.backup_objects("positions").pop().context("no backup yet"))?;
     fill(&mut it.create("plain", &[("retention.ms", "-1")])?, "plain", 10)?;
-    eventually(|| it.router.commit("group", "plain", 7))?;
+    retry_write(|| it.router.commit("group", "plain", 7))?;
     it.node().stop();
     it.node().lose_disk();
     // Otherwise the restore would wait a minute for the lease to end.
