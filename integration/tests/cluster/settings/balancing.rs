@@ -76,11 +76,11 @@ pub(super) fn cases() -> Vec<Case> {
         .nodes(3),
         case("topic:kelda.min.insync.racks=2", |rig| {
             rig.cluster.node(3).stop();
+            until(|| rig.partition().isr_nodes.len() == 1)?;
+            rig.cluster.await_metadata()?;
             let mut leader = rig.cluster.node(2).connect();
-            until(|| {
-                let response = leader.try_produce(9, "t", 0, -1, Batch::value("v").bytes());
-                response.is_ok_and(|it| it.error_code == ResponseError::NotEnoughReplicas.code())
-            })
+            let response = leader.try_produce(9, "t", 0, -1, Batch::value("v").bytes())?;
+            equal(response.error_code, ResponseError::NotEnoughReplicas.code())
         })
         .nodes(3),
         case("kelda.self.healing.enable=false", |rig| {
