@@ -12,7 +12,7 @@ use kelda_coordinator::share::{ShareKey, ShareState};
 use kelda_coordinator::topics::{OFFSETS_TOPIC, SHARE_STATE_TOPIC};
 use kelda_tiered::TopicIdPartition;
 use protocol_compat::batch::{self, BatchHeader};
-use protocol_compat::ids::{Offset, PartitionIndex, ProducerId};
+use protocol_compat::ids::{Offset, PartitionIndex, ProducerId, Timestamp};
 use storage::format::marker;
 
 use super::plan::Draft;
@@ -21,14 +21,18 @@ use crate::positions::Key;
 
 const DECOMPRESSED_BYTES_MAX: usize = 256 << 20;
 
-/// The commit of each group, topic and partition, with the offset of its record.
-type Commits = BTreeMap<(String, String, PartitionIndex), (Offset, Option<OffsetValue>)>;
+/// A group, a topic and a partition.
+type CommitKey = (String, String, PartitionIndex);
+/// Each commit, with the offset of its record.
+type Commits = BTreeMap<CommitKey, (Offset, Option<OffsetValue>)>;
 
 /// The offsets in one partition of a coordinator's topic.
 #[derive(Debug, Default)]
 pub(super) struct Groups {
     is_share_state: bool,
     commits: Commits,
+    /// The commit that each key's last tombstone has removed, with the time of that tombstone.
+    removed: BTreeMap<CommitKey, (Timestamp, OffsetValue)>,
     pending: BTreeMap<ProducerId, Commits>,
     /// The last snapshot with the latest start offset, and the offset after all delivered records.
     shares: BTreeMap<ShareKey, (ShareState, i64)>,
@@ -67,7 +71,10 @@ impl Groups {
                     true => self.pending.entry(header.producer_id).or_default(),
                     false => &mut self.commits,
                 };
-                commits.insert((group.into(), topic.into(), partition), (record.offset, value));
+                let key: CommitKey = (group.into(), topic.into(), partition);
+                let tombstone = value.is_none().then(|| key.clone());
+                let replaced = commits.insert(key, (record.offset, value)).and_then(|it| it.1);
+                self.removed.extend(tombstone.zip(replaced.map(|it| (header.max_timestamp, it))));
             }
         }
         Ok(())
@@ -92,10 +99,18 @@ impl Groups {
         }
     }
 
-    /// The group, the partition and the offset of each commit for the topic of `name`.
-    pub(super) fn of_topic(self, name: &TopicIdPartition) -> Vec<(String, PartitionIndex, Offset)> {
+    /// The group, the partition and the offset of each commit for the topic of `name`. Tombstones from
+    /// `undo_from` on do not count.
+    pub(super) fn of_topic(
+        mut self,
+        name: &TopicIdPartition,
+        undo_from: Option<Timestamp>,
+    ) -> Vec<(String, PartitionIndex, Offset)> {
         let commits = self.commits.into_iter().filter(|((_, topic, _), _)| **topic == *name.topic);
-        let commits = commits.filter_map(|((group, _, index), (_, value))| {
+        let commits = commits.filter_map(|(key, (_, value))| {
+            let undone =
+                self.removed.remove(&key).filter(|it| undo_from.is_some_and(|from| it.0 >= from));
+            let ((group, _, index), value) = (key, value.or_else(|| undone.map(|it| it.1)));
             let value = value.filter(|it| it.topic_id.is_none_or(|id| id == name.topic_id))?;
             (value.offset.0 >= 0).then_some((group, index, value.offset))
         });

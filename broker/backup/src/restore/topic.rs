@@ -59,6 +59,10 @@ pub struct TopicPlan {
     at: Timestamp,
 }
 
+/// A coordinator removes a deleted topic's offsets at once. The backup may copy those tombstones this
+/// much sooner than it dates the deletion.
+const DELETION_LAG_MS: i64 = 120_000;
+
 fn directory(store: &Store, id: Uuid) -> String {
     format::key(store, &format!("topics/{id}/"))
 }
@@ -92,9 +96,12 @@ pub async fn plan(
     let progress = |done| observer(Event::Progress("checked", done, wanted.len()));
     let mut all = state.plan_all(&wanted, BTreeMap::new(), &progress).await?;
     let mut groups = BTreeMap::<String, BTreeMap<_, _>>::new();
+    let deleted_at = state.at.filter(|_| options.at.is_none());
+    let undo_from = deleted_at.map(|at| Timestamp(at.0.saturating_sub(DELETION_LAG_MS)));
     for offsets in all.split_off(count) {
         findings.notes.extend(offsets.draft.findings.damage);
-        let commits = offsets.groups.into_iter().flat_map(|it| it.of_topic(&wanted[0].name));
+        let commits =
+            offsets.groups.into_iter().flat_map(|it| it.of_topic(&wanted[0].name, undo_from));
         for (group, index, offset) in commits {
             let log = usize::try_from(index.0).ok().and_then(|at| Some(all.get(at)?.offsets()));
             let offset = log.map(|log| (index, offset.max(log.start).min(log.end)));

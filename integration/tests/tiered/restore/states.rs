@@ -5,9 +5,11 @@ use integration::harness::s3::{self, S3Server};
 use integration::harness::s3_proxy::S3Proxy;
 use integration::harness::{Cluster, eventually, retry_write};
 use integration::wire::batch::{Batch, Record, now_ms};
+use integration::wire::requests::text;
 use integration::wire::router::success;
 use integration::wire::transactions::{self, Generation, Transactional};
 use integration::wire::{await_leaders, create_named};
+use kafka_protocol::messages::{DeleteGroupsRequest, GroupId};
 use kelda_objects::PutMode;
 
 use super::{
@@ -224,6 +226,26 @@ fn records_that_an_earlier_state_brings_back_stay_in_the_backup() -> Result<()> 
     it.back_up_and_destroy()?;
     it.restore(&[])?;
     expect(&mut it.node().connect(), "plain", 0..16)
+}
+
+#[test]
+fn a_deleted_topic_gets_its_offsets_although_their_tombstones_were_backed_up_first() -> Result<()> {
+    let mut it = Single::start(&RETAINED);
+    fill(&mut it.create("plain", &[("retention.ms", "-1")])?, "plain", 10)?;
+    retry_write(|| it.router.commit("group", "plain", 7))?;
+    let groups = vec![GroupId(text("group"))];
+    let response = it
+        .node()
+        .connect()
+        .try_call(2, &DeleteGroupsRequest::default().with_groups_names(groups))?;
+    success("DeleteGroups", response.results[0].error_code)?;
+    await_backup(&it.cluster)?;
+    it.router.delete("plain")?;
+    await_backup(&it.cluster)?;
+    let address = it.node().address();
+    restore(it.node(), &["--topic", "plain", "--apply", "-b", &address])?;
+    assert_eq!(eventually(|| it.router.committed("group"))?, Some(7));
+    Ok(())
 }
 
 #[test]
