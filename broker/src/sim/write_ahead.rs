@@ -5,8 +5,9 @@ use super::os::record_writes;
 use super::workload::QUIET;
 
 const APPENDS: usize = 20;
-/// With this size, the journal never counts as busy.
-const SETTINGS: &[&str] = &["kelda.cores=1", "kelda.journal.bytes=1073741824"];
+/// With this size, the journal never counts as busy. A direct write would bypass the page cache.
+const SETTINGS: &[&str] =
+    &["kelda.cores=1", "kelda.journal.bytes=1073741824", "kelda.direct.io.min.bytes=0"];
 
 /// Returns how many writes to a segment directly followed the frame with their batches.
 pub(super) async fn lone_appends() -> usize {
