@@ -246,7 +246,7 @@ mod tests {
     #[test]
     fn tables_are_whole() {
         assert_eq!(all().count(), 384 + 60);
-        // 38 of Kafka, two of Kelda, and two for schema id validation.
+        // 38 of Kafka, four of Kelda, and two for schema id validation.
         assert_eq!(topic().len(), 44);
         assert_eq!(group().len(), 27);
         for known in all() {

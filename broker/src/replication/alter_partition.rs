@@ -155,12 +155,8 @@ async fn propose(core: &Rc<Core>, changed: BTreeSet<Key>) {
         let Some(new) = replica.propose_isr(lag_max) else { continue };
         let own = (core.shared.node_id(), BrokerEpoch(core.shared.broker_epoch()));
         let data = proposal(own, key.1, replica.leader_epoch(), &new);
-        let before = replica.isr().map_or(&[][..], |isr| isr.members());
-        let after = Vec::from_iter(new.members.iter().map(|(id, _)| *id));
-        let differing =
-            before.iter().chain(&after).filter(|id| before.contains(id) != after.contains(id));
-        let changes = Vec::from_iter(differing.map(|id| (after.contains(id), id.0)));
-        asked.push((key, after.len() > before.len(), changes));
+        let before = replica.isr().map_or_else(Vec::new, |isr| isr.members().to_vec());
+        asked.push((key, before, Vec::from_iter(new.members.iter().map(|(id, _)| *id))));
         match topics.last_mut().filter(|topic| topic.topic_id == key.0.0) {
             Some(topic) => topic.partitions.push(data),
             None => {
@@ -183,26 +179,25 @@ async fn propose(core: &Rc<Core>, changed: BTreeSet<Key>) {
         topic.partitions.iter().map(|it| ((topic.topic_id, it.partition_index), it))
     });
     let answers: BTreeMap<_, _> = answers.collect();
-    let (mut taken, mut brokers) = (0, [BTreeSet::new(), BTreeSet::new()]);
-    for (key, is_more, changes) in asked {
+    let (mut taken, mut removed, mut added) = (0, BTreeSet::new(), BTreeSet::new());
+    for (key, before, after) in asked {
         let answer = answers.get(&(key.0.0, key.1.0)).copied();
         let counts = &core.counters.replication;
         let count = match answer.map(|answer| answer.error_code) {
-            Some(0) if is_more => &counts.isr_expands,
+            Some(0) if after.len() > before.len() => &counts.isr_expands,
             Some(0) => &counts.isr_shrinks,
             _ => &counts.isr_failures,
         };
         count.update(|count| count + 1);
         if answer.is_some_and(|answer| answer.error_code == 0) {
             taken += 1;
-            changes
-                .into_iter()
-                .for_each(|(has_joined, id)| _ = brokers[usize::from(has_joined)].insert(id));
+            removed.extend(before.iter().filter(|id| !after.contains(id)).map(|id| id.0));
+            added.extend(after.iter().filter(|id| !before.contains(id)).map(|id| id.0));
         }
         settle(core, key, answer);
     }
     if taken > 0 {
-        let [removed, added] = brokers.map(Vec::from_iter);
+        let [removed, added] = [removed, added].map(Vec::from_iter);
         tracing::info!(partitions = taken, ?removed, ?added, "ISR updated");
     }
 }

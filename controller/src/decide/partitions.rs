@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::racks::{LEADER_RACK, Zone};
+use crate::racks::LEADER_RACK;
 use crate::records::metadata::{MetadataRecord, PartitionRecord};
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka_protocol::messages::create_partitions_response::CreatePartitionsTopicResult;
@@ -68,12 +68,11 @@ pub(crate) fn place(
     placed
         .into_iter()
         .map(|mut replicas| {
-            if leader_rack.is_some() {
-                let is_first = |id| {
-                    context.is_active(id)
-                        && Zone::of(context.image, id) == Zone::new(id, leader_rack)
+            if let Some(rack) = leader_rack.map(str::trim) {
+                let is_first = |it: &crate::image::BrokerRegistration| {
+                    it.is_active() && it.rack.as_deref() == Some(rack)
                 };
-                replicas.sort_by_key(|id| !is_first(*id));
+                replicas.sort_by_key(|id| !context.image.broker(*id).is_some_and(is_first));
             }
             let partition = with_directories(context, replicas);
             if partition.isr.is_empty() {
@@ -268,7 +267,7 @@ fn create_one(
     let partitions = match &request.assignments {
         None => {
             let leader_rack = context.topic_config(name, LEADER_RACK);
-            place(context, (additional, factor), leader_rack.as_deref().map(str::trim))?
+            place(context, (additional, factor), leader_rack.as_deref())?
         }
         Some(assignments) if assignments.len() != additional => {
             return Err(refusal(

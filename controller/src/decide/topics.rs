@@ -148,7 +148,7 @@ pub(super) fn create_one(
     // A deleted topic of this name may have left overrides, which the empty name has not.
     let leader_rack =
         configs.get(LEADER_RACK).cloned().or_else(|| context.topic_config("", LEADER_RACK));
-    let partitions = new_partitions(context, topic, leader_rack.as_deref().map(str::trim))?;
+    let partitions = new_partitions(context, topic, leader_rack.as_deref())?;
     context.charge_partitions(partitions.len())?;
 
     let id = TopicId((context.new_id)());

@@ -168,8 +168,7 @@ impl Editor<'_, '_> {
             let factor = first.map_or(1, |(_, it)| it.replicas.len() - it.removing_replicas.len());
             let leader_rack = self.context.topic_config(local.name(), crate::racks::LEADER_RACK);
             let size = (source.partitions - count, factor.max(1));
-            let placed =
-                partitions::place(self.context, size, leader_rack.as_deref().map(str::trim))?;
+            let placed = partitions::place(self.context, size, leader_rack.as_deref())?;
             for (index, partition) in (i32::try_from(count).unwrap_or(i32::MAX)..).zip(&placed) {
                 let mut record = partition.record(id, index);
                 record.leader_epoch = topic.epoch;
