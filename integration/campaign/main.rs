@@ -25,6 +25,7 @@ const USAGE: &str = "usage: campaign PROGRAM [ARGUMENTS...]
       under load.
   failover [ROUNDS [PARTITIONS [real]]]
   full-disk [CELLS]                    CELLS are parts of a name such as xfs/3-node/commits.
+  backup [CELL[=COUNT]...]             CELL is exact, requests or growth.
   bench [OPTIONS...]                   See docs/bench/method.md.
   bystander [CELLS [SETUPS...]]        SETUPS are default, container and kafka.
   compaction [MB [KEYS [ROUNDS]]]
@@ -46,6 +47,7 @@ fn arguments() -> impl Iterator<Item = String> {
 
 fn main() -> ExitCode {
     match env::args().nth(1).as_deref() {
+        Some("backup") => integration::chaos::backup::run(&Vec::from_iter(arguments())).report(),
         Some("bench") => bench::main().report(),
         Some("bystander") => bystander::main().report(),
         Some("compaction") => compaction::main().report(),

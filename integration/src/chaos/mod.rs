@@ -1,5 +1,6 @@
 //! Campaigns that inject faults into real brokers under load and check the resulting history.
 
+pub mod backup;
 pub mod failover;
 pub mod full_disk;
 pub mod killclean;
