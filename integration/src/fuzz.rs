@@ -29,7 +29,7 @@ use protocol_compat::codec::streams::{
     StreamsGroupDescribeRequest, StreamsGroupHeartbeatRequest,
     StreamsGroupTopologyDescriptionUpdateRequest,
 };
-use protocol_compat::codec::txn_markers::WriteTxnMarkersRequest;
+use protocol_compat::codec::txn_markers::TaggedMarkersRequest;
 use protocol_compat::codec::{self, ExpectedNode};
 use protocol_compat::compression::{Codec, Compression, Unpacker, decompress};
 use protocol_compat::frame;
@@ -90,7 +90,7 @@ pub fn requests(data: &[u8]) {
                 $($key => drop(codec::decode_request::<m::$request>($key, version, body)),)*
                 8 => drop(codec::decode_request::<OffsetCommitRequest>(8, version, body)),
                 9 => drop(codec::decode_request::<OffsetFetchRequest>(9, version, body)),
-                27 => drop(codec::decode_request::<WriteTxnMarkersRequest>(27, version, body)),
+                27 => drop(codec::decode_request::<TaggedMarkersRequest>(27, version, body)),
                 28 => drop(codec::decode_request::<TxnOffsetCommitRequest>(28, version, body)),
                 85 => drop(codec::decode_request::<WriteShareGroupStateRequest>(85, version, body)),
                 87 => {

@@ -182,7 +182,7 @@ const FIELDS: [(&str, &str, &str); 2] = [
     (
         "core",
         "Core",
-        "id shared partitions coordinators share_coordinators txn_coordinators entrances departed \
+        "id shared partitions coordinators share_coordinators txn_coordinators entrances cuts departed \
          shares sessions remote polls following nodes handover in_sync moves updates producer_ids \
          accepting connections programs partials closed_lines limit_lines change_lines \
          shortage_lines unpacker in_flight turn counters api_versions listeners journals pushes \

@@ -109,6 +109,16 @@ pub enum Protection {
     Demotion,
     /// The high watermark stands still while the ISR spans too few racks.
     MinRacks,
+    /// A restore ends the partitions of transactions at a recorded cut.
+    ConsistentCut,
+    /// A cut includes all records of each transaction that it commits.
+    CutClosure,
+    /// A broker without a setting of the backup keeps the value that the bucket has.
+    StoredPolicy,
+    /// The backup has the records of a tiered partition that are in no remote segment.
+    TailCopies,
+    /// A broker keeps the proof of its lease on one prefix while it uses another.
+    EarlierProofs,
 }
 
 thread_local! {

@@ -114,6 +114,14 @@ pub(crate) async fn read_all(store: &Store) -> Result<Vec<(String, TopicId, Time
     Ok(all)
 }
 
+/// The topics that were deleted, and not merely left behind on another timeline.
+pub(crate) async fn proven(store: &Store) -> Result<BTreeSet<TopicId>, Error> {
+    let mut tombstones = Tombstones::new();
+    refresh(store, &mut tombstones).await?;
+    let deletions = deletions(&tombstones).into_iter();
+    Ok(deletions.filter(|(_, (_, it))| !it.is_abandoned).map(|(id, _)| id).collect())
+}
+
 /// Deletes the objects of deleted topics once their retention has passed.
 #[derive(Debug, Default)]
 pub struct Collector {

@@ -4,12 +4,15 @@
 //! | --- | --- | --- |
 //! | `owners/GENERATION` | The cluster that may write to the prefix | [`owner`] |
 //! | `owners/terms/GENERATION-TERM` | The copy of that cluster that may write | [`owner`] |
-//! | `new-store` | An operator's consent to a prefix without the cluster's segments | [`owner`] |
+//! | `new-store` | An operator's consent to a prefix without the cluster's objects | [`owner`] |
 //! | `leases/GENERATION-BROKER.TERM` | A broker's heartbeat | [`owner`] |
 //! | `metadata/EPOCH-OFFSET[.TIME]` | Topics, configs, quotas, and optionally ACLs and users | [`metadata`] |
 //! | `positions/BROKER`, `positions/BROKER.base` | The offsets of the partitions that a broker has led | [`positions`] |
 //! | `states/BROKER-TIME[.base]` | Those offsets at earlier times, and their retention | [`states`] |
-//! | `logs/TOPICID/PARTITION/` | The copy of a partition that is not tiered | [`copy`] |
+//! | `policies/BROKER-TIME` | What the backup includes, and its retention | [`policy`] |
+//! | `logs/TOPICID/PARTITION/` | The copy of the records that no remote segment holds | [`copy`] |
+//! | `packs/BROKER-TIME.chunk` | The newest small appends of many copies | [`packs`] |
+//! | `cuts/TIME.BASE` | Offsets of all partitions between which no transaction is torn | [`cuts`] |
 //! | `deleted/TIME-TOPICID` | Deleted topics whose objects may still exist | [`deleted`] |
 //! | `topics/ID/PARTITION` | What the replicas of a restored topic write | [`restore::topic`] |
 //! | `plans/TOKEN`, `plans/TOKEN.ID` | What each node of a restore writes | [`restore`] |
@@ -22,18 +25,31 @@
 //! the metadata. A remote segment counts only if the partition's position has its leader epoch.
 
 pub mod copy;
+pub mod cuts;
 pub mod deleted;
 mod format;
 pub mod metadata;
 pub mod owner;
+pub mod packs;
+pub mod policy;
 pub mod positions;
 pub mod restore;
 pub mod states;
 
+use controller::MetadataImage;
 use kelda_objects::ErrorKind;
 
 /// What the keys of this crate start with, after the store's prefix.
 pub const DIRECTORY: &str = "kelda-backup/";
+
+/// The feature with which a broker announces that it reads packs and takes part in cuts.
+pub const FEATURE: &str = "kelda.backup";
+
+/// Whether all brokers have announced [`FEATURE`], so that the backup may be written in format 5.
+#[must_use]
+pub fn has_format_5(image: &MetadataImage) -> bool {
+    image.brokers().all(|broker| broker.features.contains_key(FEATURE))
+}
 
 /// Why a backup or a restore failed.
 #[derive(Debug, thiserror::Error)]
@@ -60,6 +76,12 @@ pub enum Error {
          original: see \"One cluster to a prefix\" in docs/backup.md"
     )]
     SecondCopy,
+    /// The prefix is unused, although the broker has held a lease on it.
+    #[error(
+        "the store lacks the cluster's backup: check its mount, or see \"One cluster to a prefix\" \
+         in docs/backup.md"
+    )]
+    Emptied,
     /// The broker no longer leads the partition, or may no longer write.
     #[error("the broker no longer leads the partition or holds no lease")]
     Cancelled,

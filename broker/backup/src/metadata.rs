@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use controller::MetadataImage;
+use controller::config_defs::restore::PLAN as PLAN_CONFIG;
 use controller::image::configs::ConfigResourceKind;
 use controller::image::{ConfigsImage, snapshot_io};
 use controller::records::MetadataRecord;
@@ -15,7 +16,6 @@ use protocol_compat::system_topics;
 use protocol_compat::wire::structures;
 
 use crate::owner::{Claim, Owner};
-use crate::restore::topic::PLAN_CONFIG;
 use crate::{Error, format, intact};
 
 /// The newest object, and one to fall back on.
@@ -79,6 +79,12 @@ impl Defaults {
         Self { values: values.map(|(name, value)| (name.to_owned(), value)).into(), has_all_topics }
     }
 
+    /// The defaults under the cluster's policy, which `config` has.
+    #[must_use]
+    pub fn under(self, config: &TieredConfig) -> Self {
+        Self { has_all_topics: config.backup_includes_all_topics, ..self }
+    }
+
     /// Whether the backup copies a topic's records. A restore ends all transactions and fences their
     /// producers, so it has no use for their state.
     #[must_use]
@@ -118,12 +124,15 @@ fn is_included(record: &MetadataRecord, has_security: bool) -> bool {
     }
 }
 
+/// Whether a backup has all topics, and whether it has ACLs and users.
+type Includes = (bool, bool);
+
 /// An encoded image.
 #[derive(Debug)]
 pub struct Snapshot {
     name: String,
     /// What `bytes` encodes.
-    source: (Claim, MetadataImage, bool),
+    source: (Claim, MetadataImage, Includes),
     bytes: Bytes,
     /// The object that is known to have these bytes.
     stored: Option<Object>,
@@ -145,14 +154,37 @@ impl Snapshot {
         has_security: bool,
         last: Option<&Self>,
     ) -> Self {
+        let has_all_topics = Defaults::of(config, image.configs()).has_all_topics;
+        Self::including(owner, config, image, (has_all_topics, has_security), last)
+    }
+
+    /// As [`Self::of`], under the cluster's policy, which `tiered` has.
+    #[must_use]
+    pub fn under(
+        owner: &Owner,
+        (config, tiered): (&BrokerConfig, &TieredConfig),
+        image: &MetadataImage,
+        last: Option<&Self>,
+    ) -> Self {
+        let includes = (tiered.backup_includes_all_topics, tiered.backup_includes_security);
+        Self::including(owner, config, image, includes, last)
+    }
+
+    fn including(
+        owner: &Owner,
+        config: &BrokerConfig,
+        image: &MetadataImage,
+        includes: Includes,
+        last: Option<&Self>,
+    ) -> Self {
         let same = last.filter(|Self { source, .. }| {
-            (&source.0, source.2) == (&owner.0, has_security) && source.1.has_same_content(image)
+            (&source.0, source.2) == (&owner.0, includes) && source.1.has_same_content(image)
         });
         let bytes = match same {
             Some(last) => last.bytes.clone(),
-            None => Self::encode(owner, config, image, has_security),
+            None => Self::encode(owner, config, image, includes),
         };
-        let (at, source) = (image.provenance(), (owner.0.clone(), image.clone(), has_security));
+        let (at, source) = (image.provenance(), (owner.0.clone(), image.clone(), includes));
         let name = format!("metadata/{:010}-{:020}", at.epoch.0, at.offset.0);
         let (stored, later, retention, saved_at) = Default::default();
         Self { name, source, bytes, stored, later, retention, saved_at }
@@ -168,7 +200,7 @@ impl Snapshot {
         owner: &Owner,
         config: &BrokerConfig,
         image: &MetadataImage,
-        has_security: bool,
+        (has_all_topics, has_security): Includes,
     ) -> Bytes {
         let version = image.features().metadata_version();
         let records = snapshot_io::to_records(image).into_iter();
@@ -176,7 +208,7 @@ impl Snapshot {
             let of_mirror = controller::mirror::for_backup(&record);
             of_mirror.or_else(|| is_included(&record, has_security).then_some(record))
         });
-        let Defaults { values, has_all_topics } = Defaults::of(config, image.configs());
+        let Defaults { values, .. } = Defaults::of(config, image.configs());
         let backup = Backup {
             has_all_topics,
             owner: owner.0.clone(),

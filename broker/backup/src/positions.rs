@@ -3,7 +3,7 @@
 //!
 //! Each backup writes only the entries that have changed since the broker's base object.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use controller::MetadataImage;
 use kelda_objects::Store;
@@ -14,7 +14,7 @@ use storage::log::Log;
 use crate::metadata::Snapshot;
 use crate::owner::Owner;
 use crate::states::Retention;
-use crate::{Error, format, intact, states};
+use crate::{Error, format, intact, metadata, states};
 
 /// The latest leader epochs of a log that are recorded. All those from the last remote record on
 /// are recorded too, up to the maximum.
@@ -248,6 +248,45 @@ pub(crate) async fn read_all(
         }
     }
     Ok(all)
+}
+
+/// Deletes the positions of unregistered brokers, once all states from `since` on have later ones.
+///
+/// # Errors
+/// A request failed, or `may_write` did.
+pub async fn prune_departed(
+    store: &Store,
+    image: &MetadataImage,
+    since: Option<Timestamp>,
+    may_write: impl Fn() -> Result<(), Error>,
+) -> Result<(), Error> {
+    let objects = store.list(&format::key(store, "positions/")).await?;
+    let brokers = objects.iter().filter_map(|it| Some(BrokerId(broker_of(&it.key)?.parse().ok()?)));
+    let departed = BTreeSet::from_iter(brokers.filter(|id| image.broker(*id).is_none()));
+    if departed.is_empty() {
+        return Ok(());
+    }
+    let known = read_all(store, since, &mut Vec::new()).await?;
+    let oldest = metadata::newest_at(store, since, &mut Vec::new()).await?;
+    let Some(topics) = oldest.map(|(_, it)| BTreeMap::from_iter(it.topics())) else {
+        return Ok(());
+    };
+    for broker in departed {
+        let Positions { base, recent, .. } = Positions::load(store, broker).await?;
+        let is_replaced = |(key, own): (&Key, &Position)| {
+            !topics.contains_key(&key.0)
+                || known.0.get(key).is_some_and(|(it, _)| it.leader_epoch > own.leader_epoch)
+        };
+        let is_old = since.is_none_or(|it| base.time.max(recent.time) <= it);
+        if is_old && base.partitions.iter().chain(&recent.partitions).all(is_replaced) {
+            let states = store.list(&format::key(store, &format!("states/{broker}-"))).await?;
+            let key = key(store, broker);
+            may_write()?;
+            store.delete(&Vec::from_iter(states.iter().map(|it| &it.key))).await?;
+            store.delete(&[format!("{key}{BASE}"), key]).await?;
+        }
+    }
+    Ok(())
 }
 
 fn broker_of(key: &str) -> Option<&str> {

@@ -15,6 +15,7 @@ use protocol_compat::ids::{Offset, PartitionIndex};
 use protocol_compat::system_topics;
 use tokio::time::sleep;
 
+use crate::coordination::cuts;
 use crate::core::Core;
 use crate::net::context::Context;
 use crate::partition::Partition;
@@ -45,6 +46,7 @@ pub async fn handle(
             .collect();
         (topic.name, Vec::from_iter(offsets))
     });
+    let copy_deadline = cuts::deadline(request.timeout_ms);
     // All logs start their change before the first wait, so that the waits overlap.
     let started = map_partitions(topics, async |name, (index, offset)| {
         let rules = system_topics::rules(name);
@@ -52,7 +54,7 @@ pub async fn handle(
         if !rules.delete_records.permits(Some(&*context.client_id), is_enabled) {
             return (index, Err(ErrorCode::InvalidTopicException));
         }
-        (index, on_partition(core, name, index, offset, advance).await)
+        (index, on_partition(core, name, index, (offset, copy_deadline), advance).await)
     });
     let topics = map_partitions(started.await, async |name, (index, start)| {
         let start = match start {
@@ -74,13 +76,18 @@ pub async fn handle(
 type LogStart = Pin<Box<dyn Future<Output = Result<Offset, ErrorCode>>>>;
 
 /// Moves the leader's log start offset.
-fn advance(core: Rc<Core>, partition: Rc<Partition>, offset: i64) -> LogStart {
+fn advance(
+    core: Rc<Core>,
+    partition: Rc<Partition>,
+    (offset, copy_deadline): (i64, Instant),
+) -> LogStart {
     Box::pin(async move {
         let policy = partition.topic.config().log.cleanup_policy;
         let is_copy = partition.topic.mirrored().is_some_and(|it| it.phase.is_read_only());
         if policy.compact && !policy.delete || is_copy {
             return Err(ErrorCode::PolicyViolation);
         }
+        cuts::await_copy(&core, &partition, copy_deadline).await;
         partition.high_watermark_current().await?;
         let kept_from = crate::partition::mirrored::kept_for_return(&core, &partition);
         let start = {

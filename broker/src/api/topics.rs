@@ -23,6 +23,7 @@ use protocol_compat::ErrorCode;
 use protocol_compat::ids::TopicId;
 use protocol_compat::system_topics::{self, Allow, TopicRules};
 
+use crate::coordination::cuts;
 use crate::core::Core;
 use crate::kraft::active::applied;
 use crate::kraft::changes;
@@ -179,6 +180,12 @@ pub async fn delete(
         Some(name) => count(image.topics().by_name(name)),
         None => count(image.topics().by_id(TopicId(topic.topic_id))),
     });
+    let doomed = request.topics.iter().filter_map(|topic| match &topic.name {
+        Some(name) => image.topics().by_name(name),
+        None => image.topics().by_id(TopicId(topic.topic_id)),
+    });
+    let doomed = doomed.map(|topic| topic.id()).collect();
+    Box::pin(cuts::save_before_deletion(core, doomed, request.timeout_ms)).await;
     let mut response = core.shared.controller.ask_as(request, asked).await;
     let deleted = response.responses.iter().filter(|it| it.error_code == 0);
     allowance.settle(deleted.filter_map(|it| it.name.as_ref()));

@@ -169,6 +169,8 @@ fn registration(shared: &Shared) -> BrokerRegistrationRequest {
         log_report::announce(&mut request, &unflushed_topics(shared));
     }
     controller::mirror::announce(&mut request);
+    let backup = Feature::default().with_name(text(kelda_backup::FEATURE));
+    request.features.push(backup.with_max_supported_version(1));
     controller::history::announce(&mut request, &shared.controller.image());
     request
 }

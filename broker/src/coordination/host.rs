@@ -66,6 +66,9 @@ pub trait Kind:
         None
     }
 
+    /// Notes for the backup's cuts what a transaction's request says it has consumed.
+    fn note_inputs(_core: &Core, _partition: PartitionIndex, _request: &Self::Request) {}
+
     /// Whether a request stops with offset commits when the disk fills. The others stop last.
     fn is_commit(&self, _request: &Self::Request) -> bool {
         false
@@ -126,6 +129,12 @@ impl Kind for GroupShard {
 
     fn is_commit(&self, request: &GroupRequest) -> bool {
         matches!(request.body, GroupRequestBody::OffsetCommit(_))
+    }
+
+    fn note_inputs(core: &Core, partition: PartitionIndex, request: &GroupRequest) {
+        if let GroupRequestBody::OffsetCommit(commit) = &request.body {
+            core.cuts.offsets_arrive(partition, commit);
+        }
     }
 
     fn transaction(request: &GroupRequest) -> Option<(Transactional, Entry)> {

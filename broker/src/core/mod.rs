@@ -93,6 +93,7 @@ pub struct Core {
     pub txn_coordinators: Coordinators<TxnShard>,
     /// Producers whose partitions of this core are on their way into transactions.
     pub entrances: Entrances,
+    pub(crate) cuts: crate::coordination::cuts::Journal,
     /// Brokers that clients are still told of.
     pub departed: Departed,
     /// What share groups read here: their partitions of this core, and the sessions of its connections.
@@ -190,6 +191,7 @@ impl Core {
             share_coordinators: Coordinators::of_shares(&shared.config),
             txn_coordinators: Coordinators::of_transactions(&shared.config),
             entrances: Entrances::default(),
+            cuts: crate::coordination::cuts::Journal::default(),
             departed: Departed::default(),
             shares: Shares::default(),
             sessions: RefCell::new(

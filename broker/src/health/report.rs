@@ -92,6 +92,10 @@ fn warnings(shared: &Shared) -> Vec<Finding> {
     if shared.remote_storage.as_ref().is_some_and(|storage| storage.is_locked_out()) {
         lines.push(Condition::StoreLockedOut.into());
     }
+    let image = shared.controller.image();
+    if let Some(text) = shared.remote_storage.as_ref().and_then(|it| it.backup_shortfall(&image)) {
+        lines.push(Condition::BackupBehind.finding(format!("the backup is behind: {text}")));
+    }
     lines.extend(security_warnings(&shared.security));
     lines
 }

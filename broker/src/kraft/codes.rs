@@ -78,6 +78,10 @@ codes! {
         let topics = a.markers.iter().flat_map(|m| &m.topics);
         topics.flat_map(|t| &t.partitions).map(|p| p.error_code)
     };
+    codec::txn_markers::TaggedMarkersResponse [nowhere]: |a| {
+        let topics = a.markers.iter().flat_map(|m| &m.topics);
+        topics.flat_map(|t| &t.partitions).map(|p| p.error_code)
+    };
     m::DescribeTransactionsResponse: |a| a.transaction_states.iter().map(|t| t.error_code);
     m::ListTransactionsResponse: |a| [a.error_code];
     m::OffsetDeleteResponse: |a| {

@@ -78,7 +78,7 @@ pub(super) fn write_jmx(text: &mut Text, stats: &Stats) {
 
 pub(super) fn write_own(text: &mut Text, shared: &Shared, stats: &Stats) {
     let Some(storage) = &shared.remote_storage else { return };
-    crate::remote_log::backup::write_metrics(text, storage);
+    crate::remote_log::backup::write_metrics(text, storage, &shared.controller.image());
     let topics = topics(stats);
     text.each(
         "kelda_remote_upload_lag_bytes",

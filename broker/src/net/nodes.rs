@@ -51,6 +51,16 @@ pub(crate) fn leader_of(
     Ok((leader, PeerPartition { topic, topic_id, index, leader_epoch }))
 }
 
+/// As [`ask`], on a second connection for the API, so that it delays no other request.
+pub(crate) async fn ask_apart<Q: Encodable, R: Decodable>(
+    core: &Rc<Core>,
+    to: BrokerId,
+    api: (i16, i16),
+    request: &Q,
+) -> Option<R> {
+    peer(core, to).link(!api.0).ask(api, request).await
+}
+
 /// Sends a request to another broker; `api` is the key and the newest version to negotiate.
 /// Returns `None` if there is no response.
 pub async fn ask<Q: Encodable, R: Decodable>(

@@ -68,7 +68,8 @@ pub(crate) struct RemoteStorage {
     cache: Cache,
     /// The size in which Aiven's plugin reads what this broker uploads.
     chunk_size: u32,
-    config: Mutex<Arc<TieredConfig>>,
+    /// The settings under the policy of the backup, and the broker's own.
+    config: Mutex<(Arc<TieredConfig>, TieredConfig)>,
     metadata: Metadata,
     backup: backup::Backup,
     uploads: Slots,
@@ -92,7 +93,7 @@ impl RemoteStorage {
         let storage = Self {
             cache,
             chunk_size: store.chunk_size(),
-            config: Mutex::new(Arc::new(tiered)),
+            config: Mutex::new((Arc::new(tiered.clone()), tiered)),
             metadata: Metadata::default(),
             backup: backup::Backup::default(),
             uploads: Slots::default(),
@@ -112,11 +113,17 @@ impl RemoteStorage {
         self.uploads.resize(config.concurrent_uploads);
         self.copy_rate.set(config.copy_bytes_per_second);
         self.fetch_rate.set(config.fetch_bytes_per_second);
-        *lock(&self.config) = Arc::new(config);
+        lock(&self.config).1 = config;
+        self.apply_policy();
+    }
+
+    fn apply_policy(&self) {
+        let (effective, own) = &mut *lock(&self.config);
+        *effective = Arc::new(self.policy().apply(own.clone()));
     }
 
     pub(crate) fn config(&self) -> Arc<TieredConfig> {
-        Arc::clone(&lock(&self.config))
+        Arc::clone(&lock(&self.config).0)
     }
 
     pub(crate) fn store(&self) -> &Store {

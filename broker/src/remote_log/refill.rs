@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use kelda_backup::Error;
-use kelda_backup::metadata::Defaults;
 use kelda_backup::restore::topic::{self, FINISHED, PLAN_CONFIG};
 use kelda_backup::restore::{Downloads, Fill, State};
 use kelda_tiered::TopicIdPartition;
@@ -48,9 +47,11 @@ impl RemoteStorage {
     pub(crate) fn may_have_records(&self, core: &Core, topic: &Topic, has_lost_log: bool) -> bool {
         let is_copied = || {
             let image = core.image();
-            self.config().backup_interval.is_some()
-                && Defaults::of(core.config(), image.configs())
-                    .is_copied(image.configs(), &topic.name)
+            // The broker may not have read the policy yet, which can include any topic.
+            let mut config = (*self.config()).clone();
+            config.backup_includes_all_topics |= !self.backup.has_lease();
+            let defaults = self.defaults(core, &image).under(&config);
+            config.backup_interval.is_some() && defaults.is_copied(image.configs(), &topic.name)
         };
         plan_id(core, topic).is_some()
             || has_lost_log
@@ -95,6 +96,13 @@ impl RemoteStorage {
             segments = Some(BTreeSet::from_iter(catalog.finished().map(|it| it.id)));
         }
         self.backup_state(core).await?.refill(&name, epoch, segments.as_ref()).await.map(Some)
+    }
+
+    /// Frees the state of the backup once no replica needs it.
+    pub(super) fn forget_backup_state(&self) {
+        if let Ok(mut known) = self.refills.state.try_lock() {
+            known.take_if(|(_, read)| monotonic() - *read > STATE_LIFETIME);
+        }
     }
 
     async fn backup_state(&self, core: &Core) -> Result<Arc<State>, Error> {

@@ -51,6 +51,13 @@ impl Default for RemoteLogs {
 }
 
 impl RemoteLogs {
+    /// Whether a leader knows which of its records are in remote segments.
+    pub(super) fn is_synced(&self, partition: &Partition) -> bool {
+        let replicas = self.replicas.borrow();
+        let tiered = replicas.get(&(partition.topic.id, partition.index));
+        tiered.is_some_and(|it| it.synced.get() == Some(Term::of(partition)))
+    }
+
     pub(crate) fn closed(&self, key: Key) {
         self.replicas.borrow_mut().remove(&key);
         self.reads.forget(key);

@@ -67,6 +67,7 @@ const MODULES: &[(&str, &[&str])] = &[
 const RENAMED: &[(&str, &str)] = &[
     ("broker::api::controller", "broker::quorum::serve"),
     ("broker::cluster", "broker::metadata"),
+    ("broker::coordination::cuts", "broker::remote_log::backup"),
     ("broker::coordination::host", "broker::groups"),
     ("broker::coordination::transactions", "broker::transactions"),
     ("broker::fetch::offsets", "broker::api::list_offsets"),

@@ -447,7 +447,7 @@ impl Server {
     async fn stop_with(mut self, shutdown: &Shutdown) {
         if self.shared.remote_storage.is_some() {
             shutdown.wait_for("the last backup");
-            self.on_first_core(remote_log::backup::finish).await;
+            self.on_first_core(crate::coordination::cuts::save_before_stop).await;
         }
         self.shared.state.advance(BrokerState::PendingShutdown);
         if let Some(heartbeats) = self.heartbeats.take() {
@@ -504,6 +504,7 @@ fn open_doors(core: &Rc<Core>, sockets: Vec<(Arc<str>, BoundListener)>) {
     crate::metrics::history::start(core);
     core.supervise(Task::RemoteCleanup, remote_log::clean_up_deleted_topics);
     remote_log::backup::start(core);
+    crate::coordination::cuts::start(core);
     let moving = Rc::clone(core);
     tasks::spawn(Task::Step, async move { crate::partition::moves::resume(&moving).await });
     core.supervise(Task::Checkpoints, crate::maintenance::checkpoints::checkpoint_regularly);

@@ -1,5 +1,6 @@
 //! WriteTxnMarkers (27) with the `transaction.version` of version 2 (KIP-1228). Names are Kafka's.
 
+use bytes::Bytes;
 use kafka_protocol::protocol::StrBytes;
 
 use super::fields::messages;
@@ -43,8 +44,25 @@ structures! {
         partition_index: i32,
         error_code: i16,
     }
+
+    /// A [`WriteTxnMarkersRequest`] with Kelda's own tagged fields, which Kafka ignores.
+    #[non_exhaustive]
+    pub struct TaggedMarkersRequest {
+        markers: Vec<WritableTxnMarker>,
+        /// The id of the coordinator's core, and that core's number for the transaction.
+        @19_274 transaction: (i64, i64),
+        /// A step of a cut of the backup.
+        @19_275 cut: Bytes,
+    }
+    /// The response to a [`TaggedMarkersRequest`].
+    #[non_exhaustive]
+    pub struct TaggedMarkersResponse {
+        markers: Vec<WritableTxnMarkerResult>,
+        @19_275 cut: Bytes,
+    }
 }
 
 messages! {
     27 WriteTxnMarkersRequest WriteTxnMarkersResponse,
+    27 TaggedMarkersRequest TaggedMarkersResponse,
 }

@@ -450,6 +450,18 @@ impl Log {
         self.producers.contains(producer)
     }
 
+    /// The first offset of a producer's open transaction, and the offset after its last batch.
+    #[must_use]
+    pub fn producer_extent(&self, producer: ProducerId) -> (Option<Offset>, Offset) {
+        self.producers.extent(producer)
+    }
+
+    /// Whether any producer that the log remembers has written a transaction to it.
+    #[must_use]
+    pub fn has_transactional_producers(&self) -> bool {
+        self.producers.has_transactional()
+    }
+
     /// Producers that the log remembers, by id.
     #[must_use]
     pub fn producers(&self) -> Vec<ProducerView> {

@@ -218,6 +218,16 @@ impl Producers {
         self.producers.get(&id).is_some_and(|producer| !self.is_inherited(producer))
     }
 
+    pub(super) fn extent(&self, id: ProducerId) -> (Option<Offset>, Offset) {
+        let Some(producer) = self.producers.get(&id) else { return (None, Offset(0)) };
+        let last = producer.last().map(|it| it.last_offset).max(producer.last_marker);
+        (producer.transaction_start, last.map_or(Offset(0), |it| Offset(it.0 + 1)))
+    }
+
+    pub(super) fn has_transactional(&self) -> bool {
+        !self.ongoing.is_empty() || self.producers.values().any(|it| it.coordinator_epoch.is_some())
+    }
+
     fn is_before_cut(&self, offset: Option<Offset>) -> bool {
         self.inherited.is_some_and(|it| offset.is_none_or(|offset| offset < it.end))
     }

@@ -1,10 +1,14 @@
 //! The index of a copied partition, and the rules for when its copy continues or starts again.
 
-use protocol_compat::ids::{LeaderEpoch, Offset, Timestamp};
+use std::ops::Range;
+
+use protocol_compat::batch::crc32c;
+use protocol_compat::ids::{BrokerId, LeaderEpoch, Offset, Timestamp};
 use protocol_compat::wire::structures;
 use storage::log::Log;
 
-use super::contents::{Contents, Transactions};
+use super::contents::{Contents, Transactions, has_gaps};
+use crate::Error;
 
 /// A smaller chunk counts as this large, which bounds the number of objects.
 const CHUNK_COST_MIN: u64 = 256 << 10;
@@ -25,9 +29,16 @@ structures! {
         @1 expired: Timestamp,
         /// Absent if the chain does not track its transactions.
         @2 contents: Option<Contents>,
+        /// The leader epoch of the offset before `end`.
+        @3 epoch: Option<LeaderEpoch>,
+        /// The chunk may lack records that others below this offset have replaced. Absent in format 4.
+        @4 compacted_by: Option<Offset>,
+        /// Where the batches begin, if `name` is that of a pack.
+        @5 position: i64 = -1,
     }
 
-    /// Consecutive chunks, from what was then the log start.
+    /// Chunks from what was then the log start. They are consecutive, except where the log start or
+    /// the remote tier passed the end of the chain.
     pub(crate) struct Chain {
         chunks: Vec<Chunk>,
         end: Offset,
@@ -52,6 +63,51 @@ structures! {
         chains: Vec<Chain>,
         /// The replaced chains that are still needed, oldest first.
         @0 retired: Vec<Chain>,
+        /// The leader whose packs may continue the first chain.
+        @1 packer: Option<(BrokerId, LeaderEpoch)>,
+    }
+
+    /// What the only chain of a large index has gained since that index was written.
+    pub(super) struct Delta {
+        index: String,
+        /// The chain, with only its new chunks.
+        chain: Chain,
+    }
+}
+
+/// The first offset that a copy must have. Remote segments hold the records below it.
+pub(super) fn floor(log: &Log) -> Offset {
+    let start = log.local_log_start_offset();
+    if log.is_tiered() { start.max(log.remote_end()) } else { start }
+}
+
+/// The chunks after the last gap.
+pub(crate) fn last_run(chunks: &[Chunk]) -> &[Chunk] {
+    let gap = chunks.windows(2).rposition(|pair| pair[0].end < pair[1].start);
+    &chunks[gap.map_or(0, |at| at + 1)..]
+}
+
+impl Chunk {
+    /// Describes batches that were just read from the log.
+    pub(super) fn of(batches: &[u8], offsets: Range<Offset>, log: &Log) -> Self {
+        // The cleaner reads no record of the active segment.
+        let compacted_by =
+            if has_gaps(batches, &offsets) { log.active_segment_offset() } else { Offset(0) };
+        Self {
+            epoch: log.leader_epoch_at(Offset(offsets.end.0 - 1)),
+            compacted_by: Some(compacted_by),
+            ..Self::holding(batches, offsets)
+        }
+    }
+
+    pub(super) fn holding(batches: &[u8], Range { start, end }: Range<Offset>) -> Self {
+        let (size, crc) = (batches.len() as i64, crc32c(batches).cast_signed());
+        Self { start, end, size, crc, ..Self::default() }
+    }
+
+    /// Whether the chunk has every record that the log had when it ended at `end`, at `time`.
+    pub(crate) fn is_whole_at(&self, end: Offset, time: Timestamp) -> bool {
+        self.compacted_by.map_or(self.time <= time, |by| by <= end)
     }
 }
 
@@ -60,6 +116,26 @@ impl Index {
     pub(crate) fn chain_at(&self, at: Option<Timestamp>, branch: i32) -> Option<&Chain> {
         let earlier = self.retired.iter().filter(|it| at.is_some_and(|at| at < it.retired));
         earlier.chain(&self.chains).find(|it| it.generation >= branch)
+    }
+
+    /// The chains of the timeline `branch` that were in use at a time or since, oldest first.
+    pub(crate) fn chains_since(&self, at: Timestamp, branch: i32) -> impl Iterator<Item = &Chain> {
+        let earlier = self.retired.iter().filter(move |it| at < it.retired);
+        earlier.chain(&self.chains).filter(move |it| it.generation >= branch)
+    }
+
+    pub(super) fn apply(&mut self, Delta { mut chain, .. }: Delta) {
+        if let Some(first) = self.chains.first_mut() {
+            first.chunks.append(&mut chain.chunks);
+            *first = Chain { chunks: std::mem::take(&mut first.chunks), ..chain };
+        }
+    }
+
+    /// Whether any chunk stays only for an earlier state.
+    pub(super) fn awaits_expiry(&self) -> bool {
+        let first = self.chains.iter().filter_map(|it| it.chunks.first());
+        self.retired.iter().any(|it| !it.has_lost_records)
+            || first.into_iter().any(|it| it.expired.0 != 0)
     }
 
     pub(super) fn retire_first(&mut self, now: Timestamp) {
@@ -92,8 +168,40 @@ impl Index {
 
 impl Chain {
     pub(super) fn new(log: &Log, now: Timestamp) -> Self {
-        let (end, open) = (log.local_log_start_offset(), Some(Transactions::new()));
-        Self { end, open, synced: now, ..Self::default() }
+        Self { end: floor(log), open: Some(Transactions::new()), synced: now, ..Self::default() }
+    }
+
+    /// The chain with only these chunks.
+    pub(super) fn with_chunks(&self, chunks: Vec<Chunk>) -> Self {
+        Self { chunks, open: self.open.clone(), ..*self }
+    }
+
+    /// The first offset from which the chain has every record.
+    pub(super) fn start(&self) -> Offset {
+        let run = last_run(&self.chunks);
+        let is_current = run.last().is_some_and(|it| it.end == self.end);
+        run.first().filter(|_| is_current).map_or(self.end, |it| it.start)
+    }
+
+    /// Appends a chunk, and completes its description.
+    pub(super) fn push(&mut self, mut chunk: Chunk, batches: &[u8]) -> Result<(), Error> {
+        let mut open = self.open.clone();
+        let contents = open.as_mut().map(|it| Contents::scan(batches, chunk.start..chunk.end, it));
+        chunk.contents = contents.transpose()?;
+        (self.end, self.epoch, self.open) = (chunk.end, chunk.epoch, open);
+        self.chunks.push(chunk);
+        Ok(())
+    }
+
+    /// Continues at the [`floor`] if that has passed the end, because the log then needs no chunk.
+    pub(super) fn skip_to_floor(&mut self, log: &Log) {
+        let floor = floor(log);
+        if self.end < floor && !self.is_closed {
+            (self.end, self.open) = (floor, Some(Transactions::new()));
+        }
+        if self.end == floor && !self.is_closed {
+            self.epoch = log.leader_epoch_at(Offset(floor.0 - 1));
+        }
     }
 
     /// Whether the chain and the rest of the log together give the log's state. They do not if
@@ -106,10 +214,9 @@ impl Chain {
             || self.end >= log.active_segment_offset()
             || now.0.saturating_sub(self.synced.0) < log.config().delete_retention_ms / 2;
         // A log that has come back from an earlier time may begin before the chain.
-        let start = self.chunks.first().map_or(self.end, |it| it.start);
         !self.is_closed
-            && start <= log.local_log_start_offset()
-            && (log.local_log_start_offset()..=log.written()).contains(&self.end)
+            && self.start() <= floor(log)
+            && (floor(log)..=log.written()).contains(&self.end)
             && (self.chunks.is_empty() || is_on_history && has_all_deletes)
     }
 

@@ -1,33 +1,38 @@
-//! The incremental copy of a partition that is not tiered, which its leader writes.
+//! The incremental copy of the records that no remote segment holds, which a partition's leader writes.
 //!
 //! Objects are named `LEADEREPOCH-SEQUENCE` and never change. A `.chunk` holds record batches, and the
 //! highest `.index` lists the chunks with their checksums. A leader deletes an object only after it has
 //! written an index without it, and has then seen no object of a later leader. A new leader writes a
 //! `.fence` before it reads the index, so its predecessor deletes no chunk that it takes over.
+//!
+//! Between two versions of a large index, a `.delta` lists its new chunks. Small appends go to the
+//! broker's [packs](crate::packs) first, and become a chunk later.
 
 mod chain;
 mod contents;
+mod objects;
+mod packed;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
+use std::ops::Range;
 
 use bytes::Bytes;
-use kelda_objects::{Object, PutMode, Store};
-use protocol_compat::batch::crc32c;
-use protocol_compat::ids::{LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId};
+use kelda_objects::Store;
+use protocol_compat::ids::{BrokerId, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId};
 use storage::log::Log;
 
-pub(crate) use self::chain::Chunk;
-use self::chain::{Chain, Index};
-pub(crate) use self::contents::{Contents, Transactions};
+use self::chain::floor;
+pub(crate) use self::chain::{Chain, Chunk, Index, last_run};
+pub(crate) use self::contents::{Contents, Transactions, within};
+use self::objects::{CHUNK, Objects};
+pub(crate) use self::objects::{chunk_key, directory, read_chunk, read_index, verify};
+use self::packed::Packed;
 use crate::owner::Owner;
-use crate::{Error, format, intact};
+use crate::positions::Key;
+use crate::{Error, format};
 
 /// The chunks that a chain gains in one step, so that a large partition does not delay the others.
 const STEP_CHUNKS: usize = 16;
-/// The keys that one listing request returns.
-const PAGE_KEYS: usize = 1_000;
-const INDEX: &str = ".index";
-const CHUNK: &str = ".chunk";
 
 /// The log of a leader in one epoch. Both reads fail once the broker may not copy it any more.
 pub trait Source {
@@ -37,7 +42,12 @@ pub trait Source {
     /// [`Error::Cancelled`].
     fn with_log<T>(&self, read: impl FnOnce(&Log) -> T) -> Result<T, Error>;
 
-    /// Reads one chunk of verified batches below the high watermark, and the offset after them.
+    /// The offset up to which the log is to be copied, at most the high watermark.
+    fn end(&self, log: &Log) -> Offset {
+        log.high_watermark()
+    }
+
+    /// Reads one chunk of verified batches that begin below [`Self::end`], and the offset after them.
     fn read(&self, from: Offset) -> impl Future<Output = Result<(Bytes, Offset), Error>>;
 
     /// The wall clock.
@@ -54,39 +64,6 @@ pub trait Source {
     }
 }
 
-pub(crate) fn directory(store: &Store, topic: TopicId, index: PartitionIndex) -> String {
-    format::key(store, &format!("logs/{topic}/{index}/"))
-}
-
-/// The newest intact index among a partition's objects.
-pub(crate) async fn read_index(
-    store: &Store,
-    objects: &[Object],
-    damage: &mut Vec<String>,
-) -> Result<Index, Error> {
-    for object in objects.iter().rev().filter(|it| it.key.ends_with(INDEX)) {
-        if let Some(index) = intact(format::get(store, &object.key).await, damage)? {
-            return Ok(index);
-        }
-    }
-    let chunk = objects.iter().find(|it| it.key.ends_with(CHUNK));
-    damage.extend(chunk.map(|it| format!("object {} has no intact index", it.key)));
-    Ok(Index::default())
-}
-
-pub(crate) async fn read_chunk(
-    store: &Store,
-    directory: &str,
-    chunk: &Chunk,
-) -> Result<Bytes, Error> {
-    let key = format!("{directory}{}", chunk.name);
-    let bytes = store.get(&key, None).await?;
-    if crc32c(&bytes).cast_signed() != chunk.crc {
-        return Err(Error::damaged(&key, "wrong checksum"));
-    }
-    Ok(bytes)
-}
-
 /// The offset up to which a restore of the owner's timeline would have a partition's records.
 ///
 /// # Errors
@@ -96,17 +73,30 @@ pub async fn end_offset(
     partition: (TopicId, PartitionIndex),
     owner: &Owner,
 ) -> Result<Offset, Error> {
-    end_offset_on(store, partition, owner.0.branch).await
+    let index = stored_index(store, partition).await?;
+    Ok(index.chain_at(None, owner.0.branch).map_or(Offset(0), |chain| chain.end))
 }
 
-pub(crate) async fn end_offset_on(
-    store: &Store,
-    (topic, index): (TopicId, PartitionIndex),
-    branch: i32,
-) -> Result<Offset, Error> {
+pub(crate) async fn stored_index(store: &Store, (topic, index): Key) -> Result<Index, Error> {
     let objects = store.list(&directory(store, topic, index)).await?;
-    let index = read_index(store, &objects, &mut Vec::new()).await?;
-    Ok(index.chain_at(None, branch).map_or(Offset(0), |chain| chain.end))
+    read_index(store, &objects, &mut Vec::new()).await
+}
+
+/// One page of the partitions that have a copy, and the token of the next page.
+///
+/// # Errors
+/// The request failed.
+pub async fn list(
+    store: &Store,
+    token: Option<String>,
+) -> Result<(BTreeSet<(TopicId, PartitionIndex)>, Option<String>), Error> {
+    let prefix = format::key(store, "logs/");
+    let page = store.list_page(&prefix, token).await?;
+    let keys = page.objects.iter().filter_map(|object| {
+        let mut parts = object.key.strip_prefix(&prefix)?.split('/');
+        Some((parts.next()?.parse().ok()?, PartitionIndex(parts.next()?.parse().ok()?)))
+    });
+    Ok((keys.collect(), page.next))
 }
 
 /// Deletes the copies of deleted topics at once. The caller has saved metadata without them.
@@ -131,18 +121,17 @@ pub async fn delete_topics(store: &Store, deleted: &BTreeSet<TopicId>) -> Result
 /// A leader's view of its partition's copy. A failed call can be repeated.
 #[derive(Debug)]
 pub struct Copier {
-    store: Store,
-    directory: String,
-    epoch: LeaderEpoch,
-    sequence: i64,
+    key: Key,
+    objects: Objects,
     index: Index,
     is_saved: bool,
-    /// The saves until the objects are listed again. A large copy needs several requests for that.
-    unlisted_saves: usize,
     /// The owner's generation, and the one that began its timeline.
     generation: i32,
     branch: i32,
     removals: Option<u64>,
+    /// This broker, once all brokers read format 5.
+    packer: Option<BrokerId>,
+    packed: Packed,
 }
 
 impl Copier {
@@ -152,33 +141,19 @@ impl Copier {
     /// A request failed.
     pub async fn open(
         store: &Store,
-        (topic, partition): (TopicId, PartitionIndex),
+        key: (TopicId, PartitionIndex),
         epoch: LeaderEpoch,
         now: Timestamp,
     ) -> Result<Self, Error> {
-        let mut copier = Self {
-            store: store.clone(),
-            directory: directory(store, topic, partition),
-            epoch,
-            // A put of an earlier process may still arrive.
-            sequence: now.0.max(0).saturating_mul(1_000),
-            index: Index::default(),
-            is_saved: false,
-            unlisted_saves: 0,
-            generation: 0,
-            branch: 0,
-            removals: None,
-        };
-        copier.put(".fence", format::encode(&epoch)).await?;
-        let objects = store.list(&copier.directory).await?;
-        let used = objects.iter().filter_map(|it| format::numbers(&it.key));
-        copier.sequence = used.fold(copier.sequence, |highest, it| highest.max(it.1));
-        copier.index = read_index(store, &objects, &mut Vec::new()).await?;
-        if objects.iter().all(|it| !it.key.ends_with(INDEX) && !it.key.ends_with(CHUNK)) {
-            // A chunk without any index counts as damage.
-            copier.put(INDEX, format::encode(&copier.index)).await?;
+        let (objects, mut index) = Objects::open(store, key, epoch, now).await?;
+        for chain in &mut index.chains {
+            // Format 4 has this epoch only in the chain.
+            if let Some(last) = chain.chunks.last_mut().filter(|it| it.end == chain.end) {
+                last.epoch = last.epoch.or(chain.epoch);
+            }
         }
-        Ok(copier)
+        let (is_saved, generation, branch, removals, packer, packed) = Default::default();
+        Ok(Self { key, objects, index, is_saved, generation, branch, removals, packer, packed })
     }
 
     /// Names the owner for which the next steps write.
@@ -188,19 +163,39 @@ impl Copier {
 
     /// Makes the next step compare the objects with the index, even if the log has not changed.
     pub fn request_check(&mut self) {
-        (self.is_saved, self.unlisted_saves) = (false, 0);
+        self.is_saved = false;
+        self.objects.request_listing();
     }
 
     /// The offset up to which a restore would have the records.
     #[must_use]
     pub fn end_offset(&self) -> Offset {
-        self.index.chains.first().map_or(Offset(0), |chain| chain.end)
+        self.restorable().end
+    }
+
+    /// The offsets of which a restore of the newest state would have every record.
+    #[must_use]
+    pub fn restorable(&self) -> Range<Offset> {
+        let chain = self.packed.chain().or_else(|| self.index.chain_at(None, self.branch));
+        chain.map_or(Offset(0)..Offset(0), |chain| chain.start()..chain.end)
     }
 
     /// Whether the index lists no chunk, not even for an earlier state.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.index.chains.iter().chain(&self.index.retired).all(|it| it.chunks.is_empty())
+    }
+
+    /// Whether a later step will delete chunks, once no state needs them.
+    #[must_use]
+    pub fn awaits_expiry(&self) -> bool {
+        self.index.awaits_expiry()
+    }
+
+    /// Whether the store lacks what this copier has written, so that it must be opened again.
+    #[must_use]
+    pub fn is_stale(&self) -> bool {
+        self.objects.is_stale()
     }
 
     /// Copies a bounded part of the log. Returns whether no work is left.
@@ -215,8 +210,9 @@ impl Copier {
             chains.truncate(if chains.get(1).is_some_and(|it| it.is_closed) { 1 } else { 2 });
             if chains.len() < 2 && chains.iter().all(|it| it.is_closed || it.is_wasteful(log)) {
                 chains.push(Chain { generation: self.generation, ..Chain::new(log, now) });
+                self.objects.forget_base();
             }
-            log.high_watermark()
+            source.end(log)
         })?;
         let is_complete = |chain: &Chain| !chain.is_closed && chain.end >= target;
         for at in 0..self.index.chains.len() {
@@ -227,7 +223,12 @@ impl Copier {
         }
         if self.index.chains.get(1).is_some_and(is_complete) {
             self.index.retire_first(source.now());
+            self.objects.forget_base();
             self.is_saved = false;
+        }
+        // Until then, a restore needs the packs of the leader that the index names.
+        if self.index.chains.first().is_some_and(is_complete) {
+            self.name_packer(self.packer);
         }
         self.expire_and_save(source).await?;
         Ok(self.index.chains.iter().all(is_complete))
@@ -243,13 +244,30 @@ impl Copier {
             self.index.retire_first(source.now());
             self.is_saved = false;
         }
+        self.name_packer(None);
+        self.packed = Packed::default();
         self.expire_and_save(source).await
     }
 
+    fn name_packer(&mut self, broker: Option<BrokerId>) {
+        let packer = broker.map(|id| (id, self.objects.epoch()));
+        if std::mem::replace(&mut self.index.packer, packer) != packer {
+            self.objects.forget_base();
+            self.is_saved = false;
+        }
+    }
+
     async fn expire_and_save(&mut self, source: &impl Source) -> Result<(), Error> {
-        let (log_start, now) = (source.with_log(Log::log_start_offset)?, source.now());
-        self.is_saved &= !self.index.expire(log_start, now, source.retained_since());
-        if self.is_saved { Ok(()) } else { self.save(source).await }
+        let start = |log: &Log| if log.is_tiered() { floor(log) } else { log.log_start_offset() };
+        let (start, now) = (source.with_log(start)?, source.now());
+        self.is_saved &= !self.index.expire(start, now, source.retained_since());
+        if !self.is_saved {
+            source.await_dependencies().await;
+            let may_write = || source.with_log(|_| ());
+            self.objects.save(&mut self.index, self.packer.is_some(), may_write).await?;
+            self.is_saved = true;
+        }
+        Ok(())
     }
 
     fn close_outdated(&mut self, source: &impl Source) -> Result<(), Error> {
@@ -257,8 +275,13 @@ impl Copier {
             for chain in &mut self.index.chains {
                 if chain.is_ahead_of(log) {
                     chain.has_lost_records = chain.generation >= self.branch;
-                } else if !chain.has_lost_records && chain.generation < self.generation {
-                    (chain.generation, self.is_saved) = (self.generation, false);
+                } else if !chain.has_lost_records {
+                    if chain.generation < self.generation {
+                        (chain.generation, self.is_saved) = (self.generation, false);
+                    }
+                    if self.packer.is_some() {
+                        chain.skip_to_floor(log);
+                    }
                 }
                 chain.is_closed = !chain.continues(log, self.removals, source.now());
             }
@@ -279,64 +302,17 @@ impl Copier {
             }
             let (bytes, end) = source.read(start).await?;
             self.close_outdated(source)?;
-            if self.index.chains[at].is_closed {
+            let chain = &self.index.chains[at];
+            if chain.is_closed || chain.end != start || end <= start {
                 break;
             }
-            let epoch = source.with_log(|log| log.leader_epoch_at(Offset(end.0 - 1)))?;
-            let (size, crc) = (bytes.len() as i64, crc32c(&bytes).cast_signed());
-            let mut open = self.index.chains[at].open.clone();
-            let contents = open.as_mut().map(|it| Contents::scan(&bytes, start..end, it));
-            let contents = contents.transpose()?;
-            let name = self.put(CHUNK, bytes).await?;
-            let chain = &mut self.index.chains[at];
-            let (time, expired) = (source.now(), Timestamp(0));
-            chain.chunks.push(Chunk { name, start, end, size, crc, time, expired, contents });
-            (chain.end, chain.epoch, chain.open, self.is_saved) = (end, epoch, open, false);
+            let chunk = source.with_log(|log| Chunk::of(&bytes, start..end, log))?;
+            let name = self.objects.put(CHUNK, bytes.clone()).await?;
+            self.index.chains[at].push(Chunk { name, time: source.now(), ..chunk }, &bytes)?;
+            self.objects.count_chunk();
+            self.packed.count(&bytes);
+            self.is_saved = false;
         }
-        Ok(())
-    }
-
-    async fn put(&mut self, extension: &str, bytes: Bytes) -> Result<String, Error> {
-        self.sequence = self.sequence.saturating_add(1);
-        let name = format!("{:010}-{:020}{extension}", self.epoch.0, self.sequence);
-        self.store.put(&format!("{}{name}", self.directory), bytes, PutMode::Overwrite).await?;
-        Ok(name)
-    }
-
-    /// Writes the index, closes chains that have lost an object, and deletes unused objects.
-    async fn save(&mut self, source: &impl Source) -> Result<(), Error> {
-        source.await_dependencies().await;
-        self.put(INDEX, format::encode(&self.index)).await?;
-        if let Some(left) = self.unlisted_saves.checked_sub(1) {
-            (self.unlisted_saves, self.is_saved) = (left, true);
-            return Ok(());
-        }
-        let mut unused = BTreeMap::new();
-        for object in self.store.list(&self.directory).await? {
-            let Some((epoch, _)) = format::numbers(&object.key) else { continue };
-            if epoch > self.epoch.0 {
-                return Err(Error::Failed(format!(
-                    "object {} has a later leader epoch",
-                    object.key
-                )));
-            }
-            unused.insert(object.key, object.size);
-        }
-        self.unlisted_saves = unused.len() / PAGE_KEYS;
-        for chain in self.index.chains.iter_mut().chain(&mut self.index.retired) {
-            for chunk in &chain.chunks {
-                let size = unused.remove(&format!("{}{}", self.directory, chunk.name));
-                chain.is_closed |= size != Some(chunk.size.unsigned_abs());
-            }
-        }
-        // The index before this one stays, in case this one gets damaged.
-        let (indexes, mut keys): (Vec<_>, Vec<_>) =
-            unused.keys().partition(|it| it.ends_with(INDEX));
-        keys.extend(indexes.into_iter().rev().skip(2));
-        source.with_log(|_| ())?;
-        // A store that denies deletions must still get the backup. The next listing tries again.
-        let _ = self.store.delete(&keys).await;
-        self.is_saved = true;
         Ok(())
     }
 }
@@ -354,7 +330,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let store = Store::open(&StoreConfig::directory(root.path())).unwrap();
         let partition = (TopicId(Uuid::from_u128(7)), PartitionIndex(0));
-        let key = format!("{}0-0{INDEX}", directory(&store, partition.0, partition.1));
+        let key = format!("{}0-0.index", directory(&store, partition.0, partition.1));
         let chain = |generation, end| Chain { generation, end: Offset(end), ..Chain::default() };
         let owner = |branch| Owner(Claim { generation: branch, branch, ..Claim::default() });
         for (chains, branch, end) in [

@@ -1,12 +1,5 @@
 //! How a broker gets and keeps its lease, although a copy of its disks has the same cluster id.
-//!
-//! The brokers of one running cluster share a *term*, which a conditional put creates. A broker joins
-//! the current term if a holder lists its incarnation id, or if it held the term before with the same
-//! directory in the same boot. Otherwise it needs a new term, and may create one only if
-//!
-//! - its disk has recorded its last lease, and no broker of its cluster reports a disk that has not,
-//!   so that no other copy has run since, and
-//! - all leases have stayed unchanged for their duration, so that no other copy is running.
+//! [`admission`] has the rules.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,33 +12,23 @@ use protocol_compat::wire::structures;
 use storage::mutation::Protection;
 use tokio::time::Instant;
 
+use super::admission::{self, Admission, Current, Disk, Facts};
 use super::leases::{Lease, Leases};
-use super::{Claim, Owner, Owners, TICKET_FILE, restore_epoch, tokens};
+use super::proof::{self, PROOF_FILES, Proof};
+use super::{Claim, NEW_STORE, Owner, Owners, RECLAIM_FILE, TICKET_FILE, restore_epoch, tokens};
 use crate::{Error, format, metadata};
 
-const PROOF_FILE: &str = ".kelda_lease";
 /// A broker waits at least this long for a holder to list it, before it reports that it is fenced.
 const PATIENCE_MIN: Duration = Duration::from_secs(5);
-const ATTEMPTS_MAX: usize = 256;
 
 structures! {
-    struct Term {
+    pub(super) struct Term {
         id: Uuid,
         restore_epoch: i32,
         /// The incarnation ids that may join at once. Only a generation's first term has any.
         members: Vec<Uuid>,
         /// The term that the creator's disk still names, if that disk could not be written.
         @0 unrecorded_after: Vec<Uuid>,
-    }
-
-    /// The content of [`PROOF_FILE`], which a broker writes before each lease.
-    struct Proof {
-        term: Uuid,
-        count: i64,
-        /// See [`Host::directory_instance`].
-        instance: Uuid,
-        /// The terms that the broker may have created. A failed put can still take effect.
-        attempts: Vec<Uuid>,
     }
 }
 
@@ -95,13 +78,14 @@ pub struct Holder {
     /// The leases of rivals, and since when they have been unchanged.
     watched: Option<(Leases, Instant)>,
     has_objected: bool,
+    tenures: u64,
 }
 
 fn members(image: &MetadataImage) -> Vec<Uuid> {
     image.brokers().map(|broker| broker.incarnation_id).collect()
 }
 
-fn term_key(store: &Store, generation: i32, number: i64) -> String {
+pub(super) fn term_key(store: &Store, generation: i32, number: i64) -> String {
     format::key(store, &format!("owners/terms/{generation:010}-{number:020}"))
 }
 
@@ -110,7 +94,13 @@ impl Holder {
     #[must_use]
     pub fn new(store: Store) -> Self {
         let (proof, tenure, seen_term, waits_since, watched, has_objected) = Default::default();
-        Self { store, proof, tenure, seen_term, waits_since, watched, has_objected }
+        Self { store, proof, tenure, seen_term, waits_since, watched, has_objected, tenures: 0 }
+    }
+
+    /// How often the broker has joined a term. What it knew of the bucket before may be wrong.
+    #[must_use]
+    pub fn tenures(&self) -> u64 {
+        self.tenures
     }
 
     /// Whether a broker has registered that the last lease does not list, and may be waiting for that.
@@ -134,6 +124,7 @@ impl Holder {
         self.tenure.take_if(|it| it.term.restore_epoch != restore_epoch(&image));
         if self.tenure.is_none() {
             self.tenure = self.join(host).await?;
+            self.tenures += u64::from(self.tenure.is_some());
         }
         let Some(tenure) = self.tenure.as_mut().filter(|it| it.not_before <= Instant::now()) else {
             return Ok(None);
@@ -143,9 +134,9 @@ impl Holder {
         let (generation, number, term) = (tenure.owner.0.generation, tenure.number, tenure.term.id);
         let instance = host.directory_instance().unwrap_or_default();
         let count = tenure.count.saturating_add(1);
-        self.proof = Proof { term, count, instance, attempts: Vec::new() };
+        self.proof.record((proof::place(store), term, count), instance);
         // A full disk must not end the lease, because uploads free that disk.
-        if host.write(PROOF_FILE, format::encode(&self.proof)).await {
+        if write_proof(host, &self.proof).await {
             tenure.count = count;
         }
         tenure.members = members(&image);
@@ -156,6 +147,7 @@ impl Holder {
             count,
             members,
             token: tenure.owner.0.token,
+            incarnation: host.identity().2,
             ..Lease::lasting(duration)
         };
         format::put(store, &lease.key(store, generation, broker), &lease).await?;
@@ -176,96 +168,83 @@ impl Holder {
 
     async fn join(&mut self, host: &impl Host) -> Result<Option<Tenure>, Error> {
         let (store, image) = (self.store.clone(), host.image());
-        let (cluster_id, broker, incarnation) = host.identity();
+        let (_, broker, incarnation) = host.identity();
         if !members(&image).contains(&incarnation) {
             return Ok(None);
         }
-        let owner = match Owner::claim(&store, cluster_id, &image, host.sample_segments()).await {
-            Err(error @ (Error::Foreign(_) | Error::Restored)) => {
-                Some(self.redeem(host, &image).await?.ok_or(error)?)
+        for name in PROOF_FILES {
+            if self.proof == Proof::default() {
+                self.proof =
+                    host.read(name).await.and_then(|it| Proof::decode(&it)).unwrap_or_default();
             }
-            result => result?,
-        };
-        let Some(owner) = owner else { return Ok(None) };
-        let (generation, restored) = (owner.0.generation, restore_epoch(&image));
-        // In this order, no lease is of a later term than the one that is read.
-        let leases = Leases::read(&store).await?;
-        let owners = Owners::list(&store).await?;
-        let stored = match owners.term(generation) {
-            Some(at) => {
-                Some((at, format::get::<Term>(&store, &term_key(&store, generation, at)).await?))
-            }
-            None => None,
-        };
-        // A request of a former owner may have arrived after the prefix was emptied.
-        let is_own = |(_, it): &(i64, Lease)| it.token.is_nil() || it.token == owner.0.token;
-        let all = Vec::from_iter(leases.of(generation).filter(is_own));
-        let is_unguarded = Protection::ExclusivePrefix.is_disabled();
-        let is_restored = match &stored {
-            Some((_, term)) => term.restore_epoch != restored,
-            None if all.is_empty() => false,
-            None => metadata::newest_epoch(&store).await?.is_some_and(|epoch| restored > epoch),
-        };
-        if is_restored && !is_unguarded {
-            return Err(Error::Restored);
         }
-        // Leases outlive an operator's deletion of the owner objects.
-        let leased = all.iter().map(|(_, it)| (it.number, it.term)).filter(|it| !it.1.is_nil());
-        let current = stored.as_ref().map(|(at, term)| (*at, term.id)).or_else(|| leased.max());
-        let (number, id) = current.unwrap_or_default();
-        let held = || all.iter().filter(|(_, it)| it.term == id);
-        let count = held().find(|it| it.0 == i64::from(broker.0)).map_or(0, |(_, it)| it.count);
-        if self.proof == Proof::default() {
-            let file = host.read(PROOF_FILE).await;
-            self.proof =
-                file.and_then(|it| format::decode(PROOF_FILE, &it).ok()).unwrap_or_default();
-        }
-        let has_recorded = current.is_some() && self.proof.term == id && self.proof.count >= count;
-        let is_original = has_recorded && Some(self.proof.instance) == host.directory_instance();
+        let Some(owner) = self.claim(host, &image).await? else { return Ok(None) };
+        let (generation, restore_epoch) = (owner.0.generation, restore_epoch(&image));
+        let seen = Seen::read(&store, &owner, restore_epoch).await?;
+        let (number, id) = seen.current().unwrap_or_default();
+        let consent = host.read(RECLAIM_FILE).await;
+        let facts = Facts {
+            current: seen.place_of_term(incarnation),
+            disk: seen.disk(&self.proof, broker, host.directory_instance()),
+            has_objection: members(&image).iter().any(|it| seen.owners.has_objection(*it)),
+            is_reclaimed: consent.is_some_and(|it| format::decode("", &it).ok() == Some(id)),
+        };
         let tenure = |number, term, count, not_before| {
             let (owner, members) = (owner.clone(), Vec::new());
             Some(Tenure { owner, number, term, count, members, not_before, is_pruned: false })
         };
-        let is_unrecorded = |(_, term): &(i64, Term)| {
-            term.unrecorded_after.contains(&self.proof.term) && held().all(|(_, it)| it.count == 0)
-        };
-        let may_succeed = current.is_none()
-            || has_recorded
-            || self.proof.attempts.contains(&id)
-            || stored.as_ref().is_some_and(is_unrecorded);
-        if let Some((_, term)) = stored {
-            let mut listed = held().flat_map(|(_, it)| &it.members).chain(&term.members);
-            if is_original || listed.any(|it| *it == incarnation) || is_unguarded {
-                let term = Term { restore_epoch: restored, ..term };
-                return Ok(tenure(number, term, count, Instant::now()));
-            }
+        let admission = admission::decide(facts);
+        if let Some((_, term)) = &seen.stored
+            && (admission == Admission::Join || Protection::ExclusivePrefix.is_disabled())
+        {
+            let term = Term { restore_epoch, ..term.clone() };
+            return Ok(tenure(number, term, seen.count_of(broker), Instant::now()));
         }
         if std::mem::replace(&mut self.seen_term, id) != id {
             // The new term may be that of another broker of this cluster.
             (self.waits_since, self.watched) = (None, None);
         }
-        let rivals = leases.rivals(generation, broker);
-        if current.is_some() && self.proof.term == id && !has_recorded && !self.has_objected {
+        if facts.disk == Disk::Outdated && !self.has_objected {
             // A broker that was down when this copy was made cannot tell by its own disk.
             format::put(&store, &Owners::objection_key(&store, incarnation), &id).await?;
             self.has_objected = true;
         }
-        let may_succeed =
-            may_succeed && !members(&image).iter().any(|it| owners.has_objection(*it));
-        if !is_original && !self.has_waited(host, rivals, may_succeed).await? {
+        let (rivals, may_succeed) =
+            (seen.leases.rivals(generation, broker), admission != Admission::Wait);
+        if admission != Admission::Succeed && !self.has_waited(host, rivals, may_succeed).await? {
             return Ok(None);
         }
-        let number = number.saturating_add(1);
-        let Some(term) = self.create_term(host, (generation, number), current.is_none()).await?
-        else {
+        let (number, is_first) = (number.saturating_add(1), facts.current == Current::Nowhere);
+        let Some(term) = self.create_term(host, (generation, number), is_first).await? else {
             return Ok(None);
         };
         // A broker of the previous term may have renewed its lease just before.
         let rivals = Leases::read(&store).await?.rivals(generation, broker);
         let is_renewed = |(earlier, _): &(Leases, _)| rivals.renewed_since(earlier).is_some();
-        let must_wait = current.is_some() && self.watched.as_ref().is_some_and(is_renewed);
+        let must_wait = !is_first && self.watched.as_ref().is_some_and(is_renewed);
         let wait = if must_wait { rivals.duration() } else { Duration::ZERO };
         Ok(tenure(number, term, 0, Instant::now() + wait))
+    }
+
+    async fn claim(&self, host: &impl Host, image: &MetadataImage) -> Result<Option<Owner>, Error> {
+        let store = &self.store;
+        // An empty mount point looks like an unused prefix, and only a new URL explains one.
+        let segments = async {
+            let segments = host.sample_segments().await?;
+            if segments.is_empty()
+                && self.proof.has_used(proof::place(store))
+                && !store.exists(&format::key(store, NEW_STORE)).await?
+            {
+                return Err(Error::Emptied);
+            }
+            Ok(segments)
+        };
+        match Owner::claim(store, host.identity().0, image, segments).await {
+            Err(error @ (Error::Foreign(_) | Error::Restored)) => {
+                Ok(Some(self.redeem(host, image).await?.ok_or(error)?))
+            }
+            result => result,
+        }
     }
 
     /// `None` if another broker, or an earlier attempt, has created the term.
@@ -276,10 +255,8 @@ impl Holder {
         is_first: bool,
     ) -> Result<Option<Term>, Error> {
         let (image, id) = (host.image(), Uuid::new_v4());
-        let attempts = &mut self.proof.attempts;
-        attempts.drain(..attempts.len().saturating_sub(ATTEMPTS_MAX));
-        attempts.push(id);
-        let is_recorded = host.write(PROOF_FILE, format::encode(&self.proof)).await;
+        self.proof.attempt(id);
+        let is_recorded = write_proof(host, &self.proof).await;
         let own = Term {
             id,
             restore_epoch: restore_epoch(&image),
@@ -303,10 +280,9 @@ impl Holder {
         let is_renewed = earlier.as_ref().is_some_and(|it| rivals.renewed_since(&it.0).is_some());
         let since = earlier.filter(|_| !is_renewed).map_or(now, |it| it.1);
         self.watched = Some((rivals, since));
-        if is_renewed && is_overdue && self.proof != Proof::default() {
-            // This copy must not take the prefix later, while the running one is stopped.
-            self.proof = Proof::default();
-            host.write(PROOF_FILE, format::encode(&self.proof)).await;
+        // This copy must not take the prefix later, while the running one is stopped.
+        if is_renewed && is_overdue && self.proof.renounce(self.seen_term) {
+            write_proof(host, &self.proof).await;
         }
         if is_overdue && (is_renewed || !may_succeed) {
             return Err(Error::SecondCopy);
@@ -342,6 +318,94 @@ impl Holder {
             Claim { generation, token, branch: generation, restore_epoch: restored, ..reserved };
         let stored = format::create(store, &super::key(store, generation), claim.clone()).await?;
         Ok((stored == claim).then_some(Owner(claim)))
+    }
+}
+
+/// Returns whether the first file is durable.
+async fn write_proof(host: &impl Host, proof: &Proof) -> bool {
+    let ([first, second], bytes) = (PROOF_FILES, format::encode(proof));
+    let is_recorded = host.write(first, bytes.clone()).await;
+    if is_recorded {
+        host.write(second, bytes).await;
+    }
+    is_recorded
+}
+
+/// The terms and leases of a generation, as one broker has read them.
+struct Seen {
+    owners: Owners,
+    leases: Leases,
+    /// The number and the object of the current term.
+    stored: Option<(i64, Term)>,
+    /// The leases of this owner, with their brokers.
+    own: Vec<(i64, Lease)>,
+}
+
+impl Seen {
+    async fn read(store: &Store, owner: &Owner, restore_epoch: i32) -> Result<Self, Error> {
+        let generation = owner.0.generation;
+        // In this order, no lease is of a later term than the one that is read.
+        let leases = Leases::read(store).await?;
+        let (owners, mut stored) = (Owners::list(store).await?, None);
+        if let Some(at) = owners.term(generation) {
+            stored =
+                Some((at, format::get::<Term>(store, &term_key(store, generation, at)).await?));
+        }
+        // A request of a former owner may have arrived after the prefix was emptied.
+        let is_own = |(_, it): &(i64, Lease)| it.token.is_nil() || it.token == owner.0.token;
+        let own = Vec::from_iter(leases.of(generation).filter(is_own));
+        let is_restored = match &stored {
+            Some((_, term)) => term.restore_epoch != restore_epoch,
+            None if own.is_empty() => false,
+            None => metadata::newest_epoch(store).await?.is_some_and(|epoch| restore_epoch > epoch),
+        };
+        if is_restored && !Protection::ExclusivePrefix.is_disabled() {
+            return Err(Error::Restored);
+        }
+        Ok(Self { owners, leases, stored, own })
+    }
+
+    /// The number and the id of the current term.
+    fn current(&self) -> Option<(i64, Uuid)> {
+        let leased =
+            self.own.iter().map(|(_, it)| (it.number, it.term)).filter(|it| !it.1.is_nil());
+        self.stored.as_ref().map(|(at, term)| (*at, term.id)).or_else(|| leased.max())
+    }
+
+    fn held(&self) -> impl Iterator<Item = &(i64, Lease)> {
+        let id = self.current().unwrap_or_default().1;
+        self.own.iter().filter(move |(_, it)| it.term == id)
+    }
+
+    fn count_of(&self, broker: BrokerId) -> i64 {
+        self.held().find(|it| it.0 == i64::from(broker.0)).map_or(0, |(_, it)| it.count)
+    }
+
+    fn place_of_term(&self, incarnation: Uuid) -> Current {
+        let Some((_, term)) = &self.stored else {
+            return if self.current().is_some() { Current::InLeases } else { Current::Nowhere };
+        };
+        let mut listed = self.held().flat_map(|(_, it)| &it.members).chain(&term.members);
+        Current::InObject { is_listed: listed.any(|it| *it == incarnation) }
+    }
+
+    fn disk(&self, proof: &Proof, broker: BrokerId, instance: Option<Uuid>) -> Disk {
+        let Some((_, id)) = self.current() else { return Disk::Nothing };
+        let is_unrecorded = |(_, term): &(i64, Term)| {
+            term.unrecorded_after.contains(&proof.term) && self.held().all(|(_, it)| it.count == 0)
+        };
+        match proof.count_of(id) {
+            Some(count) if count >= self.count_of(broker) => {
+                Disk::Current { is_same_boot: proof.term == id && Some(proof.instance) == instance }
+            }
+            Some(_) => Disk::Outdated,
+            None if proof.attempts.contains(&id)
+                || self.stored.as_ref().is_some_and(is_unrecorded) =>
+            {
+                Disk::Creator
+            }
+            None => Disk::Nothing,
+        }
     }
 }
 

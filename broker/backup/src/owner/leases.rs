@@ -28,6 +28,8 @@ structures! {
         @3 members: Vec<Uuid>,
         /// The token of the owner.
         @4 token: Uuid,
+        /// The incarnation id of the holder.
+        @5 incarnation: Uuid,
     }
 }
 
@@ -41,6 +43,15 @@ impl Lease {
         let term = if self.term.is_nil() { String::new() } else { format!(".{}", self.number) };
         format::key(store, &format!("leases/{generation:010}-{broker}{term}"))
     }
+}
+
+/// What the leases say of their latest term.
+#[derive(Debug, Default)]
+pub(crate) struct LastTerm {
+    pub(crate) id: Uuid,
+    pub(crate) counts: BTreeMap<BrokerId, i64>,
+    /// The incarnation ids of its holders, or of all brokers that an earlier release has listed.
+    pub(crate) members: Vec<Uuid>,
 }
 
 /// The content of every lease.
@@ -78,6 +89,19 @@ impl Leases {
         self
     }
 
+    pub(crate) fn last_term(&self, generation: i32) -> Option<LastTerm> {
+        let (_, id) = self.of(generation).map(|(_, it)| (it.number, it.term)).max()?;
+        let mut last = LastTerm { id, ..LastTerm::default() };
+        for (broker, lease) in self.of(generation).filter(|(_, it)| it.term == id) {
+            last.counts.extend(i32::try_from(broker).map(|it| (BrokerId(it), lease.count)));
+            match lease.incarnation.is_nil() {
+                true => last.members.extend(lease.members),
+                false => last.members.push(lease.incarnation),
+            }
+        }
+        Some(last)
+    }
+
     /// The highest generation whose brokers have run.
     pub(crate) fn generation(&self) -> Option<i32> {
         self.0.keys().filter_map(|key| Some(format::numbers(key)?.0)).max()
@@ -101,18 +125,26 @@ impl Leases {
 
     /// Fails as soon as a lease is renewed within `duration`.
     pub(crate) async fn watch(&self, store: &Store, duration: Duration) -> Result<(), Error> {
+        let Some(key) = self.await_renewal(store, duration).await? else { return Ok(()) };
+        Err(Error::Failed(format!(
+            "a live cluster owns {store}: a broker has just renewed {key}. To add this node \
+             to that cluster, start it with empty log directories and the \
+             cluster's kelda.cluster.id"
+        )))
+    }
+
+    /// The key of the first lease that is renewed within `duration`.
+    pub(crate) async fn await_renewal(
+        &self,
+        store: &Store,
+        duration: Duration,
+    ) -> Result<Option<String>, Error> {
         let end = Instant::now() + duration;
         loop {
             let is_last = Instant::now() >= end;
-            if let Some(key) = Self::read(store).await?.renewed_since(self) {
-                return Err(Error::Failed(format!(
-                    "a live cluster owns {store}: a broker has just renewed {key}. To add this node \
-                     to that cluster, start it with empty log directories and the \
-                     cluster's kelda.cluster.id"
-                )));
-            }
-            if is_last {
-                return Ok(());
+            let key = Self::read(store).await?.renewed_since(self).cloned();
+            if key.is_some() || is_last {
+                return Ok(key);
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }

@@ -4,8 +4,10 @@
 //! writes its lease and then checks the generation. A restore takes the next generation only after
 //! all leases have stayed unchanged for their duration. [`Holder`] tells the copies of a cluster apart.
 
+mod admission;
 mod holder;
 mod leases;
+mod proof;
 
 use std::time::Duration;
 
@@ -17,12 +19,17 @@ use protocol_compat::wire::structures;
 pub use self::holder::{Holder, Host};
 use self::leases::Lease;
 pub(crate) use self::leases::Leases;
-use crate::{Error, format, metadata};
+pub(crate) use self::proof::Proof;
+use crate::{Error, format, intact, metadata};
 
 /// The longest lease that a broker may take.
 pub const LEASE_MAX: Duration = Duration::from_secs(60);
 /// The file of the metadata directory with the token of a generation that is reserved for this node.
 pub(crate) const TICKET_FILE: &str = ".kelda_take_over";
+/// The file of the metadata directory with the id of a term that this node may succeed.
+pub(crate) const RECLAIM_FILE: &str = ".kelda_reclaim";
+/// An operator's consent to a prefix that lacks what the cluster has written before.
+pub(crate) const NEW_STORE: &str = "new-store";
 const OBJECTION: &str = ".outdated";
 
 structures! {
@@ -86,6 +93,25 @@ impl Owners {
         self.generations.last().copied()
     }
 
+    /// The id of a generation's current term.
+    pub(crate) async fn current_term(
+        &self,
+        store: &Store,
+        generation: Option<i32>,
+    ) -> Result<Option<Uuid>, Error> {
+        let Some((generation, number)) = generation.and_then(|it| Some((it, self.term(it)?)))
+        else {
+            return Ok(None);
+        };
+        let key = holder::term_key(store, generation, number);
+        let term = intact(format::get::<holder::Term>(store, &key).await, &mut Vec::new())?;
+        if term.is_none() {
+            // The leases name the term too.
+            store.delete(&[key]).await?;
+        }
+        Ok(term.map(|it| it.id))
+    }
+
     fn term(&self, generation: i32) -> Option<i64> {
         self.terms.iter().rfind(|it| it.0 == generation).map(|it| it.1)
     }
@@ -95,7 +121,7 @@ impl Owners {
 /// Uploads to another place than the other segments would make all replicas delete their copies.
 async fn check_place(store: &Store, segments: &[String]) -> Result<(), Error> {
     let Some(first) = segments.first() else { return Ok(()) };
-    for key in segments.iter().chain([&format::key(store, "new-store")]) {
+    for key in segments.iter().chain([&format::key(store, NEW_STORE)]) {
         if store.exists(key).await? {
             return Ok(());
         }

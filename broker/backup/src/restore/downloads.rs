@@ -1,5 +1,6 @@
 //! Downloads the records of logs in parallel, within one budget.
 
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
 
@@ -9,7 +10,7 @@ use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use kelda_objects::Store;
 use kelda_tiered::Manifest;
 use protocol_compat::batch::BatchIter;
-use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
+use tokio::sync::{Mutex, OnceCell, Semaphore, SemaphorePermit, mpsc};
 
 use super::plan::Span;
 use crate::Error;
@@ -20,13 +21,21 @@ const SLOTS: usize = 16;
 const PIECE_BYTES: u64 = 3 << 20;
 const MANIFESTS_AHEAD: usize = 4;
 
+/// The packs that the restore of a node keeps, and the size that it assumes for one until it has it.
+const CACHE_BYTES: usize = 256 << 20;
+const PACK_BYTES: usize = 12 << 20;
+
 /// The budget of all logs that one process restores. A download holds a slot until it is written.
 #[derive(Debug)]
-pub struct Downloads(Semaphore);
+pub struct Downloads {
+    slots: Semaphore,
+    /// Whole packs, because each has pieces of many partitions, and the space that is left for them.
+    packs: Mutex<(BTreeMap<String, Arc<OnceCell<Bytes>>>, usize)>,
+}
 
 impl Default for Downloads {
     fn default() -> Self {
-        Self(Semaphore::new(SLOTS))
+        Self::new(SLOTS, 0)
     }
 }
 
@@ -40,14 +49,53 @@ pub(super) struct Piece<'a> {
 type Held<'a, T> = Result<(T, SemaphorePermit<'a>), Error>;
 
 impl Downloads {
+    fn new(slots: usize, cache_bytes: usize) -> Self {
+        Self { slots: Semaphore::new(slots), packs: Mutex::new((BTreeMap::new(), cache_bytes)) }
+    }
+
     /// A budget that leaves the link to others.
     pub(super) fn one_at_a_time() -> Self {
-        Self(Semaphore::new(1))
+        Self::new(1, 0)
+    }
+
+    /// The budget of a command that reads all partitions.
+    pub(super) fn of_cluster() -> Self {
+        Self::new(SLOTS, CACHE_BYTES)
+    }
+
+    pub(super) async fn read_chunk(
+        &self,
+        store: &Store,
+        directory: &str,
+        chunk: &Chunk,
+    ) -> Result<Bytes, Error> {
+        let (Ok(start), key) =
+            (usize::try_from(chunk.position), copy::chunk_key(store, directory, chunk))
+        else {
+            return copy::read_chunk(store, directory, chunk).await;
+        };
+        let cell = {
+            let (packs, space) = &mut *self.packs.lock().await;
+            if !packs.contains_key(&key) && *space >= PACK_BYTES {
+                *space -= PACK_BYTES;
+                packs.insert(key.clone(), Arc::default());
+            }
+            packs.get(&key).cloned()
+        };
+        let Some(cell) = cell else { return copy::read_chunk(store, directory, chunk).await };
+        let download = async || {
+            let pack = store.get(&key, None).await?;
+            self.packs.lock().await.1 += PACK_BYTES.saturating_sub(pack.len());
+            Ok::<_, Error>(pack)
+        };
+        let pack = cell.get_or_try_init(download).await?;
+        let end = start.saturating_add(chunk.size.unsigned_abs() as usize).min(pack.len());
+        copy::verify(&key, chunk, pack.slice(start.min(end)..end))
     }
 
     /// Slots are granted in order, so no download waits for a later one of its log.
     async fn hold<T>(&self, download: impl Future<Output = Result<T, Error>>) -> Held<'_, T> {
-        let slot = self.0.acquire().await.map_err(Error::failed)?;
+        let slot = self.slots.acquire().await.map_err(Error::failed)?;
         Ok((download.await?, slot))
     }
 
@@ -57,7 +105,7 @@ impl Downloads {
         directory: &'a str,
         chunks: impl Iterator<Item = &'a Chunk>,
     ) -> impl Stream<Item = Held<'a, Bytes>> {
-        let read = move |chunk| self.hold(copy::read_chunk(store, directory, chunk));
+        let read = move |chunk| self.hold(self.read_chunk(store, directory, chunk));
         stream::iter(chunks).map(read).buffered(SLOTS)
     }
 

@@ -105,10 +105,8 @@ impl Fill {
         let directory = &copy::directory(store, plan.topic_id, plan.index);
         let chunks =
             downloads.chunks(store, directory, plan.chunks.iter().filter(|it| it.end > from));
-        write_all(chunks, async |bytes| {
-            apply(Change::Append(bytes, Offset(i64::MAX), epoch)).await
-        })
-        .await?;
+        let last = Offset(plan.end.0 - 1);
+        write_all(chunks, async |bytes| apply(Change::Append(bytes, last, epoch)).await).await?;
         let (mut tail, mut next) = (Vec::new(), plan.end);
         for batch in &plan.tail {
             let header = BatchHeader::parse(batch).map_err(Error::failed)?;

@@ -1,7 +1,7 @@
 //! Moves the offsets of groups into the restored logs. A group beyond the end of a log would skip the
 //! new records that get those offsets.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -34,27 +34,33 @@ pub(super) struct Groups {
     /// The commit that each key's last tombstone has removed, with the time of that tombstone.
     removed: BTreeMap<CommitKey, (Timestamp, OffsetValue)>,
     pending: BTreeMap<ProducerId, Commits>,
+    /// The keys whose last commit belongs to a transaction.
+    transactional: BTreeSet<CommitKey>,
+    /// Other commits from this offset on may be ahead of the outputs, and the keys that have any.
+    settled: Option<Offset>,
+    undone: BTreeSet<CommitKey>,
     /// The last snapshot with the latest start offset, and the offset after all delivered records.
     shares: BTreeMap<ShareKey, (ShareState, i64)>,
 }
 
 impl Groups {
     /// `None` for a topic that holds no offsets.
-    pub(super) fn of(topic: &str) -> Option<Self> {
+    pub(super) fn of(topic: &str, settled: Option<Offset>) -> Option<Self> {
         let is_share_state = topic == SHARE_STATE_TOPIC;
-        (is_share_state || topic == OFFSETS_TOPIC)
-            .then(|| Self { is_share_state, ..Self::default() })
+        (is_share_state || topic == OFFSETS_TOPIC).then(|| Self {
+            is_share_state,
+            settled,
+            ..Self::default()
+        })
     }
 
     /// Applies a batch. Records that cannot be decoded are left to the coordinator.
     pub(super) fn replay(&mut self, header: &BatchHeader, bytes: &Bytes) -> Result<(), Error> {
         if header.attributes.is_control() {
-            let commits = matches!(marker::parse(header, bytes), Ok(Some(it)) if !it.aborted);
-            for (key, commit) in self.pending.remove(&header.producer_id).unwrap_or_default() {
-                if commits && self.commits.get(&key).is_none_or(|known| known.0 < commit.0) {
-                    self.commits.insert(key, commit);
-                }
+            if matches!(marker::parse(header, bytes), Ok(Some(it)) if !it.aborted) {
+                self.commit(header.producer_id);
             }
+            self.pending.remove(&header.producer_id);
             return Ok(());
         }
         for record in batch::records(bytes, DECOMPRESSED_BYTES_MAX).map_err(Error::failed)? {
@@ -67,17 +73,40 @@ impl Groups {
             } else if let Ok(Record::Offset { group, topic, partition, value }) =
                 records::read(key, value)
             {
-                let commits = match header.attributes.is_transactional() {
-                    true => self.pending.entry(header.producer_id).or_default(),
-                    false => &mut self.commits,
-                };
                 let key: CommitKey = (group.into(), topic.into(), partition);
+                let commits = if header.attributes.is_transactional() {
+                    self.pending.entry(header.producer_id).or_default()
+                } else if self.settled.is_some_and(|it| record.offset >= it) {
+                    self.commits.entry(key.clone()).or_default();
+                    self.undone.insert(key);
+                    continue;
+                } else {
+                    self.transactional.remove(&key);
+                    &mut self.commits
+                };
                 let tombstone = value.is_none().then(|| key.clone());
                 let replaced = commits.insert(key, (record.offset, value)).and_then(|it| it.1);
                 self.removed.extend(tombstone.zip(replaced.map(|it| (header.max_timestamp, it))));
             }
         }
         Ok(())
+    }
+
+    /// Commits the offsets of a producer's open transaction.
+    pub(super) fn commit(&mut self, producer: ProducerId) {
+        for (key, commit) in self.pending.remove(&producer).unwrap_or_default() {
+            if self.commits.get(&key).is_none_or(|known| known.0 <= commit.0) {
+                self.transactional.insert(key.clone());
+                self.commits.insert(key, commit);
+            }
+        }
+    }
+
+    /// The topic, the partition and the offset of each commit that a transaction has made.
+    pub(super) fn inputs(&self) -> impl Iterator<Item = (&str, PartitionIndex, Offset)> {
+        let committed = self.transactional.iter().filter_map(|it| self.commits.get_key_value(it));
+        let all = committed.chain(self.pending.values().flatten());
+        all.filter_map(|((_, topic, index), (_, it))| Some((&**topic, *index, it.as_ref()?.offset)))
     }
 
     fn replay_share(&mut self, record: ShareRecord) {
@@ -125,7 +154,11 @@ impl Groups {
         logs: &BTreeMap<Key, Range<Offset>>,
     ) -> Result<(), Error> {
         let (mut records, lines) = (Vec::new(), &mut draft.findings.groups);
-        for ((group, topic, index), (_, value)) in self.commits {
+        for (key, (_, value)) in self.commits {
+            let (is_undone, (group, topic, index)) = (self.undone.contains(&key), key);
+            if is_undone {
+                records.push(offset_record(&group, &topic, index, value.as_ref()));
+            }
             let Some(value) = value.filter(|it| it.offset.0 >= 0) else { continue };
             let id = image.topics().by_name(&topic).map(|it| it.id());
             let id = id.filter(|id| value.topic_id.is_none_or(|own| own == *id));

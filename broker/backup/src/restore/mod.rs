@@ -5,13 +5,15 @@
 //! written everything. That file lets it resume, and keeps it from starting too early.
 
 pub(crate) mod cluster;
-mod compacted;
+mod copied;
+mod cut;
 mod downloads;
 mod fill;
 mod groups;
 mod interrupted;
 mod partitions;
 mod plan;
+mod prefix;
 mod survey;
 mod tiered;
 pub mod topic;
@@ -26,19 +28,28 @@ use controller::bootstrap::{BootstrapConfig, ScramUser};
 use kelda_config::BrokerConfig;
 use kelda_config::tiered::{STORAGE_URL, TieredConfig};
 use kelda_objects::{ErrorKind, Store, StoreConfig};
-use protocol_compat::ids::{BrokerId, Timestamp, Uuid};
+use protocol_compat::ids::{BrokerId, Timestamp};
 use storage::disk::FileSystem;
 use storage::disk::plain::PlainFs;
-use storage::format::meta_properties::MetaProperties;
-use storage::format::names;
 
 pub use self::cluster::BROKER_EPOCH;
 pub use self::downloads::Downloads;
 pub use self::fill::{Fill, Step};
 pub use self::partitions::State;
 use self::plan::{Findings, Plan};
-use crate::owner::{self, Claim, Leases, Owners, TICKET_FILE};
+pub use self::prefix::{reclaim, take_over};
+use crate::owner::{self, Claim, Leases, Owners};
 use crate::{Error, deleted, format, intact, metadata, states};
+
+/// How a restore ends if the bucket has records beyond its newest complete cut.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Choice {
+    /// At that cut, so that each transaction is whole or absent.
+    Consistent,
+    /// With every record that the bucket has.
+    AllRecords,
+}
 
 /// The operator's choices.
 #[derive(Debug, Default)]
@@ -56,6 +67,8 @@ pub struct Options {
     pub users: Vec<ScramUser>,
     /// Restores the state of this time instead of the newest.
     pub at: Option<Timestamp>,
+    /// Without a choice, a restore that would have to make one is refused.
+    pub choice: Option<Choice>,
     /// A store and a file system in place of the configured ones.
     pub host: Option<(Store, Arc<dyn FileSystem>)>,
 }
@@ -92,7 +105,7 @@ struct Restore<'a> {
     options: &'a Options,
     now: Timestamp,
     observer: &'a dyn Fn(Event<'_>),
-    downloads: Downloads,
+    downloads: Arc<Downloads>,
 }
 
 /// Plans a restore and, if the options say so, writes the directories of `node`. Blocks its thread
@@ -107,7 +120,8 @@ pub async fn run(
     now: Timestamp,
     observer: &dyn Fn(Event<'_>),
 ) -> Result<(), Error> {
-    let restore = Restore::open(config, options, now, observer)?;
+    let downloads = Arc::new(Downloads::of_cluster());
+    let restore = Restore { downloads, ..Restore::open(config, options, now, observer)? };
     if !options.applies {
         let plan = match restore.ownership().await?.plan {
             Some(plan) => {
@@ -116,7 +130,7 @@ pub async fn run(
                 observer(Event::Step(step));
                 plan
             }
-            None => restore.survey().await?,
+            None => restore.survey().await?.0,
         };
         restore.report(&plan);
         return Ok(());
@@ -154,63 +168,6 @@ pub async fn history(config: &BrokerConfig, now: Timestamp) -> Result<History, E
     Ok(History { times, deleted })
 }
 
-/// Gives the prefix to the cluster of `node`, which runs on copies of log directories. Without
-/// [`Options::applies`] it only checks that it could.
-///
-/// # Errors
-/// The node is no broker of the prefix's cluster, the owner is running, or a request failed.
-pub async fn take_over(
-    config: &BrokerConfig,
-    node: &BootstrapConfig,
-    options: &Options,
-    now: Timestamp,
-    observer: &dyn Fn(Event<'_>),
-) -> Result<(), Error> {
-    let restore = Restore::open(config, options, now, observer)?;
-    let (store, fs) = (&restore.store, &*restore.fs);
-    let directory = node.metadata_dir().filter(|_| config.roles.broker);
-    let directory = directory.filter(|_| !restore.tiered.is_read_only).ok_or_else(|| {
-        Error::failed("run this command on a broker without kelda.remote.storage.read.only")
-    })?;
-    let path = directory.join(names::META_PROPERTIES);
-    let text = controller::restore::read_state(fs, &path).map_err(Error::failed)?;
-    let cluster_id = text.and_then(|it| Some(MetaProperties::parse(&it).ok()?.cluster_id));
-    let cluster_id =
-        cluster_id.ok_or_else(|| Error::Failed(format!("cannot read {}", path.display())))?;
-    let Ownership { generations, leases, .. } = restore.ownership().await?;
-    let claim = match generations.last() {
-        Some(last) => format::get::<Claim>(store, &owner::key(store, *last)).await?,
-        None => match metadata::newest(store, &mut Vec::new()).await? {
-            Some((_, backup)) => backup.owner,
-            None => return Err(Error::Failed(format!("no cluster owns {store}"))),
-        },
-    };
-    if claim.cluster_id != cluster_id {
-        return Err(Error::Failed(format!(
-            "{store} belongs to cluster {}, but this node to cluster {cluster_id}",
-            claim.cluster_id
-        )));
-    }
-    restore.await_silence(&leases).await?;
-    observer(Event::Step(
-        "topics that only the former owner has will leave the bucket after the retention, but at least \
-         seven days: the brokers log their names",
-    ));
-    if !options.applies {
-        return Ok(());
-    }
-    let generation = leases.generation().unwrap_or(0).max(claim.generation).saturating_add(1);
-    let reserved = Claim { generation, cluster_id, token: Uuid::new_v4(), ..Claim::default() };
-    let stored = format::create(store, &owner::key(store, generation), reserved.clone()).await?;
-    if stored != reserved {
-        return Err(Error::failed("another takeover or restore has just taken the prefix"));
-    }
-    leases.outlast(store).await?;
-    let ticket = format::encode(&reserved.token);
-    controller::restore::write_state(fs, &directory.join(TICKET_FILE), ticket)
-        .map_err(Error::failed)
-}
-
 /// Who holds the prefix.
 struct Ownership {
     generations: Vec<i32>,
@@ -235,16 +192,7 @@ impl<'a> Restore<'a> {
             Some(host) => host,
             None => (Store::open(&store)?, Arc::new(PlainFs) as _),
         };
-        Ok(Self {
-            store,
-            fs,
-            config,
-            tiered,
-            options,
-            now,
-            observer,
-            downloads: Downloads::default(),
-        })
+        Ok(Self { store, fs, config, tiered, options, now, observer, downloads: Arc::default() })
     }
 
     /// Fails if a broker renews its lease.
@@ -289,12 +237,18 @@ impl<'a> Restore<'a> {
         let mut plan = self.accepted_plan().await?;
         leases.watch(store, Duration::ZERO).await?;
         plan.owner = match pending {
-            Some(claim) if !self.options.replans => claim,
+            Some(claim)
+                if !self.options.replans
+                    && (!plan.discards || claim.branch == claim.generation) =>
+            {
+                claim
+            }
             replaced => {
                 let known = generations.iter().copied().chain(leases.generation());
                 let generation = known.fold(plan.owner.generation, i32::max).saturating_add(1);
-                // The objects that followed an earlier state belong to an abandoned timeline.
-                let branch = if self.options.at.is_some() { generation } else { plan.owner.branch };
+                // The objects that followed an earlier state or a cut belong to an abandoned timeline.
+                let branches = self.options.at.is_some() || plan.discards;
+                let branch = if branches { generation } else { plan.owner.branch };
                 let claim = Claim { generation, branch, ..plan.owner };
                 let claim = format::create(store, &owner::key(store, generation), claim).await?;
                 if !claim.is_restore {
@@ -341,26 +295,37 @@ impl<'a> Restore<'a> {
     }
 
     async fn accepted_plan(&self) -> Result<Plan, Error> {
-        let plan = self.survey().await?;
+        let (plan, refusal) = self.survey().await?;
         self.check_node(&plan)?;
-        self.check_damage(&plan.findings).inspect_err(|_| self.report(&plan))?;
+        self.check(&plan.findings, refusal).inspect_err(|_| self.report(&plan))?;
         Ok(plan)
     }
 
-    fn check_damage(&self, findings: &Findings) -> Result<(), Error> {
+    fn check(&self, findings: &Findings, refusal: Option<&str>) -> Result<(), Error> {
         if !findings.damage.is_empty() && !self.options.accepts_damage {
             return Err(Error::failed(
                 "objects are missing or damaged, and nothing was changed: put them back, or pass \
                  --accept-damage to restore without them",
             ));
         }
-        Ok(())
+        refusal.map_or(Ok(()), |reason| Err(Error::failed(reason)))
     }
 
     fn check_time(&self, plan: &Plan) -> Result<(), Error> {
         if self.options.at.is_some_and(|at| at != plan.at) {
             return Err(Error::failed(
                 "the restore in progress is of another time: pass --new-plan to replace it",
+            ));
+        }
+        let is_other = match self.options.choice {
+            Some(Choice::AllRecords) => plan.discards,
+            Some(Choice::Consistent) => plan.ignores_cut && !plan.findings.choice.is_empty(),
+            None => false,
+        };
+        if is_other {
+            return Err(Error::failed(
+                "the restore in progress has made the other choice between --consistent and \
+                 --all-records: pass --new-plan to replace it",
             ));
         }
         Ok(())
@@ -402,14 +367,19 @@ impl<'a> Restore<'a> {
         findings: &Findings,
     ) {
         (self.observer)(Event::Plan(cluster_id, brokers, time));
-        let sections: [(_, &[String]); 7] = [
+        let aborted = match findings.is_at_cut {
+            true => "Open transactions to abort, which no partition has committed at the cut",
+            false => "Open transactions to abort, which may have been committed",
+        };
+        let sections: [(_, &[String]); 8] = [
             ("Contents", summary),
             ("Partitions whose last backup is older", &findings.older),
             ("Missing or damaged objects", &findings.damage),
             ("Missing records", &findings.missing),
-            ("Open transactions to abort, which may have been committed", &findings.aborted),
+            (aborted, &findings.aborted),
             ("Group offsets to move", &findings.groups),
             ("Notes", &findings.notes),
+            ("A cut or all records", &findings.choice),
         ];
         for (heading, lines) in sections.into_iter().filter(|(_, lines)| !lines.is_empty()) {
             (self.observer)(Event::Section(heading, lines));

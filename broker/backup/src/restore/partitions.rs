@@ -2,22 +2,26 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
+use std::sync::Arc;
 
 use controller::MetadataImage;
 use futures_util::{StreamExt, stream};
 use kelda_objects::Store;
 use kelda_tiered::{Segment, SegmentId, TopicIdPartition};
-use protocol_compat::ids::{LeaderEpoch, Offset, Timestamp};
+use protocol_compat::ids::{LeaderEpoch, Offset, ProducerId, Timestamp};
 use storage::mutation::Protection;
 
+use super::copied::{self, Part};
+use super::cut::Cuts;
 use super::fill::Fill;
 use super::groups::Groups;
 use super::plan::{Draft, LogPlan};
-use super::{compacted, tiered};
+use super::{Downloads, tiered};
+use crate::packs::Pieces;
 use crate::positions::{self, Known, Position};
-use crate::{Error, copy, metadata};
+use crate::{Error, metadata};
 
-const CONCURRENT_PARTITIONS: usize = 8;
+pub(super) const CONCURRENT_PARTITIONS: usize = 8;
 /// How often a partition is read again while its damage keeps changing.
 pub(super) const RETRIES_MAX: usize = 5;
 
@@ -35,6 +39,17 @@ pub(super) struct Wanted {
     pub(super) name: TopicIdPartition,
     pub(super) epoch: LeaderEpoch,
     pub(super) storage: Storage,
+}
+
+/// A partition at a cut.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Limit {
+    pub(super) time: Timestamp,
+    /// The first offset that a transactional consumer needs, if the log start has passed it since.
+    pub(super) start: Option<Offset>,
+    pub(super) end: Offset,
+    /// See [`crate::cuts::Extent::settled`].
+    pub(super) settled: Option<Offset>,
 }
 
 /// What the bucket holds of one partition.
@@ -55,6 +70,9 @@ pub struct State {
     /// Objects of lower generations may belong to an abandoned timeline.
     pub(super) branch: i32,
     pub(super) positions: Known,
+    pub(super) pieces: Pieces,
+    pub(super) cuts: Cuts,
+    pub(super) downloads: Arc<Downloads>,
     pub(super) now: Timestamp,
     /// A plan downloads every chunk to verify its checksum, instead of only comparing its size.
     pub(super) verifies_chunks: bool,
@@ -73,7 +91,19 @@ impl State {
         let positions = positions::read_all(store, None, &mut Vec::new()).await?;
         let backup = metadata::newest(store, &mut Vec::new()).await?;
         let branch = backup.map_or(0, |(_, it)| it.owner.branch);
-        Ok(Self { store: store.clone(), at: None, branch, positions, now, verifies_chunks: true })
+        let pieces = Pieces::read(store, None, (None, None), &mut Vec::new()).await?;
+        let (store, (cuts, downloads)) = (store.clone(), Default::default());
+        Ok(Self {
+            store,
+            at: None,
+            branch,
+            positions,
+            pieces,
+            cuts,
+            downloads,
+            now,
+            verifies_chunks: true,
+        })
     }
 
     /// The records for a replica that has lost its log, and now has the leader epoch `epoch`.
@@ -89,12 +119,13 @@ impl State {
     ) -> Result<Fill, Error> {
         let storage = if segments.is_some() { Storage::Segments } else { Storage::Chunks };
         let wanted = Wanted { name: name.clone(), epoch, storage };
-        let mut draft = self.plan(&wanted, None).await?.draft;
+        let mut draft = self.plan(&wanted, None, None).await?.draft;
+        draft.close(&[]);
         if let Some(segments) = segments.filter(|_| !draft.spans.is_empty()) {
             // The broker can read only finished segments, so it downloads the records after them.
             let mut listing = tiered::list_partition(&self.store, name).await?;
             listing.retain(|(_, id), _| segments.contains(id));
-            let finished = self.plan(&wanted, Some(listing)).await?.draft;
+            let finished = self.plan(&wanted, Some(listing), None).await?.draft;
             let mut remote = LogPlan { log_start: draft.log.log_start, ..LogPlan::default() };
             if !finished.spans.is_empty() {
                 remote = finished.log;
@@ -119,7 +150,8 @@ impl State {
     ) -> Result<Vec<Surveyed>, Error> {
         let mut all = Vec::new();
         {
-            let jobs = stream::iter(wanted).map(|it| self.plan(it, listings.remove(&it.name)));
+            let jobs =
+                stream::iter(wanted).map(|it| self.plan(it, listings.remove(&it.name), None));
             let mut jobs = pin!(jobs.buffered(CONCURRENT_PARTITIONS));
             while let Some(surveyed) = jobs.next().await {
                 all.push(surveyed?);
@@ -133,8 +165,9 @@ impl State {
                 break;
             }
             self.positions = positions::read_all(&self.store, self.at, &mut Vec::new()).await?;
+            self.read_pieces(self.at).await?;
             let jobs = stream::iter(std::mem::take(&mut doubtful))
-                .map(async |at| (at, self.plan(&wanted[at], None).await));
+                .map(async |at| (at, self.plan(&wanted[at], None, None).await));
             let mut jobs = pin!(jobs.buffered(CONCURRENT_PARTITIONS));
             while let Some((at, again)) = jobs.next().await {
                 let before = std::mem::replace(&mut all[at], again?);
@@ -159,10 +192,18 @@ impl State {
         Ok(all)
     }
 
+    /// Reads the pieces again, with those that were live at an earlier time.
+    pub(super) async fn read_pieces(&mut self, since: Option<Timestamp>) -> Result<(), Error> {
+        self.pieces = Pieces::read(&self.store, None, (since, self.at), &mut Vec::new()).await?;
+        Ok(())
+    }
+
+    /// With a `limit`, the log ends at a cut, and the caller reports the later records.
     pub(super) async fn plan(
         &self,
         Wanted { name, epoch, storage }: &Wanted,
         listing: Option<tiered::Listing>,
+        limit: Option<Limit>,
     ) -> Result<Surveyed, Error> {
         let known = self.positions.get((name.topic_id, name.partition), *epoch);
         let is_abandoned = known.is_some_and(|(it, _)| it.generation < self.branch());
@@ -170,42 +211,60 @@ impl State {
         let position = known.map_or(&unknown, |it| it.0);
         let end = position.high_watermark.max(position.log_start);
         let mut draft = Draft::empty(name.clone(), end, self.now);
-        let (mut groups, mut segments) = (Groups::of(&name.topic), Vec::new());
+        let mut groups = Groups::of(&name.topic, limit.and_then(|it| it.settled));
         if known.is_none() {
             let note = format!("{name}: the backup has neither its log start nor its log end");
             draft.findings.notes.push(note);
         }
+        let start = limit.and_then(|it| it.start).unwrap_or(position.log_start);
+        let (mut part, mut segments) = (Part { start, follows_segments: false, limit }, Vec::new());
+        draft.reach = start;
         match storage {
-            Storage::Segments if is_abandoned => {
-                draft.findings.damage.push(format!("{name}: no backup has followed the takeover"));
-            }
+            Storage::Segments if is_abandoned => draft.lacks_timeline = true,
             Storage::Segments => {
                 let listing = match listing {
                     Some(listing) => listing,
                     None => tiered::list_partition(&self.store, name).await?,
                 };
-                let epoch = position.leader_epoch.max(*epoch);
-                let source = tiered::Source { position, epoch, at: self.at };
+                let source = tiered::Source {
+                    position: &Position { log_start: start, ..position.clone() },
+                    epoch: position.leader_epoch.max(*epoch),
+                    at: self.at,
+                    limit: limit.map(|it| it.end),
+                    downloads: &self.downloads,
+                };
                 segments = tiered::plan(&self.store, &mut draft, source, listing).await?;
-                // The copy of a topic that has just become tiered stays until its segments are uploaded.
-                let key = (name.topic_id, name.partition);
-                let remote_end =
-                    if draft.spans.is_empty() { position.log_start } else { draft.log.end };
-                if remote_end < end
-                    && copy::end_offset_on(&self.store, key, self.branch()).await? > remote_end
-                {
-                    let mut copied = Draft::empty(name.clone(), end, self.now);
-                    compacted::plan(self, &mut copied, position, None).await?;
-                    if !copied.log.chunks.is_empty() && copied.log.end > remote_end {
-                        copied.epoch = copied.epoch.max(draft.epoch);
-                        (draft, segments) = (copied, Vec::new());
-                    }
+                (part.start, part.follows_segments) = (draft.reach, !draft.spans.is_empty());
+                let mut copied = part.start..part.start;
+                if part.start < limit.map_or(end, |it| it.end) {
+                    copied = copied::plan(self, &mut draft, (position, part), None).await?;
+                    draft.lacks_timeline = false;
+                }
+                let next = if copied.start > part.start { part.start } else { draft.reach };
+                if limit.is_none() && next < position.remote_end {
+                    let line = format!("{name}: no intact segment holds offset {next}");
+                    draft.findings.damage.push(line);
+                }
+                if limit.is_none() {
+                    let lost = copied.end.max(position.remote_end).max(draft.reach);
+                    draft.report_missing(draft.reach..lost, "lost from the bucket");
+                    draft.report_missing(lost..position.high_watermark, "not uploaded");
                 }
             }
-            Storage::Chunks => compacted::plan(self, &mut draft, position, groups.as_mut()).await?,
+            Storage::Chunks => {
+                let copied =
+                    copied::plan(self, &mut draft, (position, part), groups.as_mut()).await?;
+                if limit.is_none() {
+                    draft.report_missing(draft.reach..copied.end, "lost from the bucket");
+                    draft.report_missing(copied.end..position.high_watermark, "not in the backup");
+                }
+            }
             Storage::Nowhere => {
                 draft.report_missing(position.log_start..position.high_watermark, "not tiered");
             }
+        }
+        if draft.lacks_timeline {
+            draft.findings.damage.push(format!("{name}: no backup has followed the takeover"));
         }
         Ok(Surveyed { draft, segments, groups, date: known.map(|it| it.1) })
     }
@@ -242,6 +301,13 @@ pub(super) fn of_topic(image: &MetadataImage, name: &str, storage: Storage) -> V
 }
 
 impl Surveyed {
+    /// Ends the open transactions: see [`Draft::close`].
+    pub(super) fn close(&mut self, commits: &[(ProducerId, Offset)]) {
+        for producer in self.draft.close(commits) {
+            self.groups.iter_mut().for_each(|groups| groups.commit(producer));
+        }
+    }
+
     pub(super) fn offsets(&self) -> std::ops::Range<Offset> {
         self.draft.log.log_start..self.draft.log.end
     }

@@ -6,14 +6,13 @@ use bytes::Bytes;
 use kelda_tiered::TopicIdPartition;
 use protocol_compat::batch::{BatchBuilder, BatchOptions, NewRecord};
 use protocol_compat::ids::{
-    BrokerId, LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, Timestamp, TopicId,
-    Uuid,
+    BrokerId, LeaderEpoch, Offset, PartitionIndex, ProducerId, Timestamp, TopicId, Uuid,
 };
 use protocol_compat::wire::structures;
 use storage::format::marker::{self, EndTxnMarker};
 
 use crate::Error;
-use crate::copy::Chunk;
+use crate::copy::{Chunk, Transactions};
 use crate::owner::Claim;
 
 const BATCH_BYTES: usize = 256 << 10;
@@ -33,6 +32,10 @@ structures! {
         findings: Findings,
         /// The time that the operator chose, if any.
         @0 at: Timestamp,
+        /// The bucket has later records than the plan, which ends at a cut.
+        @1 discards: bool,
+        /// The operator has chosen those records instead of the cut.
+        @2 ignores_cut: bool,
     }
 
     /// A log: remote records up to `local_start`, then the chunks, then the batches of `tail`.
@@ -49,7 +52,7 @@ structures! {
         chunks: Vec<Chunk>,
         /// New batches, which get their offsets and the plan's epoch when they are written.
         tail: Vec<Bytes>,
-        /// The remote records that a new topic downloads, before the chunks.
+        /// The remote records that the log downloads, before the chunks.
         @0 spans: Vec<Span>,
     }
 
@@ -71,6 +74,16 @@ structures! {
         notes: Vec<String>,
         /// The partitions whose last backup is older than that of the plan.
         @0 older: Vec<String>,
+        /// The price of a cut, and that of all records.
+        @1 choice: Vec<String>,
+        /// Each transaction is whole or absent.
+        @2 is_at_cut: bool,
+    }
+}
+
+impl LogPlan {
+    pub(super) fn download_bytes(&self) -> i64 {
+        self.chunks.iter().map(|it| it.size).chain(self.spans.iter().map(|it| it.size)).sum()
     }
 }
 
@@ -96,6 +109,15 @@ pub(super) struct Draft {
     pub(super) spans: Vec<Span>,
     /// The records are those that the bucket has kept after the log lost them.
     pub(super) has_lost_records: bool,
+    /// The copy has chunks, but none of this timeline.
+    pub(super) lacks_timeline: bool,
+    /// The bucket supplies the log up to this offset, and the leader epoch before a cut.
+    pub(super) reach: Offset,
+    pub(super) last_epoch: Option<LeaderEpoch>,
+    /// No commit marker lies at or above this offset.
+    pub(super) committed: Offset,
+    /// The transactions that have no marker yet.
+    pub(super) open: Transactions,
     /// The highest leader epoch in the partition's objects.
     pub(super) epoch: LeaderEpoch,
     pub(super) now: Timestamp,
@@ -119,6 +141,11 @@ impl Draft {
             gaps: Vec::new(),
             spans: Vec::new(),
             has_lost_records: false,
+            lacks_timeline: false,
+            reach: Offset(0),
+            last_epoch: None,
+            committed: Offset(0),
+            open: Transactions::new(),
             epoch: LeaderEpoch(0),
             now,
         }
@@ -131,11 +158,22 @@ impl Draft {
         }
     }
 
-    pub(super) fn abort(&mut self, producer: ProducerId, epoch: ProducerEpoch, first: Offset) {
-        let marker = EndTxnMarker { aborted: true, coordinator_epoch: 0, timestamp: self.now };
-        self.log.tail.push(marker::build(producer, epoch, &marker));
-        let line = format!("{}: producer {producer}, from offset {first}", self.name);
-        self.findings.aborted.push(line);
+    /// Commits the open transactions that a cut names, and aborts the others. Returns the producers of
+    /// the committed ones.
+    pub(super) fn close(&mut self, commits: &[(ProducerId, Offset)]) -> Vec<ProducerId> {
+        let mut committed = Vec::new();
+        for (producer, (epoch, first)) in std::mem::take(&mut self.open) {
+            let aborted = !commits.iter().any(|it| it.0 == producer && first < it.1);
+            let marker = EndTxnMarker { aborted, coordinator_epoch: 0, timestamp: self.now };
+            self.log.tail.push(marker::build(producer, epoch, &marker));
+            if aborted {
+                let line = format!("{}: producer {producer}, from offset {first}", self.name);
+                self.findings.aborted.push(line);
+            } else {
+                committed.push(producer);
+            }
+        }
+        committed
     }
 
     /// Appends records with these keys and values.

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
+use std::sync::Arc;
 
 use controller::MetadataImage;
 use kelda_config::TopicConfig;
@@ -10,11 +11,13 @@ use kelda_tiered::{Record, State, TopicIdPartition};
 use protocol_compat::ids::{BrokerId, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId};
 use protocol_compat::system_topics;
 
-use super::partitions::{self, Storage, Surveyed};
+use super::cut::{Cuts, Terms};
+use super::partitions::{self, Storage, Surveyed, Wanted};
 use super::plan::{Draft, Findings, Plan};
-use super::{Event, Restore, cluster, tiered};
+use super::{Choice, Event, Restore, cluster, tiered};
 use crate::metadata::{self, Backup, Defaults};
 use crate::owner::Claim;
+use crate::packs::Pieces;
 use crate::{DIRECTORY, Error, positions};
 
 /// Brokers back up at different times, so their backups differ by up to an interval and this much.
@@ -36,7 +39,8 @@ impl Restore<'_> {
         findings: &mut Findings,
     ) -> Result<Source, Error> {
         let (store, damage) = (&self.store, &mut findings.damage);
-        // In this order the metadata knows every leader that a position names.
+        // In this order the metadata knows every topic of a cut, and every leader of a position.
+        let cuts = Cuts::read(store, at).await?;
         let positions = positions::read_all(store, at, damage).await?;
         let Some(((_, offset), backup)) = metadata::newest_at(store, at, damage).await? else {
             return Err(match at {
@@ -45,12 +49,24 @@ impl Restore<'_> {
             });
         };
         let image = cluster::apply(MetadataImage::default(), &cluster::decode(&backup.records)?)?;
+        let pieces = Pieces::read(store, None, (at, at), damage).await?;
         let (store, branch, now) = (store.clone(), backup.owner.branch, self.now);
         // Otherwise the chunks are verified as they are written. Unlike a bucket, a file system may
         // return damaged bytes, and is cheap to read twice.
         let verifies_chunks =
             !self.options.applies || self.options.accepts_damage || store.is_directory();
-        let state = partitions::State { store, at, branch, positions, now, verifies_chunks };
+        let downloads = Arc::clone(&self.downloads);
+        let state = partitions::State {
+            store,
+            at,
+            branch,
+            positions,
+            pieces,
+            cuts,
+            downloads,
+            now,
+            verifies_chunks,
+        };
         Ok(Source { backup, image, state, offset })
     }
 
@@ -70,7 +86,19 @@ impl Restore<'_> {
         i64::try_from(interval).unwrap_or(i64::MAX).saturating_add(SPREAD_MS)
     }
 
-    pub(super) async fn survey(&self) -> Result<Plan, Error> {
+    /// `keeps_bucket` says that the restore abandons no object.
+    pub(super) fn terms(&self, backup: &Backup, keeps_bucket: bool) -> Terms {
+        Terms {
+            choice: self.options.choice,
+            accepts_recent_cut: keeps_bucket || self.options.at.is_some(),
+            // A tiered partition uploads its active segment up to an interval after a cut.
+            tolerance_ms: self.tolerance_ms().saturating_mul(2),
+            has_all_topics: backup.has_all_topics,
+        }
+    }
+
+    /// Returns the plan, and why it must not be carried out.
+    pub(super) async fn survey(&self) -> Result<(Plan, Option<&'static str>), Error> {
         let (store, at, mut findings) = (&self.store, self.options.at, Findings::default());
         let Source { backup, image, mut state, offset } =
             self.read_source(at, &mut findings).await?;
@@ -89,7 +117,8 @@ impl Restore<'_> {
         let (former, new) = (backup.former_defaults(), Defaults::of(self.config, image.configs()));
         let mut changes = cluster::keep_defaults(&image, (&former, &new), &mut findings.notes);
         if former.has_all_topics && !new.has_all_topics {
-            let note = "this node lacks kelda.backup.include.all.topics=true, which the backup had";
+            let note = "this node lacks kelda.backup.include.all.topics=true: the backup keeps \
+                        that value unless all brokers set false";
             findings.notes.push(note.to_owned());
         }
         let metadata_topic = TopicId(controller::restore::new_id());
@@ -102,7 +131,10 @@ impl Restore<'_> {
         changes.extend(self.options.users.iter().map(controller::restore::user_record));
         let image = cluster::apply(image, &changes)?;
 
-        let all = self.survey_logs(&image, &former, &mut state, &mut findings.notes).await?;
+        let (wanted, mut all) =
+            self.survey_logs(&image, &former, &mut state, &mut findings.notes).await?;
+        let terms = self.terms(&backup, self.tiered.is_read_only);
+        let ending = state.settle((&wanted, &mut all), terms, &mut findings).await?;
         let summary = summarize(&image, &all, backup.has_security);
         let (backup_time, older) = partitions::date(&all, self.tolerance_ms());
         findings.older = older;
@@ -124,7 +156,7 @@ impl Restore<'_> {
             findings.extend(draft.findings);
             logs.push(draft.log);
         }
-        Ok(Plan {
+        let plan = Plan {
             owner: Claim {
                 token: controller::restore::new_id(),
                 is_restore: true,
@@ -140,7 +172,10 @@ impl Restore<'_> {
             summary,
             findings,
             at: at.unwrap_or_default(),
-        })
+            discards: ending.discards,
+            ignores_cut: self.options.choice == Some(Choice::AllRecords),
+        };
+        Ok((plan, ending.refusal))
     }
 
     pub(super) async fn explain_no_backup(&self, damage: &[String]) -> Result<String, Error> {
@@ -190,7 +225,7 @@ impl Restore<'_> {
         defaults: &Defaults,
         state: &mut partitions::State,
         notes: &mut Vec<String>,
-    ) -> Result<Vec<Surveyed>, Error> {
+    ) -> Result<(Vec<Wanted>, Vec<Surveyed>), Error> {
         let mut listings = tiered::list(&self.store, self.store.prefix()).await?;
         let (mut wanted, mut used) = (Vec::new(), BTreeMap::new());
         let names = image.topics().iter().map(|topic| &**topic.name());
@@ -216,7 +251,8 @@ impl Restore<'_> {
             ));
         }
         let progress = |done| (self.observer)(Event::Progress("checked", done, wanted.len()));
-        state.plan_all(&wanted, used, &progress).await
+        let all = state.plan_all(&wanted, used, &progress).await?;
+        Ok((wanted, all))
     }
 
     /// Adds what depends on other partitions: group offsets and `__remote_log_metadata`.
@@ -267,7 +303,7 @@ fn summarize(image: &MetadataImage, all: &[Surveyed], has_security: bool) -> Vec
     let topics = all.chunk_by(|a, b| a.draft.name.topic_id == b.draft.name.topic_id).map(|topic| {
         let remote: u64 =
             topic.iter().flat_map(|it| &it.segments).map(|it| u64::from(it.size)).sum();
-        let local: i64 = topic.iter().flat_map(|it| &it.draft.log.chunks).map(|it| it.size).sum();
+        let local: i64 = topic.iter().map(|it| it.draft.log.download_bytes()).sum();
         let (name, count) = (&topic[0].draft.name.topic, topic.len());
         format!("{name}: partitions {count}, remote bytes {remote}, bytes to download {local}")
     });

@@ -14,8 +14,10 @@ use storage::format::producer_snapshot::ProducerEntry;
 use storage::format::txn_index::AbortedTxn;
 use storage::mutation::Protection;
 
+use super::downloads::{Downloads, Joiner, Piece, write_all};
 use super::interrupted;
 use super::plan::{Draft, Span};
+use crate::copy::{self, Contents};
 use crate::positions::Position;
 use crate::{Error, intact};
 
@@ -33,6 +35,9 @@ pub(super) struct Source<'a> {
     /// The highest leader epoch that the state knows.
     pub(super) epoch: LeaderEpoch,
     pub(super) at: Option<Timestamp>,
+    /// The offset at which a cut ends the log.
+    pub(super) limit: Option<Offset>,
+    pub(super) downloads: &'a Downloads,
 }
 
 impl Source<'_> {
@@ -111,6 +116,7 @@ struct State {
     epochs: Vec<EpochEntry>,
     snapshot: Bytes,
     open: Vec<ProducerEntry>,
+    has_markers: bool,
     aborted: Vec<AbortedTxn>,
 }
 
@@ -128,8 +134,10 @@ async fn read_state(
             let snapshot = Bytes::copy_from_slice(&indexes.producer_snapshot);
             // An empty snapshot fails too: its uploader did not know the open transactions.
             let mut open = indexes.producers()?;
+            let has_markers = open.iter().any(|producer| producer.coordinator_epoch >= 0);
             open.retain(|producer| producer.txn_first_offset.0 >= 0);
-            Ok(State { epochs: indexes.epochs()?, snapshot, open, aborted: indexes.aborted()? })
+            let (epochs, aborted) = (indexes.epochs()?, indexes.aborted()?);
+            Ok(State { epochs, snapshot, open, has_markers, aborted })
         });
         state.map_err(|error| Error::damaged(&key, error))
     };
@@ -144,7 +152,7 @@ fn after(offset: Offset) -> Offset {
     Offset(offset.0.saturating_add(1))
 }
 
-/// Completes the draft, and returns the segments for `__remote_log_metadata`.
+/// Adds the remote records to the draft, and returns the segments for `__remote_log_metadata`.
 pub(super) async fn plan(
     store: &Store,
     draft: &mut Draft,
@@ -171,38 +179,27 @@ pub(super) async fn plan(
     draft.epoch = segments.iter().map(last_epoch).max().unwrap_or_default();
     segments.retain(|it| source.at.is_none_or(|at| it.event_timestamp <= at.0));
 
-    let (mut spans, mut next) = (Vec::new(), position.log_start);
-    if let Some((found, state)) = choose(store, draft, source, &mut segments).await? {
-        for span in found {
-            if spans.last().is_some_and(|last: &Found| after(last.last) < span.first) {
-                let line = format!("{name}: no intact segment holds offset {}", span.first.0 - 1);
-                draft.findings.damage.push(line);
-                end_before_gap(store, draft, &mut spans).await?;
-            }
-            spans.push(span);
-        }
-        draft.log.epochs = state.epochs.iter().map(|it| (it.epoch, it.start_offset)).collect();
-        draft.log.producers = state.snapshot;
-        state.open.iter().for_each(|it| draft.abort(it.producer_id, it.epoch, it.txn_first_offset));
-    }
-    let mut gaps = Vec::new();
-    for (at, span) in spans.iter().enumerate() {
+    let (mut spans, local) = arrange(store, draft, source, &mut segments).await?;
+    let (mut next, mut gaps) = (position.log_start, Vec::new());
+    for (at, span) in spans.iter().chain(&local).enumerate() {
         let reason = if at == 0 { "deleted since the backup, or lost" } else { "a gap" };
         draft.report_missing(next..span.first, reason);
         gaps.extend(Some(next..span.first).filter(|gap| !gap.is_empty()));
-        next = after(span.last);
         let [records, _, manifest] = layout::keys(store.prefix(), &name, &span.segment);
-        let (first, last, size) = (span.first, span.last, span.segment.size.into());
+        let last = source.limit.map_or(span.last, |it| span.last.min(Offset(it.0 - 1)));
+        let (first, size) = (span.first, span.segment.size.into());
         draft.spans.push(Span { records, manifest, first, last, size });
+        next = after(last);
     }
-    if let Some(first) = spans.first() {
-        (draft.log.log_start, draft.log.local_start, draft.log.end) = (first.first, next, next);
+    draft.reach = next;
+    if let Some(first) = spans.iter().chain(&local).next() {
+        let local_start = spans.last().map_or(first.segment.start_offset, |it| after(it.last));
+        (draft.log.log_start, draft.log.local_start, draft.log.end) =
+            (first.first, local_start, next);
+        draft.log.spans = draft.spans[spans.len()..].to_vec();
+        scan_spans(store, draft, source.downloads).await?;
+        next = local_start;
     }
-    if next < position.remote_end {
-        draft.findings.damage.push(format!("{name}: no intact segment holds offset {next}"));
-        draft.report_missing(next..position.remote_end, "lost from the bucket");
-    }
-    draft.report_missing(next.max(position.remote_end)..position.high_watermark, "not uploaded");
 
     for (id, sizes) in unfinished.into_iter().take_while(|((start, _), _)| *start < next) {
         segments.extend(interrupted::describe(store, draft, id, sizes[Kind::Log as usize]).await?);
@@ -216,9 +213,75 @@ pub(super) async fn plan(
         it.end_offset < next && !is_in_gap && !used.contains(&it.id)
     });
     draft.gaps = gaps.into_iter().filter(|gap| gap.end > draft.log.log_start).collect();
-    segments.extend(spans.into_iter().map(|span| span.segment));
+    segments.extend(spans.drain(..).map(|span| span.segment));
     segments.sort_by_key(|it| it.start_offset);
     Ok(segments)
+}
+
+/// Returns the segments that stay remote, and those that the log downloads because a cut ends it
+/// within them. Gives the draft the state after the remote ones.
+async fn arrange(
+    store: &Store,
+    draft: &mut Draft,
+    source: Source<'_>,
+    segments: &mut Vec<Segment>,
+) -> Result<(Vec<Found>, Vec<Found>), Error> {
+    let Some((found, mut state)) = choose(store, draft, source, segments).await? else {
+        return Ok(<_>::default());
+    };
+    let (mut spans, mut local) = (Vec::<Found>::new(), Vec::new());
+    for span in found {
+        if spans.last().is_some_and(|last| after(last.last) < span.first) {
+            let line =
+                format!("{}: no intact segment holds offset {}", draft.name, span.first.0 - 1);
+            draft.findings.damage.push(line);
+            end_before_gap(store, draft, &mut spans).await?;
+        }
+        spans.push(span);
+    }
+    let end = spans.last().map_or(Offset(0), |it| after(it.last));
+    if state.has_markers {
+        draft.committed = end;
+    }
+    if let Some(limit) = source.limit.filter(|it| *it <= end) {
+        draft.last_epoch =
+            state.epochs.iter().rfind(|it| it.start_offset < limit).map(|it| it.epoch);
+        spans.retain(|it| it.first < limit);
+        loop {
+            // Only the end of a segment has a producer snapshot.
+            let Some(last) = spans.last() else { return Ok((spans, local)) };
+            if last.last < limit
+                && last.is_whole()
+                && let Some(earlier) = read_state(store, draft, &last.segment).await?
+            {
+                state = earlier;
+                break;
+            }
+            local.splice(..0, spans.pop());
+        }
+    }
+    draft.log.epochs = state.epochs.iter().map(|it| (it.epoch, it.start_offset)).collect();
+    draft.log.producers = state.snapshot;
+    draft.open =
+        state.open.iter().map(|it| (it.producer_id, (it.epoch, it.txn_first_offset))).collect();
+    Ok((spans, local))
+}
+
+/// Finds the open transactions and the end of the records that the log downloads from segments.
+async fn scan_spans(store: &Store, draft: &mut Draft, downloads: &Downloads) -> Result<(), Error> {
+    let Draft { log, open, findings, reach, .. } = draft;
+    let (mut joiner, mut end) = (Joiner::default(), log.end);
+    let scan = write_all(downloads.segments(store, log.spans.iter()), async |piece: Piece<'_>| {
+        let offsets = piece.span.first..after(piece.span.last);
+        let (batches, _) = copy::within(&joiner.batches(&piece)?, offsets.clone())?;
+        end = end.max(Contents::scan(&batches, offsets, open)?.next);
+        Ok(())
+    });
+    match intact(scan.await, &mut findings.damage)? {
+        Some(()) => log.end = end,
+        None => *reach = log.local_start,
+    }
+    Ok(())
 }
 
 /// Chooses the segment that ends the log, and returns the segments on its epoch history.

@@ -95,10 +95,13 @@ pub async fn plan(
     wanted.extend(partitions::of_topic(&image, OFFSETS_TOPIC, Storage::Chunks));
     let progress = |done| observer(Event::Progress("checked", done, wanted.len()));
     let mut all = state.plan_all(&wanted, BTreeMap::new(), &progress).await?;
+    let coordinators = all.split_off(count);
+    let terms = restore.terms(&backup, true);
+    let ending = state.settle((&wanted[..count], &mut all), terms, &mut findings).await?;
     let mut groups = BTreeMap::<String, BTreeMap<_, _>>::new();
     let deleted_at = state.at.filter(|_| options.at.is_none());
     let undo_from = deleted_at.map(|at| Timestamp(at.0.saturating_sub(DELETION_LAG_MS)));
-    for offsets in all.split_off(count) {
+    for offsets in coordinators {
         findings.notes.extend(offsets.draft.findings.damage);
         let commits =
             offsets.groups.into_iter().flat_map(|it| it.of_topic(&wanted[0].name, undo_from));
@@ -114,10 +117,8 @@ pub async fn plan(
     {
         return Err(no_state());
     }
-    let has_retention = match restore.tiered.inherits_backup_retention {
-        true => Retention::read(&restore.store).await?.ms() > 0,
-        false => restore.tiered.backup_retention_ms > 0,
-    };
+    let has_retention =
+        restore.tiered.backup_retention_ms > 0 || Retention::read(&restore.store).await?.ms() > 0;
     if state.at.is_none() && !has_retention {
         findings.notes.push(
             "without kelda.backup.retention.ms, the cluster may delete records during their restore".into(),
@@ -143,12 +144,7 @@ pub async fn plan(
             (log.epochs, log.producers) = Default::default();
             log.spans = surveyed.draft.spans;
         }
-        bytes += log
-            .chunks
-            .iter()
-            .map(|it| it.size)
-            .chain(log.spans.iter().map(|it| it.size))
-            .sum::<i64>();
+        bytes += log.download_bytes();
         if log.chunks.is_empty() && log.spans.is_empty() {
             log.local_start = log.end;
         }
@@ -165,7 +161,7 @@ pub async fn plan(
     )];
     restore.report_findings((&backup.owner.cluster_id, &backup.brokers, time), &summary, &findings);
     if options.applies {
-        restore.check_damage(&findings)?;
+        restore.check(&findings, ending.refusal)?;
     }
     let configs = image.configs().of_topic(topic).into_iter().flatten();
     let configs = configs.map(|(name, value)| (name.to_string(), value.to_string()));
@@ -251,7 +247,7 @@ impl TopicPlan {
     pub async fn find_missing(&self) -> Result<Option<String>, Error> {
         for log in self.logs.iter().take(CONCURRENT_REQUESTS) {
             let directory = copy::directory(&self.store, log.topic_id, log.index);
-            let chunk = log.chunks.first().map(|it| format!("{directory}{}", it.name));
+            let chunk = log.chunks.first().map(|it| copy::chunk_key(&self.store, &directory, it));
             let key = log.spans.first().map(|it| it.manifest.clone()).or(chunk);
             if let Some(key) = key
                 && !self.store.exists(&key).await?

@@ -187,6 +187,10 @@ conditions! {
         "the broker cannot write to the object store",
         "the broker's log has the cause; nothing is uploaded or backed up until it is corrected; see \
          \"One cluster to a prefix\" in docs/backup.md";
+    BackupBehind: "backup_behind", Disks, Warning,
+        "the backup is behind",
+        "a restore would lose records or tear transactions: the brokers' logs have the cause; see \
+         \"How the backup runs\" in docs/backup.md";
     CertificateExpires: "certificate_expires", Brokers, Warning,
         "a certificate expires",
         "renew the certificate with its CA, which is `kelda security init --renew` for generated \

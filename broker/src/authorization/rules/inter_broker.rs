@@ -41,12 +41,13 @@ impl Rule for RaftRequest {
     }
 }
 
-impl Rule for t::WriteTxnMarkersRequest {
-    type Response = t::WriteTxnMarkersResponse;
+impl Rule for t::TaggedMarkersRequest {
+    type Response = t::TaggedMarkersResponse;
 
     fn screen(&mut self, caller: &Caller<'_>) -> Verdict<Self::Response> {
         // An administrator may abort a hanging transaction (KIP-664).
-        Verdict::allow_if(caller.may_cluster(Alter) || caller.allows_cluster(ClusterAction), || {
+        let is_administrator = self.cut.is_empty() && caller.may_cluster(Alter);
+        Verdict::allow_if(is_administrator || caller.allows_cluster(ClusterAction), || {
             let topic = |topic: &t::WritableTxnMarkerTopic| {
                 let partitions = topic.partition_indexes.iter().map(|&partition_index| {
                     let error_code = CLUSTER_DENIED;
@@ -59,7 +60,9 @@ impl Rule for t::WriteTxnMarkersRequest {
                 producer_id: marker.producer_id,
                 topics: marker.topics.iter().map(topic).collect(),
             });
-            t::WriteTxnMarkersResponse { markers: markers.collect() }
+            let mut response = t::TaggedMarkersResponse::default();
+            response.markers = markers.collect();
+            response
         })
     }
 }

@@ -132,7 +132,10 @@ fn submit_here<S: Kind>(
     Pending::Later(Box::pin(async move {
         match admitted::<S>(&core, partition, &who, entry).await {
             // No other task runs between the admission and this.
-            Ok(()) => feed::<S>(&core, partition, request, filter).await,
+            Ok(()) => {
+                S::note_inputs(&core, partition, &request);
+                feed::<S>(&core, partition, request, filter).await
+            }
             Err(code) => S::refuse(request, code),
         }
     }))

@@ -14,6 +14,7 @@ use storage::log::Log;
 use tokio::task::{JoinHandle, JoinSet};
 
 use super::remote::{WRITE_MARKERS, by_leader, write_markers};
+use crate::coordination::cuts::Serial;
 use crate::coordination::host;
 use crate::core::Core;
 use crate::partition::each_partition::on_partition;
@@ -40,6 +41,7 @@ pub async fn write_all(core: &Rc<Core>, shard: PartitionIndex, mut markers: Mark
         transaction_version: markers.client_version,
     };
     drop(coordinator);
+    let serial = core.cuts.number(core, shard, &marker);
     let places: Vec<_> = markers
         .partitions
         .iter()
@@ -51,11 +53,11 @@ pub async fn write_all(core: &Rc<Core>, shard: PartitionIndex, mut markers: Mark
         tasks::spawn_in(
             &mut elsewhere,
             Task::Step,
-            write_markers(Rc::clone(core), leader, marker, places),
+            write_markers(Rc::clone(core), leader, (marker, serial), places),
         );
     }
     let asked = own.iter().map(|(topic, index)| (Arc::clone(topic), *index, marker));
-    let codes = write_each(core, asked).await;
+    let codes = write_numbered(core, asked, serial).await;
     let elsewhere = elsewhere.join_all().await.into_iter().flatten();
     let mut failed = None;
     for ((topic, index), code) in own.into_iter().zip(codes).chain(elsewhere) {
@@ -71,6 +73,9 @@ pub async fn write_all(core: &Rc<Core>, shard: PartitionIndex, mut markers: Mark
             failed.get_or_insert((topic, index, code));
         }
     }
+    if markers.partitions.is_empty() {
+        core.cuts.complete(shard, &marker, serial);
+    }
     if let Some((topic, index, code)) = failed {
         let peer = format!("the leader of {topic}-{index}");
         let cause = format!("{}; transaction {} cannot complete", code.name(), markers.id);
@@ -83,6 +88,15 @@ pub async fn write_all(core: &Rc<Core>, shard: PartitionIndex, mut markers: Mark
 pub async fn write_each(
     core: &Rc<Core>,
     markers: impl Iterator<Item = (Arc<str>, PartitionIndex, Marker)>,
+) -> Vec<ErrorCode> {
+    write_numbered(core, markers, Serial::default()).await
+}
+
+/// As [`write_each`], for the markers of the transaction `serial`.
+pub(crate) async fn write_numbered(
+    core: &Rc<Core>,
+    markers: impl Iterator<Item = (Arc<str>, PartitionIndex, Marker)>,
+    serial: Serial,
 ) -> Vec<ErrorCode> {
     async fn outcome(task: JoinHandle<Result<(), ErrorCode>>) -> ErrorCode {
         match task.await {
@@ -99,7 +113,7 @@ pub async fn write_each(
             codes.push(outcome(first).await);
         }
         let core = Rc::clone(core);
-        let write = async move { write(&core, &topic, index, marker).await };
+        let write = async move { write(&core, &topic, index, (marker, serial)).await };
         under_way.push_back(tasks::spawn(Task::Step, write));
     }
     for task in under_way {
@@ -116,7 +130,7 @@ async fn write(
     core: &Rc<Core>,
     topic: &str,
     index: PartitionIndex,
-    marker: Marker,
+    marker: (Marker, Serial),
 ) -> Result<(), ErrorCode> {
     on_partition(core, topic, index, marker, write_here).await
 }
@@ -138,7 +152,7 @@ fn refusal_if(is_open: bool, marker: &Marker) -> Option<ErrorCode> {
 fn write_here(
     core: Rc<Core>,
     partition: Rc<Partition>,
-    marker: Marker,
+    (marker, serial): (Marker, Serial),
 ) -> Pin<Box<dyn Future<Output = Result<(), ErrorCode>>>> {
     Box::pin(async move {
         core.entrances.ended(marker.producer_id);
@@ -146,10 +160,15 @@ fn write_here(
         if let Some(code) = refusal_if(is_open, &marker) {
             return Err(code);
         }
-        if &*partition.topic.name == OFFSETS_TOPIC {
-            return host::end_transaction(&core, partition.index, marker).await;
-        }
-        let batch = marker.batch(core.wall_clock());
-        commit_trusted(core, partition, AppendOrigin::Marker, batch).await.map(drop)
+        let commit = core.cuts.marker_arrives(&partition, &marker, serial);
+        let result = if &*partition.topic.name == OFFSETS_TOPIC {
+            host::end_transaction(&core, partition.index, marker).await
+        } else {
+            let batch = marker.batch(core.wall_clock());
+            commit_trusted(Rc::clone(&core), partition, AppendOrigin::Marker, batch).await.map(drop)
+        };
+        // A marker whose write has failed may be in the log all the same.
+        commit.into_iter().for_each(|commit| core.cuts.marker_ends(&commit));
+        result
     })
 }

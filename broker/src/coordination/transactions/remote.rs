@@ -19,12 +19,13 @@ use kelda_coordinator::txn::transaction::{Partitions, Producer, RAISES_EPOCHS};
 use kelda_coordinator::txn::{TxnRequest, TxnResponse};
 use protocol_compat::ErrorCode;
 use protocol_compat::codec::txn_markers::{
-    WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest, WriteTxnMarkersResponse,
+    TaggedMarkersRequest, WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersResponse,
 };
 use protocol_compat::hashing::coordinator_partition;
 use protocol_compat::ids::{BrokerId, PartitionIndex};
 
 use super::{Entry, ask};
+use crate::coordination::cuts::Serial;
 use crate::core::Core;
 use crate::net::nodes;
 use crate::net::peer::check;
@@ -32,7 +33,7 @@ use crate::net::peer::check;
 /// AddPartitionsToTxn, as brokers speak it.
 const ADD_PARTITIONS: (i16, i16) = (24, 5);
 /// WriteTxnMarkers. Kafka has version 2 since 4.2.
-pub(super) const WRITE_MARKERS: (i16, i16) = (27, 2);
+pub(crate) const WRITE_MARKERS: (i16, i16) = (27, 2);
 
 /// The broker that coordinates a transactional id.
 fn coordinator(core: &Core, id: &str) -> Option<BrokerId> {
@@ -138,7 +139,7 @@ pub(super) fn by_leader(
 pub(super) async fn write_markers(
     core: Rc<Core>,
     to: BrokerId,
-    marker: Marker,
+    (marker, serial): (Marker, Serial),
     places: Vec<Place>,
 ) -> Vec<(Place, ErrorCode)> {
     let mut topics: Vec<WritableTxnMarkerTopic> = Vec::new();
@@ -159,7 +160,8 @@ pub(super) async fn write_markers(
         coordinator_epoch: marker.coordinator_epoch,
         transaction_version: i8::try_from(marker.transaction_version).unwrap_or(0),
     };
-    let request = WriteTxnMarkersRequest { markers: vec![asked] };
+    let mut request = TaggedMarkersRequest::default();
+    (request.markers, request.transaction) = (vec![asked], serial);
     let answer: Option<WriteTxnMarkersResponse> =
         nodes::ask(&core, to, WRITE_MARKERS, &request).await;
     let answer = answer.unwrap_or_default();

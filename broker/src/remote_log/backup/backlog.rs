@@ -35,6 +35,11 @@ impl Backlog {
         }
     }
 
+    /// Gives the partitions of these topics the next turns.
+    pub(super) fn prefer(&mut self, topics: &BTreeSet<TopicId>) {
+        self.queue.make_contiguous().sort_by_key(|(key, _)| !topics.contains(&key.0));
+    }
+
     pub(super) fn pop(&mut self) -> Option<(Key, Instant)> {
         let (key, complete_at) = self.queue.pop_front()?;
         self.keys.remove(&key);

@@ -18,7 +18,7 @@ use kelda_tiered::record::TOPIC;
 use protocol_compat::ids::{BrokerId, Uuid};
 use tokio::time::{sleep, timeout};
 
-use super::{LOG_INTERVAL, retention};
+use super::{LOG_INTERVAL, policy};
 use crate::core::Core;
 use crate::remote_log::{RemoteStorage, lock};
 use crate::runtime::clock::monotonic;
@@ -108,13 +108,16 @@ impl Broker {
         let renew = async {
             let owner = holder.renew(self, duration).await?;
             if owner.is_some() {
-                retention::load(&self.storage).await?;
+                backup.tenure.store(holder.tenures(), Ordering::Relaxed);
+                policy::load(&self.core, &self.storage).await?;
             }
             Ok(owner)
         };
         let result = timeout(limit, renew).await.map_err(timed_out)?;
         let owner = match result {
-            Err(error @ (Error::Foreign(_) | Error::Restored | Error::SecondCopy)) => {
+            Err(
+                error @ (Error::Foreign(_) | Error::Restored | Error::SecondCopy | Error::Emptied),
+            ) => {
                 *lock(&backup.lease) = None;
                 return Err(error);
             }

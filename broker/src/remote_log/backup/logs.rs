@@ -1,35 +1,34 @@
-//! Reads the partitions that a core leads, for the backup.
+//! Visits the partitions that a core leads, for the backup.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use bytes::Bytes;
 use controller::MetadataImage;
 use futures_util::future::join_all;
 use kelda_backup::Error;
 use kelda_backup::copy::{Copier, Source};
 use kelda_backup::metadata::Defaults;
+use kelda_backup::packs::Packer;
 use kelda_backup::positions::Positions;
-use protocol_compat::batch::BatchIter;
-use protocol_compat::ids::{LeaderEpoch, Offset, Timestamp};
-use storage::log::Log;
+use kelda_config::tiered::TieredConfig;
+use protocol_compat::ids::{LeaderEpoch, Offset};
+use storage::mutation::Protection;
 
 use super::backlog::{Backlog, Key};
-use super::{CONCURRENT_COPIES, retained_since, schemas};
+use super::coverage::{self, Gaps, Occasion, Tail, Upload};
+use super::leader::{Leader, Task, term};
+use super::requests::Request;
+use super::{CONCURRENT_COPIES, schemas};
 use crate::core::Core;
-use crate::partition::{Partition, reader};
+use crate::partition::Partition;
 use crate::remote_log::{RemoteStorage, may_write};
-use crate::runtime::background::Background;
 use crate::runtime::clock::monotonic;
-use crate::runtime::device::Priority;
 use crate::runtime::tasks;
 
-const CHUNK_BYTES: usize = 2 << 20;
-const READ_BYTES: u32 = 1 << 20;
 /// The partitions that are visited before the core serves requests again.
 const STEP_PARTITIONS: usize = 1_024;
 /// The idle copies of a core whose objects are checked in one visit of all partitions.
@@ -37,60 +36,159 @@ const CHECKS_MAX: usize = 8;
 /// A worker leaves the rest of the backlog to the next round after this many failures.
 const FAILURES_MAX: usize = 4;
 
-type Term = (Key, LeaderEpoch);
+/// The leader epoch and the end of each partition in a cut.
+type Targets = BTreeMap<Key, (LeaderEpoch, Offset)>;
 
 /// The copies that one core writes.
 #[derive(Debug, Default)]
 pub(in crate::remote_log) struct Copies {
-    copiers: RefCell<BTreeMap<Key, (LeaderEpoch, Copier)>>,
+    /// Each copier, with the leader epoch and the tenure in which it was opened.
+    copiers: RefCell<BTreeMap<Key, ((LeaderEpoch, u64), Copier)>>,
     backlog: RefCell<Backlog>,
+    /// The newest cut, and when it began.
+    targets: RefCell<Option<(Instant, Targets)>>,
+    /// See [`Task::is_due`].
+    due: RefCell<BTreeSet<Key>>,
+    gaps: RefCell<Gaps>,
     /// The copy whose objects were checked last.
     checked: Cell<Option<Key>>,
     /// Held during a step of the schemas, which two tasks copy.
     schemas: tokio::sync::Mutex<()>,
 }
 
+/// What all partitions of one round have in common.
+#[derive(Clone, Debug)]
+pub(super) struct Round {
+    pub(super) image: Arc<MetadataImage>,
+    pub(super) config: Arc<TieredConfig>,
+    pub(super) request: Arc<Request>,
+    /// The time as of which the backup is complete once it has the targets.
+    pub(super) begun: Instant,
+}
+
+/// A round on one core.
+struct Visit<'a> {
+    round: &'a Round,
+    defaults: Defaults,
+    has_format_5: bool,
+}
+
+impl<'a> Visit<'a> {
+    fn new(core: &Core, round: &'a Round) -> Self {
+        let defaults = Defaults::of(core.config(), round.image.configs()).under(&round.config);
+        Self { round, defaults, has_format_5: kelda_backup::has_format_5(&round.image) }
+    }
+
+    fn is_copied(&self, partition: &Partition) -> bool {
+        self.defaults.is_copied(self.round.image.configs(), &partition.topic.name)
+    }
+
+    /// Whether a restore should have every record of the partition.
+    fn is_promised(&self, partition: &Partition) -> bool {
+        self.is_copied(partition)
+            || self.round.config.backup_includes_all_topics
+                && partition.topic.tiered.get().is_enabled
+    }
+
+    fn copies_tail(&self, core: &Core, partition: &Partition) -> bool {
+        let Round { config, request, .. } = self.round;
+        if !partition.topic.tiered.get().is_enabled
+            || !self.has_format_5
+            || Protection::TailCopies.is_disabled()
+        {
+            return false;
+        }
+        let is_synced = core.remote_logs.is_synced(partition);
+        let replica = partition.replica.borrow();
+        let (log, ages) = (replica.log(), config.upload_max_age.zip(config.backup_interval));
+        let upload = match ages {
+            _ if !log.is_tiered() => Upload::Later,
+            _ if !is_synced => Upload::Unknown,
+            Some((age, interval)) if age <= interval => Upload::WithinInterval,
+            _ => Upload::Later,
+        };
+        let occasion = match request.deleted.contains(&partition.topic.id) {
+            true => Occasion::Deletion,
+            false if request.is_stop => Occasion::Stop,
+            false => Occasion::Periodic,
+        };
+        let tail = Tail { bytes: log.bytes_from(log.remote_end()), upload };
+        let has_records = log.remote_end() < log.high_watermark() || !log.is_tiered();
+        // An empty tail keeps its copy, so that the next record needs no new one.
+        (has_records
+            || occasion == Occasion::Periodic && core.remote_logs.copies.has_copier(partition))
+            && coverage::copies_tail(tail, config.backup_includes_all_topics, occasion)
+    }
+}
+
+impl Copies {
+    fn has_copier(&self, partition: &Partition) -> bool {
+        self.copiers.borrow().contains_key(&(partition.topic.id, partition.index))
+    }
+
+    fn target(&self, (key, epoch): (Key, LeaderEpoch)) -> Option<Offset> {
+        let targets = self.targets.borrow();
+        targets.as_ref()?.1.get(&key).filter(|it| it.0 == epoch).map(|it| it.1)
+    }
+}
+
 pub(super) fn open_partition(core: &Core, (topic, index): Key) -> Option<Rc<Partition>> {
     core.partitions.topic_by_id(topic)?.place(index).here().cloned()
 }
 
-/// `None` unless the replica leads.
-fn term(partition: &Partition) -> Option<Term> {
-    let replica = partition.replica.borrow();
-    (replica.leads() && !replica.is_offline() && !replica.log().is_cutting())
-        .then(|| ((partition.topic.id, partition.index), replica.leader_epoch()))
+/// Makes the next steps end at a cut, unless a later one has begun. The bucket then has no record
+/// that a restore would have to discard.
+pub(crate) fn set_targets(core: &Core, began: Instant, targets: Targets) {
+    let mut known = core.remote_logs.copies.targets.borrow_mut();
+    if known.as_ref().is_none_or(|it| it.0 <= began) {
+        *known = Some((began, targets));
+    }
+}
+
+/// Whether a copied partition has records in the newest cut that its copy lacks.
+pub(crate) fn lacks_cut(core: &Core, partition: &Partition) -> bool {
+    let copies = &core.remote_logs.copies;
+    let Some((term, target)) = term(partition).and_then(|it| Some((it, copies.target(it)?))) else {
+        return false;
+    };
+    let is_copied = |storage: &Arc<RemoteStorage>| {
+        let image = core.image();
+        storage.defaults(core, &image).is_copied(image.configs(), &partition.topic.name)
+    };
+    let start = partition.replica.borrow().log().log_start_offset();
+    let end = copies.copiers.borrow().get(&term.0).map(|(_, it)| it.end_offset());
+    end.unwrap_or(start).max(start) < target
+        && core.shared.remote_storage.as_ref().is_some_and(is_copied)
 }
 
 /// Returns the positions of the leaders that have changed since the survey at `last`, or with
-/// `visits_all` of all leaders. The copied partitions among them wait for the next backup.
+/// `visits_all` of all leaders. Those of them that the backup concerns wait for the next one.
 pub(super) async fn survey(
     core: &Core,
-    image: &MetadataImage,
+    round: &Round,
     last: Instant,
     visits_all: bool,
 ) -> Positions {
-    let Copies { copiers, backlog, .. } = &core.remote_logs.copies;
+    let copies = &core.remote_logs.copies;
     let mut partitions = core.partitions.take_changed();
     if visits_all {
         partitions = core.partitions.all();
-        copiers.borrow_mut().retain(|key, _| open_partition(core, *key).is_some());
+        copies.copiers.borrow_mut().retain(|key, _| open_partition(core, *key).is_some());
     }
     let partitions: Vec<_> = partitions.into_iter().map(|it| Rc::downgrade(&it)).collect();
-    let (defaults, mut positions) =
-        (Defaults::of(core.config(), image.configs()), Positions::default());
+    let (visit, mut positions) = (Visit::new(core, round), Positions::default());
     for step in partitions.chunks(STEP_PARTITIONS) {
         for partition in step.iter().filter_map(Weak::upgrade) {
-            let (topic, replica) = (&partition.topic, partition.replica.borrow());
             let Some((key, epoch)) = term(&partition) else {
-                copiers.borrow_mut().remove(&(topic.id, partition.index));
+                copies.copiers.borrow_mut().remove(&(partition.topic.id, partition.index));
                 continue;
             };
-            positions.insert(key, epoch, replica.log());
-            let has_records = replica.log().high_watermark().0 > 0;
-            if has_records && defaults.is_copied(image.configs(), &topic.name)
-                || copiers.borrow().contains_key(&key)
+            positions.insert(key, epoch, partition.replica.borrow().log());
+            let has_records = partition.replica.borrow().log().high_watermark().0 > 0;
+            if has_records && (visit.is_promised(&partition) || visit.copies_tail(core, &partition))
+                || copies.has_copier(&partition)
             {
-                backlog.borrow_mut().defer(key, last);
+                copies.backlog.borrow_mut().defer(key, last);
             }
         }
         tokio::task::yield_now().await;
@@ -109,30 +207,54 @@ pub(super) fn request_checks(core: &Core) {
     }
 }
 
+/// Makes those of the partitions [due](Task::is_due) that this core leads. With `spares_copied`,
+/// it omits those that have a copier.
+pub(super) fn make_due(core: &Core, keys: &[Key], spares_copied: bool) {
+    let copies = &core.remote_logs.copies;
+    for partition in keys.iter().filter_map(|key| open_partition(core, *key)) {
+        if let Some((key, _)) =
+            term(&partition).filter(|_| !(spares_copied && copies.has_copier(&partition)))
+        {
+            copies.due.borrow_mut().insert(key);
+            copies.backlog.borrow_mut().defer(key, monotonic());
+        }
+    }
+}
+
+/// What a core has left to do.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Left {
+    /// The time of the oldest copy that needs further steps.
+    pub(super) backlog: Option<Instant>,
+    /// The time of the oldest record that a restore would lack, and the number of all.
+    pub(super) gaps: (Option<Instant>, u64),
+}
+
 /// Gives the partitions of the backlog steps in turn, until the deadline. With `begins`, those that
-/// have changed join it first. Returns the time of the oldest copy that is still incomplete. A failed
-/// partition does not stop the others.
+/// have changed join it first. A failed partition does not stop the others.
 pub(super) async fn copy(
     core: &Rc<Core>,
-    image: &MetadataImage,
+    (round, packer): (&Round, &Packer),
     (deadline, begins): (Instant, bool),
-) -> Result<Option<Instant>, Error> {
-    let backlog = &core.remote_logs.copies.backlog;
+) -> Result<Left, Error> {
+    let storage = core.shared.remote_storage.as_ref().ok_or(Error::Cancelled)?;
+    let Copies { backlog, targets, gaps, .. } = &core.remote_logs.copies;
     if begins {
         backlog.borrow_mut().admit_deferred();
+        backlog.borrow_mut().prefer(&round.request.deleted);
+        targets.borrow_mut().take_if(|(began, _)| *began < round.begun);
     }
-    let (defaults, next) =
-        (Defaults::of(core.config(), image.configs()), || backlog.borrow_mut().pop());
+    let (visit, next) = (Visit::new(core, round), || backlog.borrow_mut().pop());
     let work = async |_| {
         let mut failed = Vec::new();
         while let Some((key, time)) = next() {
-            let Some(topic) = image.topics().by_id(key.0) else { continue };
-            match step(core, key, defaults.is_copied(image.configs(), topic.name())).await {
+            match step(core, (&visit, packer), key, time).await {
                 Ok(true) => {}
                 Ok(false) => backlog.borrow_mut().push(key, time),
                 Err(error) => failed.push((key, time, error)),
             }
-            if monotonic() >= deadline || failed.len() == FAILURES_MAX {
+            let is_interrupted = storage.backup.is_interrupted.load(Ordering::Relaxed);
+            if monotonic() >= deadline || failed.len() == FAILURES_MAX || is_interrupted {
                 break;
             }
         }
@@ -144,130 +266,104 @@ pub(super) async fn copy(
         backlog.borrow_mut().push(key, time);
         outcome = outcome.and(Err(error));
     }
-    outcome.map(|()| backlog.borrow().oldest())
+    outcome.map(|()| Left { backlog: backlog.borrow().oldest(), gaps: gaps.borrow().total() })
 }
 
-/// Returns whether the partition needs no further step from this broker.
-pub(super) async fn step(core: &Rc<Core>, key: Key, is_copied: bool) -> Result<bool, Error> {
-    let storage = core.shared.remote_storage.as_ref().ok_or(Error::Cancelled)?;
-    let copiers = &core.remote_logs.copies.copiers;
+/// Stores the pieces that wait for their pack.
+pub(super) async fn write_pack(
+    core: &Rc<Core>,
+    storage: &Arc<RemoteStorage>,
+    packer: &Packer,
+) -> Result<(), Error> {
+    let ready = async |has_records| {
+        if has_records {
+            schemas::await_stored(core, storage).await;
+        }
+        may_write(core).then(|| core.wall_clock()).ok_or(Error::Cancelled)
+    };
+    tasks::idle(packer.write(ready)).await
+}
+
+/// Returns whether the partition needs no further step in this backup. Its copy was complete at `time`.
+async fn step(
+    core: &Rc<Core>,
+    (visit, packer): (&Visit<'_>, &Packer),
+    key: Key,
+    time: Instant,
+) -> Result<bool, Error> {
+    let (storage, copies) =
+        (core.shared.remote_storage.as_ref().ok_or(Error::Cancelled)?, &core.remote_logs.copies);
+    if packer.is_full() {
+        write_pack(core, storage, packer).await?;
+    }
+    let is_schemas = schemas::key(core) == Some(key);
     // The other copies wait for the schemas while they hold their slots.
-    let _turn = match schemas::key(core) == Some(key) {
-        true => (Some(core.remote_logs.copies.schemas.lock().await), None),
+    let _turn = match is_schemas {
+        true => (Some(copies.schemas.lock().await), None),
         false => (None, Some(tasks::idle(storage.backup.slots.acquire()).await)),
     };
-    let known = copiers.borrow_mut().remove(&key);
+    let is_known = visit.round.image.topics().by_id(key.0).is_some();
+    let Some((partition, term)) = open_partition(core, key)
+        .and_then(|it| Some((Rc::clone(&it), term(&it)?)))
+        .filter(|_| is_known)
+    else {
+        copies.due.borrow_mut().remove(&key);
+        copies.gaps.borrow_mut().forget(key);
+        return Ok(true);
+    };
+    let (is_promised, is_tiered) =
+        (visit.is_promised(&partition), partition.topic.tiered.get().is_enabled);
+    let task = Task {
+        copies: visit.is_copied(&partition) || visit.copies_tail(core, &partition),
+        may_pack: visit.has_format_5 && !is_schemas,
+        is_due: copies.due.borrow().contains(&key),
+    };
+    let (weak, target) = (Rc::downgrade(&partition), copies.target(term).filter(|_| !is_schemas));
+    drop(partition);
+    let leader = Leader { core, storage, partition: weak, term, target };
+    let end = leader.with_log(|log| leader.end(log))?;
+    let is_complete = run(&leader, packer, task).await?;
+    copies.due.borrow_mut().remove(&key);
+
+    let copiers = copies.copiers.borrow();
+    let copier = copiers.get(&key).map(|(_, it)| it);
+    let (start, has_more) = leader.with_log(|log| {
+        let remote_end = if log.is_tiered() { log.remote_end() } else { Offset(0) };
+        let start = if is_tiered {
+            log.local_log_start_offset().max(remote_end)
+        } else {
+            log.log_start_offset()
+        };
+        (start, end < log.high_watermark())
+    })?;
+    let served = if is_promised { start..end } else { end..end };
+    let missing = coverage::missing(&served, &copier.map_or(end..end, Copier::restorable));
+    copies.gaps.borrow_mut().note(key, missing, end, [time, visit.round.begun]);
+    let awaits_expiry =
+        storage.backup_retention_ms() == 0 && copier.is_some_and(Copier::awaits_expiry);
+    if has_more && task.copies || missing.0 > 0 || awaits_expiry {
+        copies.backlog.borrow_mut().defer(key, visit.round.begun);
+    }
+    Ok(is_complete)
+}
+
+/// Copies the schemas at once, outside the backups.
+pub(super) async fn step_schemas(core: &Rc<Core>, key: Key) -> Result<bool, Error> {
+    let storage = core.shared.remote_storage.as_ref().ok_or(Error::Cancelled)?;
+    let packer = storage.packer(core).await?;
+    let _turn = core.remote_logs.copies.schemas.lock().await;
     let leader = open_partition(core, key).and_then(|it| Some((term(&it)?, Rc::downgrade(&it))));
     let Some((term, partition)) = leader else { return Ok(true) };
-    let mut copier = known.filter(|(epoch, _)| *epoch == term.1).map(|(_, copier)| copier);
-    let result = Leader { core, storage, partition, term, is_copied }.step(&mut copier).await;
-    copiers.borrow_mut().extend(copier.map(|copier| (key, (term.1, copier))));
+    let task = Task { copies: true, may_pack: false, is_due: false };
+    run(&Leader { core, storage, partition, term, target: None }, &packer, task).await
+}
+
+async fn run(leader: &Leader<'_>, packer: &Packer, task: Task) -> Result<bool, Error> {
+    let (copiers, (key, epoch)) = (&leader.core.remote_logs.copies.copiers, leader.term);
+    let opened_in = (epoch, leader.storage.backup.tenure());
+    let known = copiers.borrow_mut().remove(&key);
+    let mut copier = known.filter(|it| it.0 == opened_in).map(|(_, copier)| copier);
+    let result = leader.step(&mut copier, packer, task).await;
+    copiers.borrow_mut().extend(copier.map(|copier| (key, (opened_in, copier))));
     result
-}
-
-/// A partition for as long as this broker leads it in one epoch and holds its lease.
-struct Leader<'a> {
-    core: &'a Rc<Core>,
-    storage: &'a Arc<RemoteStorage>,
-    partition: Weak<Partition>,
-    term: Term,
-    is_copied: bool,
-}
-
-impl Leader<'_> {
-    async fn step(&self, slot: &mut Option<Copier>) -> Result<bool, Error> {
-        self.with_log(|_| ())?;
-        let (store, (key, epoch)) = (self.storage.store(), self.term);
-        let copier = match slot {
-            Some(copier) => copier,
-            None => slot.insert(Copier::open(store, key, epoch, self.now()).await?),
-        };
-        copier.set_owner(&self.storage.backup.owner().ok_or(Error::Cancelled)?);
-        if self.is_copied {
-            return copier.step(self).await;
-        }
-        // The copy of a topic that has become tiered stays until its segments are uploaded.
-        if self.with_log(|log| log.is_tiered() && log.remote_end() < copier.end_offset())? {
-            return Ok(true);
-        }
-        copier.clear(self).await?;
-        slot.take_if(|copier| copier.is_empty());
-        Ok(true)
-    }
-
-    fn unreadable(&self, offset: Offset) -> Error {
-        let describe =
-            |log: &Log| format!("cannot read {} at offset {offset}", log.dir().display());
-        self.with_log(describe).map_or(Error::Cancelled, Error::Failed)
-    }
-}
-
-impl Source for Leader<'_> {
-    fn with_log<T>(&self, read: impl FnOnce(&Log) -> T) -> Result<T, Error> {
-        let partition = self.partition.upgrade().filter(|it| term(it) == Some(self.term));
-        let partition = partition.filter(|_| may_write(self.core)).ok_or(Error::Cancelled)?;
-        let replica = partition.replica.borrow();
-        Ok(read(replica.log()))
-    }
-
-    async fn read(&self, from: Offset) -> Result<(Bytes, Offset), Error> {
-        let (end, removed) =
-            self.with_log(|log| (log.high_watermark(), log.removed_deletes().count))?;
-        let (mut chunk, mut next) = (Vec::new(), from);
-        while next < end && chunk.len() < CHUNK_BYTES {
-            let read = |it: &Partition| {
-                it.replica.borrow_mut().log_mut().read(next, READ_BYTES, end, true)
-            };
-            let bytes =
-                reader::read_bytes(self.core, &self.partition, Some(Priority::Maintenance), read);
-            let bytes = bytes.await.map_err(|_| self.unreadable(next))?;
-            // A chunk must not have a record whose tombstone or marker was removed during the read.
-            if next > from && self.with_log(|log| log.removed_deletes().count)? != removed {
-                return Err(Error::Cancelled);
-            }
-            if bytes.is_empty() {
-                next = end;
-                break;
-            }
-            let appended = self
-                .core
-                .shared
-                .pool
-                .call_in(Background::Transfer, move || append(chunk, &bytes, end))
-                .await;
-            (chunk, next) = appended.ok().flatten().ok_or_else(|| self.unreadable(next))?;
-        }
-        let (backup, size) = (&self.storage.backup, chunk.len() as u64);
-        backup.rate.take(size).await;
-        backup.bytes.fetch_add(size, Ordering::Relaxed);
-        Ok((chunk.into(), next))
-    }
-
-    fn now(&self) -> Timestamp {
-        self.core.wall_clock()
-    }
-
-    fn retained_since(&self) -> Timestamp {
-        retained_since(self.core, self.storage).unwrap_or(Timestamp(i64::MAX))
-    }
-
-    async fn await_dependencies(&self) {
-        if schemas::key(self.core) != Some(self.term.0) {
-            schemas::await_stored(self.core, self.storage).await;
-        }
-    }
-}
-
-/// Appends the intact batches below `end`, and returns the offset after them.
-fn append(mut chunk: Vec<u8>, bytes: &[u8], end: Offset) -> Option<(Vec<u8>, Offset)> {
-    let mut next = None;
-    for batch in BatchIter::new(bytes) {
-        let batch = batch.ok().filter(|batch| batch.header.crc_matches(batch.bytes))?;
-        if batch.header.base_offset >= end {
-            return Some((chunk, next.unwrap_or(end)));
-        }
-        chunk.extend_from_slice(batch.bytes);
-        next = Some(batch.header.next_offset());
-    }
-    Some((chunk, next?))
 }

@@ -2,9 +2,13 @@
 //! formats and the rules.
 
 mod backlog;
+mod coverage;
+mod leader;
 mod lease;
 mod logs;
-mod retention;
+mod policy;
+mod prune;
+mod requests;
 mod round;
 pub(super) mod schemas;
 
@@ -14,7 +18,13 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use controller::MetadataImage;
+use kelda_backup::Error;
+use kelda_backup::cuts::{Cut, Recorder};
+use kelda_backup::metadata::Defaults;
 use kelda_backup::owner::Owner;
+use kelda_backup::packs::Packer;
+use kelda_config::TopicConfig;
 use kelda_exposition::text::Text;
 use protocol_compat::ids::Timestamp;
 use storage::mutation::Protection;
@@ -22,9 +32,11 @@ use tokio::sync::{Notify, Semaphore};
 use tokio::time::sleep;
 
 pub(super) use self::logs::Copies;
+pub(crate) use self::logs::{lacks_cut, set_targets};
+pub(crate) use self::requests::{Last, is_saved, request};
 use super::handle::Handle;
 use super::limits::Rate;
-use super::{RemoteStorage, lock};
+use super::{RemoteStorage, lock, may_write};
 use crate::core::Core;
 use crate::core::shared::Shared;
 use crate::runtime::clock::monotonic;
@@ -32,9 +44,10 @@ use crate::runtime::tasks::Task;
 
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 const POSITIONS_POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// A clean stop waits at most this long for its last backup.
-const STOP_DEADLINE: Duration = Duration::from_secs(10);
-const STOP_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The objects of the newest complete cut stay for at most this long after their retention.
+const HOLD_MAX: Duration = Duration::from_secs(3_600);
+/// A backup or a cut is reported as behind after this time, but not within three intervals.
+const BEHIND_MIN: Duration = Duration::from_secs(900);
 /// The budget of a broker for partitions that are not tiered.
 const BYTES_PER_SECOND: u64 = 32 << 20;
 const CONCURRENT_COPIES: usize = 4;
@@ -44,17 +57,30 @@ const CONCURRENT_COPIES: usize = 4;
 pub(super) struct Backup {
     /// The ownership, and the end of this broker's lease.
     lease: Mutex<Option<(Owner, Instant)>>,
-    /// Wakes the backup when the broker has got a lease, or is about to stop.
+    /// See [`kelda_backup::owner::Holder::tenures`]. What was read in an earlier one is read again.
+    tenure: AtomicU64,
+    /// Wakes the backup when the broker has got a lease, or a backup is requested.
     wake: Notify,
-    /// When a stop asked for a last backup.
-    stop_requested: Mutex<Option<Instant>>,
+    requests: Mutex<requests::Requests>,
+    packer: tokio::sync::Mutex<Option<(u64, Arc<Packer>)>>,
+    /// The tenure of the recorder, and the cuts that it has stored since they were pruned.
+    recorder: tokio::sync::Mutex<(u64, Recorder, usize)>,
+    /// When the broker started, and when the newest cut began that all brokers have backed up.
+    started: Instant,
+    complete_cut: Mutex<Option<Instant>>,
+    /// A topic is being restored from objects that the cluster might otherwise replace.
+    is_restoring_topic: AtomicBool,
+    /// See [`coverage`].
+    missing_records: AtomicU64,
     /// The time as of which the backup is complete.
     completed: Mutex<Instant>,
     /// When the last round began that saved the positions.
     surveyed: Mutex<Instant>,
     schemas: tokio::sync::Mutex<schemas::Stored>,
-    inherited: Mutex<retention::Inherited>,
+    policy: policy::State,
     is_urgent: AtomicBool,
+    /// A stop or a deletion waits for the next backup, so the current round ends early.
+    is_interrupted: AtomicBool,
     /// The last renewal of the lease failed.
     is_refused: AtomicBool,
     errors: AtomicU64,
@@ -69,15 +95,25 @@ impl Default for Backup {
         let (rate, slots) = (Rate::default(), Semaphore::new(CONCURRENT_COPIES));
         rate.set(Some(BYTES_PER_SECOND));
         let [completed, surveyed] = [monotonic(); 2].map(Mutex::new);
+        let (tenure, requests, packer, recorder, complete_cut) = Default::default();
+        let (is_restoring_topic, missing_records, policy) = Default::default();
         Self {
             lease,
+            tenure,
             wake: Notify::new(),
-            stop_requested: Mutex::default(),
+            requests,
+            packer,
+            recorder,
+            started: monotonic(),
+            complete_cut,
+            is_restoring_topic,
+            missing_records,
             completed,
             surveyed,
             schemas,
-            inherited: Mutex::default(),
+            policy,
             is_urgent,
+            is_interrupted: AtomicBool::new(false),
             is_refused,
             errors,
             bytes,
@@ -95,12 +131,125 @@ impl Backup {
     pub(super) fn owner(&self) -> Option<Owner> {
         lock(&self.lease).as_ref().map(|(owner, _)| owner.clone())
     }
+
+    fn tenure(&self) -> u64 {
+        self.tenure.load(Ordering::Relaxed)
+    }
+
+    fn age(&self) -> Duration {
+        monotonic().saturating_duration_since(*lock(&self.completed))
+    }
+
+    fn cut_age(&self) -> Duration {
+        monotonic().saturating_duration_since(lock(&self.complete_cut).unwrap_or(self.started))
+    }
 }
 
 impl RemoteStorage {
     /// Whether the broker has no lease, and has failed to get one.
     pub(crate) fn is_locked_out(&self) -> bool {
         self.backup.is_refused.load(Ordering::Relaxed) && !self.backup.has_lease()
+    }
+
+    /// What a restore would lose, if that is much more than an interval.
+    pub(crate) fn backup_shortfall(&self, image: &MetadataImage) -> Option<String> {
+        let (backup, config) = (&self.backup, self.config());
+        let interval = config.backup_interval.filter(|_| !config.is_read_only)?;
+        let limit = BEHIND_MIN.max(interval.saturating_mul(3));
+        let (age, missing) = (backup.age(), backup.missing_records.load(Ordering::Relaxed));
+        if age > limit {
+            let minutes = age.as_secs() / 60;
+            return Some(format!(
+                "it is {minutes} minutes old, and lacks {missing} or more records"
+            ));
+        }
+        let age =
+            Some(backup.cut_age()).filter(|it| *it > limit && kelda_backup::has_format_5(image))?;
+        Some(format!("it has had no complete cut for {} minutes", age.as_secs() / 60))
+    }
+
+    /// The defaults that decide which topics are copied.
+    pub(super) fn defaults(&self, core: &Core, image: &MetadataImage) -> Defaults {
+        Defaults::of(core.config(), image.configs()).under(&self.config())
+    }
+
+    async fn packer(&self, core: &Core) -> Result<Arc<Packer>, Error> {
+        let (mut known, tenure) = (self.backup.packer.lock().await, self.backup.tenure());
+        if let Some((_, packer)) = known.as_ref().filter(|it| it.0 == tenure) {
+            return Ok(Arc::clone(packer));
+        }
+        let packer = Arc::new(Packer::load(self.store(), core.shared.node_id()).await?);
+        Ok(Arc::clone(&known.insert((tenure, packer)).1))
+    }
+}
+
+/// The store of a broker that makes backups.
+fn storage(shared: &Shared) -> Option<&Arc<RemoteStorage>> {
+    shared.remote_storage.as_ref().filter(|_| interval(shared).is_some())
+}
+
+/// `None` unless this broker makes backups.
+pub(crate) fn interval(shared: &Shared) -> Option<Duration> {
+    let config = shared.remote_storage.as_ref()?.config();
+    config.backup_interval.filter(|_| !config.is_read_only)
+}
+
+/// `None` unless this broker makes backups.
+pub(crate) fn age(shared: &Shared) -> Option<Duration> {
+    Some(storage(shared)?.backup.age())
+}
+
+pub(crate) fn keeps_states(core: &Core) -> bool {
+    storage(&core.shared).is_some_and(|it| it.backup_retention_ms() > 0)
+}
+
+/// Whether a request may wait for a backup. On a disk that is nearly full, the request matters more.
+pub(crate) fn may_save_now(core: &Core) -> bool {
+    storage(&core.shared).is_some() && may_write(core) && !core.shared.directories.is_any_low()
+}
+
+pub(crate) fn may_cut(core: &Core) -> bool {
+    may_write(core) && kelda_backup::has_format_5(&core.image())
+}
+
+/// Whether this broker does the work that the cluster needs only once.
+pub(crate) fn is_first_broker(core: &Core) -> bool {
+    let image = core.image();
+    image.brokers().filter(|it| it.is_active()).map(|it| it.id).min() == Some(core.shared.node_id())
+}
+
+/// Tells whether a restore has any records of a topic.
+pub(crate) fn backed_up_topics<'a>(
+    core: &'a Core,
+    image: &'a MetadataImage,
+) -> impl Fn(&str) -> bool {
+    let defaults = storage(&core.shared).map(|it| it.defaults(core, image));
+    move |topic| {
+        let (config, configs) = (core.config(), image.configs());
+        defaults.as_ref().is_some_and(|it| {
+            it.is_copied(configs, topic)
+                || TopicConfig::effective(config, configs, topic)
+                    .tiered(config, configs, topic)
+                    .is_enabled
+        })
+    }
+}
+
+pub(crate) async fn record_cut(core: &Core, cut: Cut) -> Result<(), Error> {
+    let storage = storage(&core.shared).ok_or(Error::Cancelled)?;
+    let (tenure, recorder, count) = &mut *storage.backup.recorder.lock().await;
+    if std::mem::replace(tenure, storage.backup.tenure()) != *tenure {
+        *recorder = Recorder::default();
+    }
+    let owner = storage.backup.owner().filter(|_| may_write(core)).ok_or(Error::Cancelled)?;
+    *count += usize::from(recorder.save((storage.store(), &owner), cut, core.wall_clock()).await?);
+    Ok(())
+}
+
+pub(crate) fn set_complete_cut(core: &Core, age: Duration) {
+    if let Some(storage) = storage(&core.shared) {
+        let mut complete = lock(&storage.backup.complete_cut);
+        *complete = monotonic().checked_sub(age).max(*complete);
     }
 }
 
@@ -123,37 +272,26 @@ pub(crate) fn expedite(shared: &Shared) {
     }
 }
 
-/// Backs up what has changed since the last backup, before a clean stop. A failure ends the wait, and
-/// a disk that is nearly full needs the stop more than the backup.
-pub(crate) async fn finish(core: Rc<Core>) {
-    let storage = core.shared.remote_storage.as_ref();
-    let Some(storage) = storage.filter(|it| it.config().backup_interval.is_some()) else { return };
-    if !super::may_write(&core) || core.shared.directories.is_any_low() {
-        return;
-    }
-    let (backup, start) = (&storage.backup, monotonic());
-    let errors = backup.errors.load(Ordering::Relaxed);
-    *lock(&backup.stop_requested) = Some(start);
-    backup.wake.notify_one();
-    while *lock(&backup.completed) < start {
-        let has_failed = backup.errors.load(Ordering::Relaxed) > errors || !super::may_write(&core);
-        if has_failed || monotonic() >= start + STOP_DEADLINE {
-            let age = monotonic().saturating_duration_since(*lock(&backup.completed));
-            return tracing::warn!(
-                ?age,
-                "stopping without a last backup: the bucket lacks the newest records"
-            );
-        }
-        sleep(STOP_POLL_INTERVAL).await;
-    }
-}
-
 /// The time of the oldest state that must stay restorable; `None` without a retention.
 pub(super) fn retained_since(core: &Core, storage: &RemoteStorage) -> Option<Timestamp> {
     let retention_ms = Some(storage.backup_retention_ms()).filter(|it| *it > 0)?;
     let now = core.wall_clock().0.saturating_sub(core.known_clock_doubt_ms());
     let since = Timestamp(now.saturating_sub(retention_ms));
     Some(since).filter(|_| !Protection::RetainedStates.is_disabled())
+}
+
+/// As [`retained_since`], for the objects of copies: the newest complete cut must stay restorable too.
+fn held_since(core: &Core, storage: &RemoteStorage) -> Timestamp {
+    let since = retained_since(core, storage).unwrap_or(Timestamp(i64::MAX));
+    if !kelda_backup::has_format_5(&core.image()) {
+        return since;
+    }
+    let backup = &storage.backup;
+    let is_known =
+        lock(&backup.complete_cut).is_some() && !backup.is_restoring_topic.load(Ordering::Relaxed);
+    let hold = if is_known { backup.cut_age().min(HOLD_MAX) } else { HOLD_MAX };
+    let now = core.wall_clock().0.saturating_sub(core.known_clock_doubt_ms());
+    since.min(Timestamp(now.saturating_sub(i64::try_from(hold.as_millis()).unwrap_or(i64::MAX))))
 }
 
 /// Waits until the backup has the partition's current position, unless it keeps deleted objects.
@@ -165,7 +303,7 @@ pub(super) async fn await_positions(handle: &Handle) -> Result<(), super::error:
     expedite(&handle.core.shared);
     while *lock(&handle.storage.backup.surveyed) <= start {
         handle.leader()?;
-        if !super::may_write(&handle.core) {
+        if !may_write(&handle.core) {
             return Err(super::error::Error::Cancelled);
         }
         sleep(POSITIONS_POLL_INTERVAL).await;
@@ -173,7 +311,7 @@ pub(super) async fn await_positions(handle: &Handle) -> Result<(), super::error:
     Ok(())
 }
 
-pub(crate) fn write_metrics(text: &mut Text, storage: &RemoteStorage) {
+pub(crate) fn write_metrics(text: &mut Text, storage: &RemoteStorage, image: &MetadataImage) {
     let (backup, config) = (&storage.backup, storage.config());
     if config.is_read_only {
         return;
@@ -189,8 +327,20 @@ pub(crate) fn write_metrics(text: &mut Text, storage: &RemoteStorage) {
     text.gauge(
         "kelda_backup_age_seconds",
         "Time since the broker began its last complete backup, or since it started.",
-        monotonic().saturating_duration_since(*lock(&backup.completed)).as_secs_f64(),
+        backup.age().as_secs_f64(),
     );
+    text.gauge(
+        "kelda_backup_missing_records",
+        "Records that the broker served when its last backup began, and that a restore would lack.",
+        backup.missing_records.load(Ordering::Relaxed),
+    );
+    if kelda_backup::has_format_5(image) {
+        text.gauge(
+            "kelda_backup_cut_age_seconds",
+            "Time since the newest cut that all brokers have backed up, or since the broker started.",
+            backup.cut_age().as_secs_f64(),
+        );
+    }
     text.counter(
         "kelda_backup_errors_total",
         "Failed backups.",

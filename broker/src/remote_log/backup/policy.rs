@@ -1,67 +1,58 @@
-//! The retention of the backup's earlier states, as this broker applies it.
+//! Applies the cluster's policy for the backup to this broker's settings.
 //!
-//! A broker without `kelda.backup.retention.ms` takes the value from the bucket before its first
-//! lease and in its backups, so that a missing setting deletes nothing.
+//! A broker reads it before its first lease and in each backup, so that a missing setting deletes nothing.
 
-use std::time::{Duration, Instant};
+use std::collections::BTreeSet;
+use std::sync::Mutex;
 
 use kelda_backup::Error;
-use kelda_backup::states::Retention;
-use protocol_compat::ids::Timestamp;
+use kelda_backup::policy::{Keeper, Policy};
 
+use crate::core::Core;
 use crate::remote_log::{RemoteStorage, lock};
-use crate::runtime::clock::monotonic;
 
-/// How soon such a broker follows a change between two retentions. That lists all states. Without
-/// a retention there are none, so each backup looks for the first.
-const REFRESH_INTERVAL: Duration = Duration::from_secs(600);
-
-/// The bucket's retention, and when the broker last read it.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Inherited(Retention, Option<Instant>);
+#[derive(Debug, Default)]
+pub(super) struct State {
+    /// The keeper, and the tenure in which it has last read the bucket.
+    keeper: tokio::sync::Mutex<Option<(Keeper, Option<u64>)>>,
+    policy: Mutex<Policy>,
+}
 
 impl RemoteStorage {
     /// Only a broker with a lease may rely on a value of 0.
     pub(in crate::remote_log) fn backup_retention_ms(&self) -> i64 {
-        self.config().backup_retention_ms.max(lock(&self.backup.inherited).0.ms())
+        self.config().backup_retention_ms
+    }
+
+    pub(in crate::remote_log) fn policy(&self) -> Policy {
+        *lock(&self.backup.policy.policy)
     }
 }
 
-/// The retention that a state of this time names.
-pub(super) fn of_state(storage: &RemoteStorage, now: Timestamp) -> Retention {
-    match storage.config().inherits_backup_retention {
-        true => lock(&storage.backup.inherited).0,
-        false => Retention::new(storage.config().backup_retention_ms, now),
-    }
+/// Reads the policy unless the broker has done so in this tenure.
+pub(super) async fn load(core: &Core, storage: &RemoteStorage) -> Result<(), Error> {
+    // A round may be holding the keeper while the store is slow, and the lease must not wait for it.
+    let tenure = Some(storage.backup.tenure());
+    let is_known = storage.backup.policy.keeper.try_lock().map_or_else(
+        |_| storage.backup.has_lease(),
+        |it| it.as_ref().is_some_and(|it| it.1 == tenure),
+    );
+    if is_known { Ok(()) } else { refresh(core, storage).await.map(drop) }
 }
 
-/// Reads the bucket's retention unless the broker has done so before.
-pub(super) async fn load(storage: &RemoteStorage) -> Result<(), Error> {
-    let is_known = lock(&storage.backup.inherited).1.is_some();
-    if is_known { Ok(()) } else { refresh(storage).await }
-}
-
-/// Reads the bucket's retention if that is due. A broker that knows one keeps it after a failure.
-pub(super) async fn refresh(storage: &RemoteStorage) -> Result<(), Error> {
-    let Inherited(known, read_at) = *lock(&storage.backup.inherited);
-    let is_recent = read_at.is_some_and(|at| monotonic() - at < REFRESH_INTERVAL);
-    if is_recent && known.ms() > 0 || !storage.config().inherits_backup_retention {
-        return Ok(());
+/// Returns whether the policy has changed.
+pub(super) async fn refresh(core: &Core, storage: &RemoteStorage) -> Result<bool, Error> {
+    let (state, tenure) = (&storage.backup.policy, storage.backup.tenure());
+    let mut keeper = state.keeper.lock().await;
+    let new = || (Keeper::new(core.shared.node_id(), &core.config().settings), None);
+    let (keeper, read_in) = keeper.get_or_insert_with(new);
+    let registered = BTreeSet::from_iter(core.image().brokers().map(|it| it.id));
+    let policy = keeper.refresh(storage.store(), &registered, core.wall_clock()).await?;
+    *read_in = Some(tenure);
+    let has_changed = std::mem::replace(&mut *lock(&state.policy), policy) != policy;
+    if has_changed {
+        storage.apply_policy();
+        keeper.differences(policy).iter().for_each(|line| tracing::warn!("{line}"));
     }
-    let retention = match Retention::read(storage.store()).await {
-        Err(_) if known.ms() > 0 => known,
-        result => result?,
-    };
-    *lock(&storage.backup.inherited) = Inherited(retention, Some(monotonic()));
-    if retention.ms() > 0 && retention.ms() != known.ms() {
-        let kept = match retention.ms() {
-            i64::MAX => "indefinitely".to_owned(),
-            ms => format!("for {ms} ms"),
-        };
-        tracing::warn!(
-            "kelda.backup.retention.ms is not set, but the bucket has earlier states: this broker \
-             keeps them {kept}. Set it on all brokers; 0 deletes the states"
-        );
-    }
-    Ok(())
+    Ok(has_changed)
 }

@@ -7,16 +7,19 @@ use std::time::{Duration, Instant};
 
 use controller::MetadataImage;
 use futures_util::future::join_all;
-use kelda_backup::deleted::{self, Collector};
 use kelda_backup::metadata::Snapshot;
 use kelda_backup::owner::Owner;
+use kelda_backup::packs::Packer;
 use kelda_backup::positions::Positions;
-use kelda_backup::restore::topic::Leftovers;
-use kelda_backup::{Error, states};
-use kelda_config::topic::is_retention_paused;
+use kelda_backup::restore::topic::PLAN_CONFIG;
+use kelda_backup::states::Retention;
+use kelda_backup::{Error, deleted};
 use protocol_compat::ids::Timestamp;
 
-use super::{LOG_INTERVAL, logs, retained_since, retention};
+use super::logs::{self, Round};
+use super::prune::Pruner;
+use super::requests::Request;
+use super::{LOG_INTERVAL, policy, retained_since};
 use crate::core::Core;
 use crate::remote_log::{RemoteStorage, lock, may_write};
 use crate::runtime::background::Background;
@@ -26,6 +29,8 @@ use crate::runtime::log_limiter::Quiet;
 const TICK: Duration = Duration::from_secs(1);
 /// After this time a round stops copying, so that the next one can save the metadata.
 const COPY_TIME_MAX: Duration = Duration::from_secs(30);
+/// The same for a backup that a stop or a deletion waits for, so that its pack is written in time.
+const LAST_COPY_TIME: Duration = Duration::from_secs(3);
 /// The least time between two rounds after a deletion, a change of topics or a failure. It doubles
 /// with each further failure.
 const URGENT_INTERVAL: Duration = Duration::from_secs(5);
@@ -33,62 +38,71 @@ const BACKOFF_MAX: Duration = Duration::from_secs(60);
 /// How often a round also visits the idle partitions, and deletes expired states.
 const FULL_INTERVAL: Duration = Duration::from_secs(3_600);
 
+/// What the job knows of the bucket in one tenure.
+#[derive(Default)]
+struct Known {
+    tenure: u64,
+    snapshot: Option<Snapshot>,
+    /// The saved positions. Without them a round visits all partitions.
+    positions: Option<Positions>,
+    pruner: Pruner,
+}
+
 struct Job {
     core: Rc<Core>,
     storage: Arc<RemoteStorage>,
     interval: Duration,
     /// The image of the last round.
     image: Arc<MetadataImage>,
-    snapshot: Option<Snapshot>,
-    /// The saved positions. Without them a round visits all partitions.
-    positions: Option<Positions>,
-    /// When the last backup began. Further rounds may be needed to finish its copies.
+    /// The value of `kelda.backup.include.all.topics` in the last round.
+    has_all_topics: bool,
+    known: Known,
+    /// The last backup's request and when it began. Further rounds may be needed to finish its copies.
+    request: Arc<Request>,
     begun: Option<Instant>,
+    /// Whether the next round begins that backup, and whether a round has finished it.
+    begins: bool,
     is_unfinished: bool,
-    /// When all partitions were last visited, and when expired objects were last deleted.
+    /// When all partitions were last visited.
     visited: Option<Instant>,
-    pruned: Option<Instant>,
-    collector: Collector,
-    leftovers: Leftovers,
-    /// When the objects of a deleted topic are next due.
-    collect_at: Option<Timestamp>,
 }
 
 pub(super) async fn run(core: Rc<Core>, storage: Arc<RemoteStorage>, interval: Duration) {
-    let (image, snapshot, positions, begun, is_unfinished) = Default::default();
-    let (visited, pruned, collector, leftovers, collect_at) = Default::default();
+    let (image, has_all_topics, known, request, begun, begins, is_unfinished, visited) =
+        Default::default();
     let mut job = Job {
         core,
         storage: Arc::clone(&storage),
         interval,
         image,
-        snapshot,
-        positions,
+        has_all_topics,
+        known,
+        request,
         begun,
+        begins,
         is_unfinished,
         visited,
-        pruned,
-        collector,
-        leftovers,
-        collect_at,
     };
     let (backup, lines) = (&storage.backup, Quiet::new(1, LOG_INTERVAL));
     let (mut last_round, mut failures) = (None, 0_u32);
     while !job.core.shared.is_stopping() {
-        // A restore ignores segments until the backup has their topic, so it starts with the uploads.
-        let _ = tokio::time::timeout(interval.min(TICK), backup.wake.notified()).await;
+        if !(job.is_unfinished && job.request.is_last() && failures == 0 && may_write(&job.core)) {
+            // A restore ignores segments until the backup has their topic, so it starts with the uploads.
+            let _ = tokio::time::timeout(interval.min(TICK), backup.wake.notified()).await;
+        }
         let pause = interval.min(URGENT_INTERVAL) * (1 << failures.saturating_sub(1).min(12));
-        let (stop, now) = (*lock(&backup.stop_requested), monotonic());
-        // A backup that began before the stop does not have the last records.
-        job.begun.take_if(|begun| stop.is_some_and(|at| *begun < at));
-        let is_last = stop.is_some_and(|at| *lock(&backup.completed) < at);
+        let (pending, now) =
+            (lock(&backup.requests).pending.as_ref().map(Request::is_last), monotonic());
+        let is_awaited = pending == Some(true)
+            || failures == 0 && (pending.is_some() || job.is_unfinished && job.request.is_last());
         if !may_write(&job.core)
-            || !(is_last || has_passed(pause.min(BACKOFF_MAX), last_round, now))
+            || !(is_awaited || has_passed(pause.min(BACKOFF_MAX), last_round, now))
         {
             continue;
         }
+        job.begin_if_due(now);
         let is_urgent = backup.is_urgent.swap(false, Ordering::Relaxed);
-        if !(is_urgent || failures > 0 || job.has_work(now)) {
+        if !(is_urgent || failures > 0 || job.has_work()) {
             continue;
         }
         last_round = Some(now);
@@ -98,6 +112,7 @@ pub(super) async fn run(core: Rc<Core>, storage: Arc<RemoteStorage>, interval: D
             Err(error) => {
                 failures = failures.saturating_add(1);
                 backup.errors.fetch_add(1, Ordering::Relaxed);
+                lock(&backup.requests).failed = job.request.ticket;
                 if let Some(held_back) = lines.line(now) {
                     tracing::warn!(%error, held_back, "failed to back up the cluster: retrying");
                 }
@@ -107,14 +122,34 @@ pub(super) async fn run(core: Rc<Core>, storage: Arc<RemoteStorage>, interval: D
 }
 
 fn has_passed(time: Duration, since: Option<Instant>, now: Instant) -> bool {
-    since.is_none_or(|since| now - since >= time)
+    since.is_none_or(|since| now.saturating_duration_since(since) >= time)
 }
 
 impl Job {
-    fn has_work(&self, now: Instant) -> bool {
-        self.is_unfinished
-            || has_passed(self.interval, self.begun, now)
-            || self.collect_at.is_some_and(|at| at <= self.earliest_now())
+    /// A backup begins on request. It begins by itself while no broker makes cuts.
+    fn begin_if_due(&mut self, now: Instant) {
+        let backup = &self.storage.backup;
+        let mut requests = lock(&backup.requests);
+        backup.is_interrupted.store(false, Ordering::Relaxed);
+        let is_led = !has_passed(self.interval.saturating_mul(2) + TICK, requests.heard, now);
+        let is_due = !is_led && has_passed(self.interval, self.begun, now);
+        let own = || Request { ticket: self.request.ticket, ..Request::default() };
+        let Some(mut request) = requests.pending.take().or_else(|| is_due.then(own)) else {
+            return;
+        };
+        if (self.begins || self.is_unfinished) && requests.failed < self.request.ticket {
+            request.is_stop |= self.request.is_stop;
+            let topics = self.request.deleted.iter();
+            request.deleted.extend(topics.filter(|id| self.image.topics().by_id(**id).is_some()));
+        }
+        (self.begun, self.begins) = (request.cut.or(Some(now)).max(self.begun), true);
+        self.request = Arc::new(request);
+    }
+
+    fn has_work(&self) -> bool {
+        self.begins
+            || self.is_unfinished
+            || self.known.pruner.has_work(&self.core)
             || self.topics_have_changed()
     }
 
@@ -126,11 +161,6 @@ impl Job {
                 || old.configs() != new.configs())
     }
 
-    /// The wall clock, less the amount by which it may be ahead.
-    fn earliest_now(&self) -> Timestamp {
-        Timestamp(self.core.wall_clock().0.saturating_sub(self.core.known_clock_doubt_ms()))
-    }
-
     /// Expired objects stay for up to a tenth of the retention.
     fn full_interval(&self) -> Duration {
         match self.storage.backup_retention_ms().unsigned_abs() {
@@ -140,79 +170,127 @@ impl Job {
     }
 
     async fn round(&mut self, now: Instant) -> Result<(), Error> {
-        retention::refresh(&self.storage).await?;
-        let (owner, time) = (self.storage.backup.owner(), self.core.wall_clock());
-        let owner = owner.ok_or(Error::Cancelled)?;
-        let begins = has_passed(self.interval, self.begun, now);
-        let is_full = begins && has_passed(self.full_interval(), self.visited, now);
-        let (positions, have_changed) = (self.positions.take(), self.topics_have_changed());
-        let visits_all = positions.is_none() || have_changed || is_full;
-        let before = std::mem::replace(&mut self.image, self.core.image());
-        let (store, topics) = (self.storage.store().clone(), self.image.topics());
+        let (core, storage) = (&Rc::clone(&self.core), &Arc::clone(&self.storage));
+        if self.known.tenure != storage.backup.tenure() {
+            self.known = Known { tenure: storage.backup.tenure(), ..Known::default() };
+        }
+        storage.forget_backup_state();
+        policy::refresh(core, storage).await?;
+        let (owner, time) = (storage.backup.owner().ok_or(Error::Cancelled)?, core.wall_clock());
+        let is_full = self.begins && has_passed(self.full_interval(), self.visited, now);
+        let (positions, have_changed) = (self.known.positions.take(), self.topics_have_changed());
+        let (config, before) = (storage.config(), std::mem::replace(&mut self.image, core.image()));
+        let has_all_topics =
+            std::mem::replace(&mut self.has_all_topics, config.backup_includes_all_topics);
+        let visits_all = positions.is_none()
+            || have_changed
+            || is_full
+            || self.begins && self.request.is_last()
+            || has_all_topics != self.has_all_topics
+            || kelda_backup::has_format_5(&before) != kelda_backup::has_format_5(&self.image);
+        let topics = self.image.topics();
+        if positions.is_none() || have_changed {
+            let configs = topics.iter().filter_map(|it| self.image.configs().of_topic(it.name()));
+            let is_restoring = configs.into_iter().any(|it| it.contains_key(PLAN_CONFIG));
+            storage.backup.is_restoring_topic.store(is_restoring, Ordering::Relaxed);
+        }
         if positions.is_none()
             || have_changed && before.topics().iter().any(|it| topics.by_id(it.id()).is_none())
         {
-            let abandoned = deleted::record(&store, &owner, &self.image, time).await?;
-            if !abandoned.is_empty() {
-                let (count, topics) = (abandoned.len(), &abandoned[..abandoned.len().min(100)]);
-                tracing::warn!(
-                    count,
-                    ?topics,
-                    "only the abandoned timeline had these topics: their objects will be deleted after kelda.backup.retention.ms or seven days, whichever is longer, unless kelda.retention.paused is set"
-                );
-            }
-            self.collect_at = Some(Timestamp(0));
+            self.record_deletions(&owner, time).await?;
         }
         self.save_metadata(&owner, time).await?;
         let mut positions = match positions {
             Some(known) => known,
-            None => Positions::load(&store, self.core.shared.node_id()).await?,
+            None => Positions::load(storage.store(), core.shared.node_id()).await?,
         };
-        self.save_positions(&mut positions, visits_all, (&owner, time)).await?;
-        (self.positions, *lock(&self.storage.backup.surveyed)) = (Some(positions), now);
+        let (image, request) = (Arc::clone(&self.image), Arc::clone(&self.request));
+        let round = Round { image, config, request, begun: self.begun.unwrap_or(now) };
+        self.save_positions(&mut positions, (&round, visits_all), (&owner, time)).await?;
+        (self.known.positions, *lock(&storage.backup.surveyed)) = (Some(positions), now);
         if is_full {
             self.visited = Some(now);
         }
+        let packer = storage.packer(core).await?;
         let mut copied = Ok(None);
-        if begins || self.is_unfinished {
-            copied = self.copy(now, begins, is_full).await.map(Some);
+        if self.begins || self.is_unfinished {
+            copied = self.copy((&round, &packer), now, is_full).await.map(Some);
         }
-        let pruned = self.prune(&owner, now).await;
+        if matches!(copied, Ok(Some(_))) && !self.is_unfinished {
+            lock(&storage.backup.requests).saved = self.request.ticket;
+        }
+        let (objects, interval) = ((&owner, &*packer, &*self.image), self.full_interval());
+        let pruned = self.known.pruner.run((core, storage), objects, (now, interval)).await;
         if let Some(time) = copied? {
-            *lock(&self.storage.backup.completed) = time;
+            *lock(&storage.backup.completed) = time;
         }
         pruned
     }
 
+    async fn record_deletions(&mut self, owner: &Owner, now: Timestamp) -> Result<(), Error> {
+        let abandoned = deleted::record(self.storage.store(), owner, &self.image, now).await?;
+        if !abandoned.is_empty() {
+            let (count, topics) = (abandoned.len(), &abandoned[..abandoned.len().min(100)]);
+            tracing::warn!(
+                count,
+                ?topics,
+                "only the abandoned timeline had these topics: their objects will be deleted after kelda.backup.retention.ms or seven days, whichever is longer, unless kelda.retention.paused is set"
+            );
+        }
+        self.known.pruner.note_deletion();
+        Ok(())
+    }
+
     /// Returns the time as of which the backup is complete.
-    async fn copy(&mut self, now: Instant, begins: bool, checks: bool) -> Result<Instant, Error> {
-        let begun = self.begun.filter(|_| !begins).unwrap_or(now);
-        (self.begun, self.is_unfinished) = (Some(begun), true);
-        let deadline = now + self.interval.min(COPY_TIME_MAX);
+    async fn copy(
+        &mut self,
+        (round, packer): (&Round, &Arc<Packer>),
+        now: Instant,
+        checks: bool,
+    ) -> Result<Instant, Error> {
+        let begins = std::mem::take(&mut self.begins);
+        self.is_unfinished = true;
+        let mut due = Ok(Vec::new());
+        if begins && !round.request.is_last() {
+            due = packer.take_due(&round.image, self.core.wall_clock()).await;
+        }
+        let keys: Arc<[_]> = due.as_deref().unwrap_or_default().into();
+        let limit =
+            if round.request.is_last() { LAST_COPY_TIME } else { self.interval.min(COPY_TIME_MAX) };
+        let deadline = now.max(monotonic()) + limit;
         let copies = self.core.shared.placement.cores().map(async |id| {
-            let image = Arc::clone(&self.image);
+            let (round, packer, keys) = (round.clone(), Arc::clone(packer), Arc::clone(&keys));
             let copy = move |core: Rc<Core>| async move {
                 if checks {
                     logs::request_checks(&core);
                 }
-                logs::copy(&core, &image, (deadline, begins)).await
+                logs::make_due(&core, &keys, false);
+                logs::copy(&core, (&round, &packer), (deadline, begins)).await
             };
             self.core.on_core_async(id, copy).await.map_err(|_| Error::Cancelled)?
         });
-        let results = join_all(copies).await.into_iter().collect::<Result<Vec<_>, _>>()?;
-        let oldest = results.into_iter().flatten().min();
-        self.is_unfinished = oldest.is_some();
-        Ok(oldest.map_or(begun, |it| it.min(begun)))
+        let results = join_all(copies).await;
+        packer.forget_inherited().await;
+        logs::write_pack(&self.core, &self.storage, packer).await?;
+        let left = results.into_iter().collect::<Result<Vec<_>, _>>()?;
+        due?;
+        self.is_unfinished = left.iter().any(|it| it.backlog.is_some());
+        let missing = left.iter().map(|it| it.gaps.1).sum();
+        self.storage.backup.missing_records.store(missing, Ordering::Relaxed);
+        Ok(left
+            .iter()
+            .flat_map(|it| [it.backlog, it.gaps.0])
+            .flatten()
+            .fold(round.begun, Instant::min))
     }
 
     async fn save_metadata(&mut self, owner: &Owner, now: Timestamp) -> Result<(), Error> {
         let owner = owner.clone();
         let (shared, image) = (&self.core.shared, Arc::clone(&self.image));
-        let config = Arc::clone(&shared.config);
-        let has_security = self.storage.config().backup_includes_security;
-        let last = self.snapshot.take();
+        let (config, tiered) = (Arc::clone(&shared.config), self.storage.config());
+        let last = self.known.snapshot.take();
         let encode =
-            move || (Snapshot::of(&owner, &config, &image, has_security, last.as_ref()), last);
+            move || (Snapshot::under(&owner, (&config, &tiered), &image, last.as_ref()), last);
         let (snapshot, last) = shared
             .pool
             .call_in(Background::Transfer, encode)
@@ -223,20 +301,20 @@ impl Job {
             Some(since) => snapshot.retaining(now, since),
             None => snapshot,
         };
-        self.snapshot.insert(snapshot).save(self.storage.store(), last).await
+        self.known.snapshot.insert(snapshot).save(self.storage.store(), last).await
     }
 
     async fn save_positions(
         &self,
         positions: &mut Positions,
-        visits_all: bool,
+        (round, visits_all): (&Round, bool),
         (owner, now): (&Owner, Timestamp),
     ) -> Result<(), Error> {
         let (core, last) = (&self.core, *lock(&self.storage.backup.surveyed));
         for id in core.shared.placement.cores() {
-            let image = Arc::clone(&self.image);
+            let round = round.clone();
             let survey = move |core: Rc<Core>| async move {
-                logs::survey(&core, &image, last, visits_all).await
+                logs::survey(&core, &round, last, visits_all).await
             };
             let mut changed = core.on_core_async(id, survey).await.map_err(|_| Error::Cancelled)?;
             changed.stamp(owner, now);
@@ -246,42 +324,9 @@ impl Job {
         if !core.shared.controller.image().has_same_content(&self.image) {
             positions.keep_time();
         }
-        self.snapshot.iter().for_each(|snapshot| positions.follow(snapshot));
-        positions.set_retention(retention::of_state(&self.storage, now));
+        self.known.snapshot.iter().for_each(|snapshot| positions.follow(snapshot));
+        positions.set_retention(Retention::new(self.storage.backup_retention_ms(), now));
         positions.save(self.storage.store(), core.shared.node_id(), &self.image, now).await
-    }
-
-    /// Deletes what neither the cluster nor a retained state needs.
-    async fn prune(&mut self, owner: &Owner, now: Instant) -> Result<(), Error> {
-        let (core, store) = (&self.core, self.storage.store());
-        let check_lease = || may_write(core).then_some(()).ok_or(Error::Cancelled);
-        let since = retained_since(core, &self.storage);
-        if has_passed(self.full_interval(), self.pruned, now) {
-            check_lease()?;
-            if self.pruned.is_none() {
-                owner.prune(store).await?;
-            }
-            // Without any retention, only an explicit 0 deletes states: another broker may have just
-            // written the first ones.
-            if since.is_some() || !self.storage.config().inherits_backup_retention {
-                states::prune(store, since, check_lease).await?;
-            }
-            self.leftovers.prune(store, &self.image, check_lease).await?;
-            // Another broker may have written a tombstone.
-            (self.pruned, self.collect_at) = (Some(now), Some(Timestamp(0)));
-        }
-        let time = self.earliest_now();
-        if self.collect_at.is_some_and(|at| at <= time) {
-            let retention_ms = since.map_or(0, |_| self.storage.backup_retention_ms());
-            let collect = self.collector.collect(
-                (store, owner),
-                &self.image,
-                (time, retention_ms, is_retention_paused(core.config(), core.image().configs())),
-                check_lease,
-            );
-            self.collect_at = collect.await?;
-        }
-        Ok(())
     }
 
     fn check_lease(&self) -> Result<(), Error> {

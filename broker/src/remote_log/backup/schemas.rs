@@ -6,7 +6,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use kelda_backup::metadata::Defaults;
 use kelda_backup::{Error, copy};
 use protocol_compat::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId};
 use protocol_compat::system_topics;
@@ -49,7 +48,8 @@ pub(super) fn key(core: &Core) -> Option<Key> {
 
 fn is_copied(core: &Core) -> bool {
     let image = core.image();
-    Defaults::of(core.config(), image.configs()).is_copied(image.configs(), TOPIC)
+    let defaults = core.shared.remote_storage.as_ref().map(|it| it.defaults(core, &image));
+    defaults.is_some_and(|it| it.is_copied(image.configs(), TOPIC))
         && !Protection::SchemasFirst.is_disabled()
 }
 
@@ -66,7 +66,7 @@ pub(super) async fn copy_promptly(core: Rc<Core>) {
         if leader != core.shared.node_id() || !may_write(&core) || !is_copied(&core) {
             continue;
         }
-        let step = move |core| async move { logs::step(&core, (topic, INDEX), true).await };
+        let step = move |core| async move { logs::step_schemas(&core, (topic, INDEX)).await };
         match core.on_core_async(core.owner_of(topic, INDEX), step).await {
             Ok(Ok(_)) => backoff = Backoff::default(),
             // The periodic backup reports the failure.

@@ -96,6 +96,7 @@ tasks! {
     RemoteCleanup: "remote-cleanup", Loop, Exit, Warning;
     Backup: "backup", Loop, Exit, Warning;
     BackupLease: "backup-lease", Loop, Exit, Warning;
+    BackupCut: "backup-cut", Loop, Exit, Warning;
     SchemaBackup: "schema-backup", Loop, Exit, Warning;
     MirrorDispatcher: "mirror-dispatcher", Loop, Exit, Warning;
     MirrorFeed: "mirror-feed", Job, Exit, Warning;

@@ -50,7 +50,7 @@ fn stage(task: Task) -> Stage {
         | CoordinatorJob | PoolJob | SlowJob | LogJob | Compaction | Removal | Expiry | Scan
         | Request | Step => Stage::Plain,
         Upload | RemoteExpiry | RemoteCleanup | Transfer => Stage::Tiered,
-        Backup | BackupLease | SchemaBackup | SchemaReader => Stage::Backup,
+        Backup | BackupLease | BackupCut | SchemaBackup | SchemaReader => Stage::Backup,
         MirrorDispatcher | MirrorFeed | MirrorNotes | MirrorRefresh | MirrorOffsets
         | MirrorTopics | MirrorManager | MirrorWriteBack => Stage::Mirror,
         HttpListener | Descriptors | History | Certificates | AuditLog | LogOutput => Stage::Real,

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use controller::bootstrap::{BootstrapConfig, ScramUser};
-use kelda_backup::restore::{self, Event, Options};
+use kelda_backup::restore::{self, Choice, Event, Options};
 use kelda_client::connect::ConnectArgs;
 use kelda_client::error::CliError;
 use kelda_client::escape;
@@ -26,6 +26,7 @@ const NODE_FLAGS: [&str; 4] = ["brokers", "new_plan", "users", "FirstVoters"];
 
 /// The arguments of `kelda restore`.
 #[derive(Debug, Args)]
+#[allow(clippy::struct_excessive_bools, reason = "each is a flag")]
 pub struct Restore {
     /// The server.properties of the new node, or of any broker. Default: the settings of the environment.
     file: Option<PathBuf>,
@@ -42,6 +43,13 @@ pub struct Restore {
     /// Restore although objects are missing or damaged.
     #[arg(long)]
     accept_damage: bool,
+    /// End at the newest complete cut, where each transaction is whole or absent, although the bucket
+    /// has later records.
+    #[arg(long, conflicts_with_all = ["all_records", "list", "take_over", "reclaim"])]
+    consistent: bool,
+    /// Restore every record that the bucket has, although that may tear transactions.
+    #[arg(long, conflicts_with_all = ["list", "take_over", "reclaim"])]
+    all_records: bool,
     /// Replace the plan of a restore in progress. Every node must then be restored again.
     #[arg(long)]
     new_plan: bool,
@@ -65,6 +73,10 @@ pub struct Restore {
     /// Give the prefix to this node's cluster, which was restored from copies of log directories.
     #[arg(long, conflicts_with_all = ["at", "topic", "accept_damage"], conflicts_with_all = NODE_FLAGS)]
     take_over: bool,
+    /// Lift a wrong fence: let this broker's running cluster write to its prefix again.
+    #[arg(long, conflicts_with_all = ["at", "topic", "accept_damage", "list", "take_over"])]
+    #[arg(conflicts_with_all = NODE_FLAGS)]
+    reclaim: bool,
     #[command(flatten)]
     voters: FirstVoters,
     #[command(flatten)]
@@ -114,6 +126,8 @@ impl Restore {
         let mut options = Options::default();
         options.applies = self.apply;
         options.accepts_damage = self.accept_damage;
+        options.choice = (self.consistent.then_some(Choice::Consistent))
+            .or(self.all_records.then_some(Choice::AllRecords));
         options.replans = self.new_plan;
         options.brokers = self.brokers.into_iter().map(BrokerId).collect();
         options.users = self.users;
@@ -141,12 +155,22 @@ impl Restore {
             return topic::restore(plan, new_name, &self.connect.load()?);
         }
 
-        let formats = self.apply && !self.take_over;
+        let formats = self.apply && !self.take_over && !self.reclaim;
         let initial_controllers = if formats { self.voters.of(&config)? } else { None };
         let node = BootstrapConfig { initial_controllers, ..bootstrap_config(&config) };
         if let Some(dir) = config.log_dirs.first().filter(|_| owner::is_shared_by(&config.log_dirs))
         {
             owner::switch_to(dir)?;
+        }
+        if self.reclaim {
+            block_on(restore::reclaim(&config, &node, &options, now, &observer))?;
+            match self.apply {
+                true => say!("The cluster holds a lease on its prefix again."),
+                false => {
+                    say!("Nothing was changed. To lift the fence, run this command with --apply.")
+                }
+            }
+            return Ok(());
         }
         if self.take_over {
             block_on(restore::take_over(&config, &node, &options, now, &observer))?;
