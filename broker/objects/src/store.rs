@@ -84,7 +84,7 @@ impl Store {
                 (LongKeys::of_directory(Arc::new(directory)), None)
             }
             Location::Bucket(bucket) => {
-                let cloud = cloud::open(bucket, pacer, &traffic)?;
+                let cloud = cloud::open(bucket, config.prefix(), pacer, &traffic)?;
                 (LongKeys::of_bucket(cloud.clone()), Some(cloud))
             }
         };

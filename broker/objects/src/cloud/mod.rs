@@ -1,5 +1,6 @@
 //! S3, GCS and Azure, through the `object_store` crate.
 
+mod classes;
 mod clients;
 mod credentials;
 mod failure;
@@ -16,11 +17,10 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use object_store::list::{PaginatedListOptions, PaginatedListStore};
 use object_store::path::Path;
-use object_store::{
-    Attribute, Attributes, GetOptions, ObjectMeta, ObjectStore, ObjectStoreExt, PutOptions,
-};
+use object_store::{GetOptions, ObjectMeta, ObjectStore, ObjectStoreExt, PutOptions};
 use tokio::sync::Semaphore;
 
+use self::classes::Classes;
 use self::clients::Purpose;
 use self::failure::Failures;
 use self::requests::Damage;
@@ -51,7 +51,7 @@ pub(crate) struct Cloud {
     /// Waits longer: the server is silent while it receives a part or searches a bucket.
     writes: Box<dyn Client>,
     watchdog: Arc<Watchdog>,
-    attributes: Attributes,
+    classes: Classes,
     /// The Azure client leaves out the object whose key is the prefix itself.
     listing_omits_prefix: bool,
     part_bytes: u64,
@@ -63,21 +63,16 @@ pub(crate) struct Cloud {
 
 pub(crate) fn open(
     bucket: &Bucket,
+    prefix: &str,
     pacer: Pacer,
     traffic: &Arc<Traffic>,
 ) -> Result<Arc<Cloud>, Error> {
-    let mut attributes = Attributes::new();
-    if let Service::S3(s3) = &bucket.service
-        && let Some(class) = &s3.storage_class
-    {
-        attributes.insert(Attribute::StorageClass, class.clone().into());
-    }
     let transport = Transport::new(bucket)?;
     Ok(Arc::new(Cloud {
         reads: clients::build(bucket, Purpose::Reads, &transport, traffic)?,
         writes: clients::build(bucket, Purpose::Writes, &transport, traffic)?,
         watchdog: Arc::new(Watchdog::new(bucket.part_bytes)),
-        attributes,
+        classes: Classes::new(bucket, prefix),
         listing_omits_prefix: matches!(bucket.service, Service::Azure(_)),
         part_bytes: bucket.part_bytes,
         parts: Arc::new(Semaphore::new((UPLOAD_MEMORY_BYTES / bucket.part_bytes).max(2) as usize)),
@@ -123,7 +118,7 @@ impl Cloud {
         let _permit = if payload.is_in_memory() { None } else { self.parts.acquire().await.ok() };
         self.pacer.admit(payload.len()).await;
         let bytes = payload.part(key, 0..payload.len()).await?;
-        let options = PutOptions { attributes: self.attributes.clone(), ..options };
+        let options = PutOptions { attributes: self.classes.attributes(key), ..options };
         let (path, size) = (path(key)?, payload.len());
         let put = if size <= SMALL_PUT_BYTES {
             self.reads.put_opts(&path, bytes.into(), options).await

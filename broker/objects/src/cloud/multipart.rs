@@ -38,7 +38,7 @@ async fn abort(key: String, mut upload: Box<dyn MultipartUpload>) {
 
 pub(super) async fn put(cloud: &Cloud, key: &str, payload: &Payload) -> Result<(), Error> {
     let options =
-        PutMultipartOptions { attributes: cloud.attributes.clone(), ..Default::default() };
+        PutMultipartOptions { attributes: cloud.classes.attributes(key), ..Default::default() };
     let upload = cloud.watchdog.run(0, cloud.writes.put_multipart_opts(&path(key)?, options)).await;
     let upload = upload.map_err(|error| cloud.failures.of_write(key, &error))?;
     let mut unfinished = Unfinished { key: key.to_owned(), upload: None };

@@ -46,6 +46,10 @@ pub(crate) struct Bucket {
     pub(crate) endpoint: Option<String>,
     pub(crate) part_bytes: u64,
     pub(crate) checksum: Checksum,
+    /// The storage class or access tier of the objects that hold records.
+    pub(crate) storage_class: Option<String>,
+    /// The full name of that setting.
+    pub(crate) storage_class_setting: String,
     pub(crate) service: Service,
 }
 
@@ -60,7 +64,6 @@ pub(crate) enum Service {
 pub(crate) struct S3 {
     pub(crate) region: String,
     pub(crate) path_style: Option<bool>,
-    pub(crate) storage_class: Option<String>,
     pub(crate) checks_certificate: bool,
     /// A PEM file with certificates that are trusted in addition to the system's.
     pub(crate) ca_bundle: Option<PathBuf>,
@@ -118,12 +121,15 @@ impl Bucket {
             ),
         };
         let part_bytes = source.number(part_setting, 102_400..=i32::MAX as u64)?;
+        let class_setting = url.kind.storage_class_setting();
         Ok(Self {
             kind: url.kind,
             name: url.name.clone(),
             endpoint: url.endpoint.clone().or(endpoint).map(checked_endpoint).transpose()?,
             part_bytes: part_bytes.unwrap_or(DEFAULT_PART_BYTES).max(MIN_PART_BYTES),
             checksum: checksum(url, source)?,
+            storage_class: storage_class(url.kind, source)?,
+            storage_class_setting: source.full_name(class_setting),
             service,
         })
     }
@@ -160,6 +166,19 @@ fn checksum(url: &Url, source: &Source<'_>) -> Result<Checksum, Error> {
     }
 }
 
+fn storage_class(kind: Kind, source: &Source<'_>) -> Result<Option<String>, Error> {
+    let setting = kind.storage_class_setting();
+    match source.plugin(setting) {
+        Some(class) if !is_name(&class) => Err(source.error(setting, "is not the name of a class")),
+        Some(class) if kind.is_offline_class(&class) => {
+            let problem = "objects of an archive class must be restored before a read, so \
+                           consumers could not read remote segments; choose an online class";
+            Err(source.error(setting, problem))
+        }
+        class => Ok(class),
+    }
+}
+
 fn checked_endpoint(endpoint: String) -> Result<String, Error> {
     let rest = endpoint.strip_prefix("https://").or_else(|| endpoint.strip_prefix("http://"));
     let is_plain = |c: char| c.is_ascii_alphanumeric() || ".-_:/[]%~".contains(c);
@@ -189,10 +208,6 @@ fn s3(url: &Url, source: &Source<'_>, may_ask: bool) -> Result<S3, Error> {
     if !is_name(&region) {
         return Err(source.error("storage.s3.region", "is not the name of a region"));
     }
-    let storage_class = source.plugin("storage.s3.storage.class");
-    if storage_class.as_deref().is_some_and(|class| !is_name(class)) {
-        return Err(source.error("storage.s3.storage.class", "is not the name of a class"));
-    }
     let timeout = |name| {
         let millis = source.number(name, 1..=i64::MAX as u64)?;
         Ok::<_, Error>(millis.map(|millis| Duration::from_millis(millis.min(DAY_MS))))
@@ -200,7 +215,6 @@ fn s3(url: &Url, source: &Source<'_>, may_ask: bool) -> Result<S3, Error> {
     Ok(S3 {
         region,
         path_style: source.flag("storage.s3.path.style.access.enabled")?,
-        storage_class,
         checks_certificate: source.flag("storage.aws.certificate.check.enabled")?.unwrap_or(true),
         ca_bundle: source.variable(&[CA_BUNDLE]).map(PathBuf::from),
         attempt_timeout: timeout("storage.s3.api.call.attempt.timeout")?,

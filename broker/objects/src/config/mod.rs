@@ -15,8 +15,8 @@ pub(crate) use self::bucket::{
     AwsCredentials, Azure, Bucket, CA_BUNDLE, GcsCredentials, S3, Secret, Service,
 };
 use self::source::Source;
-pub(crate) use self::url::Checksum;
-use self::url::{Kind, URL, Url};
+pub(crate) use self::url::{Checksum, Kind};
+use self::url::{URL, Url};
 use crate::backend::is_valid_prefix;
 use crate::{CacheConfig, Error};
 

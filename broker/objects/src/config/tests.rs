@@ -146,6 +146,27 @@ fn a_connection_string_names_the_account_and_the_endpoint() {
 }
 
 #[test]
+fn a_storage_class_is_refused_only_if_its_objects_cannot_be_read_at_once() {
+    let others = "GOOGLE_APPLICATION_CREDENTIALS=key.json AZURE_STORAGE_KEY=hush";
+    for (url, setting, class, is_accepted) in [
+        ("s3://data", "s3.storage.class", "GLACIER_IR", true),
+        ("s3://data", "s3.storage.class", "GLACIER", false),
+        ("s3://data", "s3.storage.class", "deep_archive", false),
+        ("gs://data", "gcs.storage.class", "ARCHIVE", true),
+        ("az://data?account=acme", "azure.access.tier", "Cold", true),
+        ("az://data?account=acme", "azure.access.tier", "Archive", false),
+    ] {
+        let words = format!("{URL}={url} rsm.config.storage.{setting}={class} {KEYS} {others}");
+        if is_accepted {
+            assert_eq!(bucket(&words).storage_class.as_deref(), Some(class));
+        } else {
+            let error = parse(&words).unwrap_err().to_string();
+            assert!(error.contains(setting) && error.contains("archive class"), "{error}");
+        }
+    }
+}
+
+#[test]
 fn mistakes_name_their_setting_and_quote_no_secret() {
     let url = format!("{URL}=s3://data/a");
     for (words, expected) in [

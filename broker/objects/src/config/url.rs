@@ -47,6 +47,25 @@ impl Kind {
         }
     }
 
+    /// The setting for the storage class or access tier. The plugin has only that of S3.
+    pub(super) fn storage_class_setting(self) -> &'static str {
+        match self {
+            Self::Directory | Self::S3 => "storage.s3.storage.class",
+            Self::Gcs => "storage.gcs.storage.class",
+            Self::Azure => "storage.azure.access.tier",
+        }
+    }
+
+    /// Whether an object of a storage class must be restored before it can be read.
+    pub(crate) fn is_offline_class(self, class: &str) -> bool {
+        let offline: &[&str] = match self {
+            Self::S3 => &["GLACIER", "DEEP_ARCHIVE"],
+            Self::Azure => &["Archive"],
+            Self::Directory | Self::Gcs => &[],
+        };
+        offline.iter().any(|it| it.eq_ignore_ascii_case(class))
+    }
+
     pub(super) fn of_class(name: &str) -> Result<Self, String> {
         let class = name.strip_prefix(CLASS_PACKAGE);
         Self::ALL.into_iter().find(|kind| class == Some(kind.class())).ok_or_else(|| {
