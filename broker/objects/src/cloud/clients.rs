@@ -1,15 +1,16 @@
 //! Builds the client of each service from checked settings.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use object_store::aws::{self, AmazonS3Builder};
 use object_store::azure::MicrosoftAzureBuilder;
-use object_store::gcp::GoogleCloudStorageBuilder;
+use object_store::gcp::{GcpCredentialProvider, GoogleCloudStorageBuilder};
 use object_store::{BackoffConfig, ClientOptions, RetryConfig};
 
 use super::Client;
-use super::credentials::{self, GcsKey, Reloading};
+use super::credentials::{self, GcsFile, GcsKey, Reloading};
 use super::failure::Failures;
 use super::requests::{Connector, Signer};
 use super::transport::Transport;
@@ -73,15 +74,27 @@ pub(super) fn build(
             builder.with_http_connector(connector(signer)).build().map(boxed)
         }
         Service::Gcs(credentials) => {
-            let builder =
-                gcs_builder(bucket, credentials)?.with_client_options(options).with_retry(retry);
-            let first = builder.clone().with_http_connector(transport.clone()).build();
-            let builder = builder.with_credentials(first.map_err(failed)?.credentials().clone());
+            let base = GoogleCloudStorageBuilder::new()
+                .with_bucket_name(&bucket.name)
+                .with_disable_bulk_delete(true)
+                .with_client_options(options)
+                .with_retry(retry)
+                .with_http_connector(transport.clone());
+            let base = bucket.endpoint.iter().fold(base, |base, url| base.with_base_url(url));
+            let builder = with_gcs_credentials(base.clone(), credentials)?;
+            let first = builder.clone().build().map_err(failed)?;
+            let tokens = match credentials {
+                GcsCredentials::File(path) => reloading_gcs_key(base, path)?,
+                GcsCredentials::Json(_) | GcsCredentials::Environment => {
+                    first.credentials().clone()
+                }
+            };
+            let builder = builder.with_credentials(tokens);
             builder.with_http_connector(connector(Signer::Token)).build().map(boxed)
         }
         Service::Azure(azure) => {
             let builder =
-                azure_builder(bucket, azure).with_client_options(options).with_retry(retry);
+                azure_builder(bucket, azure)?.with_client_options(options).with_retry(retry);
             let first = builder.clone().with_http_connector(transport.clone()).build();
             let credentials = first.map_err(failed)?.credentials().clone();
             let signer =
@@ -145,29 +158,29 @@ fn s3_builder(bucket: &Bucket, s3: &S3, retry: RetryConfig) -> Result<AmazonS3Bu
     })
 }
 
-fn gcs_builder(
-    bucket: &Bucket,
+/// `base` has every setting but the credentials.
+fn with_gcs_credentials(
+    base: GoogleCloudStorageBuilder,
     credentials: &GcsCredentials,
 ) -> Result<GoogleCloudStorageBuilder, Error> {
-    let mut builder = GoogleCloudStorageBuilder::new()
-        .with_bucket_name(&bucket.name)
-        .with_disable_bulk_delete(true);
-    if let Some(endpoint) = &bucket.endpoint {
-        builder = builder.with_base_url(endpoint);
+    match credentials {
+        GcsCredentials::Json(json) => with_gcs_key(base, &json.0, None),
+        GcsCredentials::File(path) => with_gcs_key(base, &credentials::read(path)?, Some(path)),
+        GcsCredentials::Environment => Ok(base),
     }
-    let (json, path) = match credentials {
-        GcsCredentials::Json(json) => (json.0.clone(), None),
-        GcsCredentials::File(path) => (credentials::read(path)?, Some(path)),
-        GcsCredentials::Environment => return Ok(builder),
-    };
-    Ok(match (GcsKey::parse(&json), path) {
-        (Some(GcsKey::ServiceAccount), _) => builder.with_service_account_key(json),
-        (Some(GcsKey::Token(token)), None) => builder.with_bearer_token(token),
-        (Some(GcsKey::Token(_)), Some(path)) => {
-            builder.with_credentials(Arc::new(Reloading::new(path, credentials::gcs_token)?))
-        }
+}
+
+/// Refuses an unknown kind of key, for which the library would ask a metadata service.
+fn with_gcs_key(
+    base: GoogleCloudStorageBuilder,
+    json: &str,
+    path: Option<&Path>,
+) -> Result<GoogleCloudStorageBuilder, Error> {
+    Ok(match (GcsKey::parse(json), path) {
+        (Some(GcsKey::ServiceAccount), _) => base.with_service_account_key(json),
+        (Some(GcsKey::Token(token)), _) => base.with_bearer_token(token),
         (Some(GcsKey::User), Some(path)) => {
-            builder.with_application_credentials(path.to_string_lossy())
+            base.with_application_credentials(path.to_string_lossy())
         }
         (Some(GcsKey::User) | None, _) => {
             let detail = "the GCS credentials must be JSON with a service account key or an \
@@ -177,16 +190,32 @@ fn gcs_builder(
     })
 }
 
-fn azure_builder(bucket: &Bucket, azure: &Azure) -> MicrosoftAzureBuilder {
+/// Follows a key file. Only a client can turn a key into tokens, so each new key gets one.
+fn reloading_gcs_key(
+    base: GoogleCloudStorageBuilder,
+    path: &Path,
+) -> Result<GcpCredentialProvider, Error> {
+    let owned = path.to_owned();
+    let parse = move |json: &str| {
+        let client = with_gcs_key(base.clone(), json, Some(&owned)).ok()?.build().ok()?;
+        Some(client.credentials().clone())
+    };
+    Ok(Arc::new(GcsFile(Reloading::new(path, parse)?)))
+}
+
+fn azure_builder(bucket: &Bucket, azure: &Azure) -> Result<MicrosoftAzureBuilder, Error> {
     let mut builder =
         MicrosoftAzureBuilder::new().with_account(&azure.account).with_container_name(&bucket.name);
     if let Some(endpoint) = &bucket.endpoint {
         builder = builder.with_endpoint(endpoint.clone());
     }
-    azure.credentials.iter().fold(builder, |builder, (name, value)| {
+    if let Some(path) = &azure.sas_file {
+        builder = builder.with_credentials(Arc::new(Reloading::new(path, credentials::azure_sas)?));
+    }
+    Ok(azure.credentials.iter().fold(builder, |builder, (name, value)| {
         match name.to_ascii_lowercase().parse() {
             Ok(key) => builder.with_config(key, &value.0),
             Err(_) => builder,
         }
-    })
+    }))
 }

@@ -10,12 +10,14 @@ use std::time::{Duration, Instant};
 use async_trait::async_trait;
 use object_store::CredentialProvider;
 use object_store::aws::AwsCredential;
-use object_store::gcp::GcpCredential;
+use object_store::azure::{AzureCredential, split_sas};
+use object_store::gcp::{GcpCredential, GcpCredentialProvider};
 
 use crate::{Error, ErrorKind, lock};
 
 const RELOAD_AFTER: Duration = Duration::from_secs(1);
 const MAX_FILE_BYTES: u64 = 1 << 20;
+const NO_CREDENTIALS: &str = "it holds no credentials";
 
 pub(super) fn read(path: &Path) -> Result<String, Error> {
     let mut text = String::new();
@@ -32,18 +34,32 @@ fn unusable(path: &Path, why: impl fmt::Display) -> Error {
     Error::new(ErrorKind::Invalid, "", format!("cannot use the credentials file {shown}: {why}"))
 }
 
+type Parse<T> = Arc<dyn Fn(&str) -> Option<T> + Send + Sync>;
+
 /// The last valid content of a file.
 pub(super) struct Reloading<T> {
     path: PathBuf,
-    parse: fn(&str) -> Option<T>,
-    current: Mutex<(Instant, Arc<T>)>,
+    parse: Parse<T>,
+    current: Mutex<Current<T>>,
+}
+
+struct Current<T> {
+    read_at: Instant,
+    /// What the last read returned, valid or not. `None` if the read failed.
+    text: Option<String>,
+    value: Arc<T>,
 }
 
 impl<T> Reloading<T> {
-    pub(super) fn new(path: &Path, parse: fn(&str) -> Option<T>) -> Result<Self, Error> {
-        let first = parse(&read(path)?).ok_or_else(|| unusable(path, "it holds no credentials"))?;
-        let current = Mutex::new((Instant::now(), Arc::new(first)));
-        Ok(Self { path: path.to_owned(), parse, current })
+    /// `parse` may block. It runs again only after the file has changed.
+    pub(super) fn new(
+        path: &Path,
+        parse: impl Fn(&str) -> Option<T> + Send + Sync + 'static,
+    ) -> Result<Self, Error> {
+        let text = read(path)?;
+        let first = parse(&text).ok_or_else(|| unusable(path, NO_CREDENTIALS))?;
+        let current = Current { read_at: Instant::now(), text: Some(text), value: Arc::new(first) };
+        Ok(Self { path: path.to_owned(), parse: Arc::new(parse), current: Mutex::new(current) })
     }
 }
 
@@ -52,20 +68,33 @@ impl<T: Send + Sync + 'static> CredentialProvider for Reloading<T> {
     type Credential = T;
 
     async fn get_credential(&self) -> object_store::Result<Arc<T>> {
-        {
+        let known = {
             let mut current = lock(&self.current);
-            if current.0.elapsed() < RELOAD_AFTER {
-                return Ok(current.1.clone());
+            if current.read_at.elapsed() < RELOAD_AFTER {
+                return Ok(current.value.clone());
             }
-            current.0 = Instant::now();
-        }
-        let (path, parse) = (self.path.clone(), self.parse);
-        let loaded = tokio::task::spawn_blocking(move || parse(&read(&path).ok()?)).await;
+            current.read_at = Instant::now();
+            current.text.clone()
+        };
+        let (path, parse) = (self.path.clone(), self.parse.clone());
+        let reload = move || match read(&path) {
+            text if text.as_ref().ok() == known.as_ref() => None,
+            Ok(text) => {
+                let value = parse(&text).ok_or_else(|| unusable(&path, NO_CREDENTIALS));
+                Some((Some(text), value))
+            }
+            Err(error) => Some((None, Err(error))),
+        };
+        let change = tokio::task::spawn_blocking(reload).await;
         let mut current = lock(&self.current);
-        if let Ok(Some(loaded)) = loaded {
-            current.1 = Arc::new(loaded);
+        if let Ok(Some((text, value))) = change {
+            current.text = text;
+            match value {
+                Ok(value) => current.value = Arc::new(value),
+                Err(error) => tracing::warn!(%error, "kept the previous object store credentials"),
+            }
         }
-        Ok(current.1.clone())
+        Ok(current.value.clone())
     }
 }
 
@@ -112,9 +141,22 @@ impl GcsKey {
     }
 }
 
-pub(super) fn gcs_token(json: &str) -> Option<GcpCredential> {
-    match GcsKey::parse(json)? {
-        GcsKey::Token(bearer) => Some(GcpCredential { bearer }),
-        GcsKey::ServiceAccount | GcsKey::User => None,
+/// The tokens of the key that a file holds at the time of a request.
+#[derive(Debug)]
+pub(super) struct GcsFile(pub(super) Reloading<GcpCredentialProvider>);
+
+#[async_trait]
+impl CredentialProvider for GcsFile {
+    type Credential = GcpCredential;
+
+    async fn get_credential(&self) -> object_store::Result<Arc<GcpCredential>> {
+        self.0.get_credential().await?.get_credential().await
     }
+}
+
+/// Parses a shared access signature, with or without its leading `?`.
+pub(super) fn azure_sas(text: &str) -> Option<AzureCredential> {
+    let pairs = split_sas(text.trim()).ok()?;
+    let is_signed = pairs.iter().any(|(name, value)| name == "sig" && !value.is_empty());
+    is_signed.then_some(AzureCredential::SASToken(pairs))
 }

@@ -97,6 +97,8 @@ pub(crate) struct Azure {
     pub(crate) account: String,
     /// Credentials, under the names of the client library's settings.
     pub(crate) credentials: Vec<(&'static str, Secret)>,
+    /// Instead of those, a file with a SAS token, which may be rewritten.
+    pub(crate) sas_file: Option<PathBuf>,
 }
 
 impl Bucket {
@@ -287,6 +289,7 @@ struct AzureAccess {
     endpoint: Option<String>,
     key: Option<String>,
     sas: Option<String>,
+    sas_file: Option<String>,
 }
 
 impl AzureAccess {
@@ -301,7 +304,7 @@ impl AzureAccess {
             Some(format!("{scheme}://{}.blob.{}", field("AccountName")?, field("EndpointSuffix")?))
         });
         let (key, sas) = (field("AccountKey"), field("SharedAccessSignature"));
-        Self { account: field("AccountName"), endpoint, key, sas }
+        Self { account: field("AccountName"), endpoint, key, sas, sas_file: None }
     }
 }
 
@@ -318,6 +321,7 @@ fn azure(url: &Url, source: &Source<'_>, may_ask: bool) -> Result<(Azure, Option
             endpoint: source.plugin("storage.azure.endpoint.url"),
             key: source.plugin("storage.azure.account.key"),
             sas: source.plugin("storage.azure.sas.token"),
+            sas_file: source.plugin("storage.azure.sas.token.file"),
         },
         AzureAccess::of_connection_string(source.plugin("storage.azure.connection.string")),
         AzureAccess {
@@ -325,6 +329,7 @@ fn azure(url: &Url, source: &Source<'_>, may_ask: bool) -> Result<(Azure, Option
             endpoint: source.variable(&["AZURE_STORAGE_ENDPOINT"]),
             key: source.variable(&["AZURE_STORAGE_ACCOUNT_KEY", "AZURE_STORAGE_KEY"]),
             sas: source.variable(&["AZURE_STORAGE_SAS_TOKEN"]),
+            sas_file: None,
         },
         AzureAccess::of_connection_string(source.variable(&["AZURE_STORAGE_CONNECTION_STRING"])),
     ];
@@ -337,14 +342,16 @@ fn azure(url: &Url, source: &Source<'_>, may_ask: bool) -> Result<(Azure, Option
                        or as ?account= in the URL";
         source.error("storage.azure.account.name", problem)
     })?;
-    let shared = sources.into_iter().find_map(|it| {
-        it.key.map(|key| ("account_key", key)).or_else(|| Some(("sas_token", it.sas?)))
+    let shared = sources.into_iter().find_map(|it| match (it.key, it.sas, it.sas_file) {
+        (Some(key), ..) => Some((vec![("account_key", Secret(key))], None)),
+        (None, Some(sas), _) => Some((vec![("sas_token", Secret(sas))], None)),
+        (None, None, path) => Some((Vec::new(), Some(path?.into()))),
     });
-    let credentials = match shared {
-        Some((name, value)) => vec![(name, Secret(value))],
-        None => azure_identity(source, may_ask)?,
+    let (credentials, sas_file) = match shared {
+        Some(shared) => shared,
+        None => (azure_identity(source, may_ask)?, None),
     };
-    Ok((Azure { account, credentials }, endpoint))
+    Ok((Azure { account, credentials, sas_file }, endpoint))
 }
 
 /// A service principal, or if allowed, a workload or managed identity.
