@@ -34,6 +34,12 @@ pub enum Mistake {
     Clock,
     /// The trusted certificates, or the server's own.
     Certificate,
+    /// A retention policy or a hold of the bucket, which forbids overwrites and deletions.
+    Immutability,
+    /// The storage class or a lifecycle rule, which has moved the object to an archive.
+    Archive,
+    /// The lack of a checksum, which the bucket requires.
+    Checksum,
 }
 
 /// A failed call. The message names the object or the setting, and contains no secret.
@@ -54,8 +60,10 @@ impl Error {
 
     pub(crate) fn of_mistake(mistake: Mistake, key: &str, detail: String) -> Self {
         let kind = match mistake {
-            Mistake::Credentials | Mistake::Clock => ErrorKind::Denied,
-            Mistake::Bucket | Mistake::Region => ErrorKind::Invalid,
+            Mistake::Credentials | Mistake::Clock | Mistake::Immutability | Mistake::Archive => {
+                ErrorKind::Denied
+            }
+            Mistake::Bucket | Mistake::Region | Mistake::Checksum => ErrorKind::Invalid,
             Mistake::Certificate => ErrorKind::Unavailable,
         };
         Self { mistake: Some(mistake), ..Self::new(kind, key, detail) }

@@ -23,6 +23,7 @@ mod long_keys;
 mod pacer;
 mod payload;
 pub mod probe;
+mod remark;
 mod store;
 mod traffic;
 

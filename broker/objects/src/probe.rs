@@ -4,6 +4,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 
+pub use crate::remark::Remark;
 use crate::{Error, ErrorKind, PutMode, Store};
 
 /// What the key of a probe's object starts with, after the store's prefix.
@@ -21,6 +22,8 @@ pub struct Passed {
     pub verifies_checksums: Option<bool>,
     /// How far the store's clock is ahead of this machine's, to about a second.
     pub clock_ahead_ms: Option<i64>,
+    /// The bucket's versioning, retention, lifecycle rules and default class, where they matter.
+    pub remarks: Vec<Remark>,
 }
 
 /// The first operation that failed.
@@ -66,10 +69,12 @@ pub async fn reads(store: &Store) -> Result<Passed, Failed> {
         has_conditional_put: None,
         verifies_checksums: None,
         clock_ahead_ms: None,
+        remarks: Vec::new(),
     })
 }
 
-/// Writes, reads, lists and deletes one small object under the store's prefix.
+/// Writes, reads, lists and deletes small objects under the store's prefix, and reads the policies
+/// of the bucket.
 ///
 /// # Errors
 /// An operation failed or gave a wrong result.
@@ -89,6 +94,8 @@ pub async fn all(store: &Store) -> Result<Passed, Failed> {
         Err(error) if error.kind() != ErrorKind::NotFound => return Err(during("get")(error)),
         read => expect(read.is_err(), "delete", &key, "the object still exists")?,
     }
+    // This key gets the storage class of a segment.
+    let remarks = store.inspect(&format!("{key}.log")).await.map_err(during("storage class"))?;
     let mut operations = vec!["put", "get", "range get", "list", "conditional put", "delete"];
     operations.retain(|it| has_conditional_put || *it != "conditional put");
     operations.extend((verifies_checksums == Some(true)).then_some("checksum"));
@@ -99,6 +106,7 @@ pub async fn all(store: &Store) -> Result<Passed, Failed> {
         clock_ahead_ms: Some(
             modified_ms.saturating_sub(modified_ms.clamp(written.start, written.end)),
         ),
+        remarks,
     })
 }
 

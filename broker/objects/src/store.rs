@@ -21,6 +21,7 @@ use crate::config::Location;
 use crate::directory::Directory;
 use crate::long_keys::LongKeys;
 use crate::pacer::Pacer;
+use crate::remark::Remark;
 use crate::traffic::{RequestStats, Traffic};
 use crate::{Backend, Error, ErrorKind, Object, Page, Payload, PutMode, StoreConfig};
 
@@ -229,6 +230,14 @@ impl Store {
     pub(crate) async fn put_damaged(&self, key: &str, content: Bytes) -> Option<Result<(), Error>> {
         let (cloud, owned) = (self.cloud.clone()?, key.to_owned());
         Some(self.run(key, async move { cloud.put_damaged(&owned, content.into()).await }).await)
+    }
+
+    /// Writes and deletes the object `key`, and describes the policies of the bucket. Returns
+    /// nothing unless the store is a bucket.
+    pub(crate) async fn inspect(&self, key: &str) -> Result<Vec<Remark>, Error> {
+        let Some(cloud) = self.cloud.clone() else { return Ok(Vec::new()) };
+        let (owned, prefix) = (checked(key)?, self.prefix.clone());
+        self.run(key, async move { cloud.inspect(&prefix, &owned).await }).await
     }
 
     /// Whether reads come from files, which the kernel caches.

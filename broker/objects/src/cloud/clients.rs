@@ -34,7 +34,7 @@ pub(super) fn build(
     purpose: Purpose,
     transport: &Transport,
     traffic: &Arc<Traffic>,
-) -> Result<Box<dyn Client>, Error> {
+) -> Result<(Box<dyn Client>, Signer), Error> {
     let options = ClientOptions::new().with_allow_http(bucket.is_plain());
     let transport = match purpose {
         Purpose::Reads => transport.with_silence_timeout(SILENCE_TIMEOUT),
@@ -58,20 +58,20 @@ pub(super) fn build(
             format!("cannot create the object store client: {cause}"),
         )
     };
-    let connector = |signer| Connector {
+    let connector = |signer: &Signer| Connector {
         transport: transport.clone(),
-        signer: (bucket.checksum == Checksum::Md5).then_some(signer),
+        signer: (bucket.checksum == Checksum::Md5).then(|| signer.clone()),
         traffic: traffic.clone(),
     };
     // A first client supplies the credentials, so that requests for tokens bypass the connector.
-    let built = match &bucket.service {
+    let (built, signer) = match &bucket.service {
         Service::S3(s3) => {
             let builder = s3_builder(bucket, s3, retry)?.with_client_options(options);
             let first = builder.clone().with_http_connector(transport.clone()).build();
             let credentials = first.map_err(failed)?.credentials().clone();
             let signer = Signer::S3 { credentials: credentials.clone(), region: s3.region.clone() };
             let builder = builder.with_credentials(credentials);
-            builder.with_http_connector(connector(signer)).build().map(boxed)
+            (builder.with_http_connector(connector(&signer)).build().map(boxed), signer)
         }
         Service::Gcs(credentials) => {
             let base = GoogleCloudStorageBuilder::new()
@@ -89,8 +89,9 @@ pub(super) fn build(
                     first.credentials().clone()
                 }
             };
-            let builder = builder.with_credentials(tokens);
-            builder.with_http_connector(connector(Signer::Token)).build().map(boxed)
+            let builder = builder.with_credentials(tokens.clone());
+            let signer = Signer::Token(tokens);
+            (builder.with_http_connector(connector(&signer)).build().map(boxed), signer)
         }
         Service::Azure(azure) => {
             let builder =
@@ -100,20 +101,34 @@ pub(super) fn build(
             let signer =
                 Signer::Azure { credentials: credentials.clone(), account: azure.account.clone() };
             let builder = builder.with_credentials(credentials);
-            builder.with_http_connector(connector(signer)).build().map(boxed)
+            (builder.with_http_connector(connector(&signer)).build().map(boxed), signer)
         }
     };
-    built.map_err(failed)
+    Ok((built.map_err(failed)?, signer))
 }
 
 fn boxed(client: impl Client) -> Box<dyn Client> {
     Box::new(client)
 }
 
-fn s3_builder(bucket: &Bucket, s3: &S3, retry: RetryConfig) -> Result<AmazonS3Builder, Error> {
+fn is_path_style(bucket: &Bucket, s3: &S3) -> bool {
     // Amazon's certificate does not cover a host name with a dotted bucket.
-    let path_style =
-        s3.path_style.unwrap_or_else(|| bucket.endpoint.is_some() || bucket.name.contains('.'));
+    s3.path_style.unwrap_or_else(|| bucket.endpoint.is_some() || bucket.name.contains('.'))
+}
+
+/// The URL of the bucket itself.
+pub(super) fn s3_url(bucket: &Bucket, s3: &S3) -> String {
+    let amazon = || format!("https://s3.{}.amazonaws.com", s3.region);
+    let endpoint = bucket.endpoint.clone().unwrap_or_else(amazon);
+    if is_path_style(bucket, s3) {
+        format!("{endpoint}/{}", bucket.name)
+    } else {
+        format!("{}/", endpoint.replacen("://", &format!("://{}.", bucket.name), 1))
+    }
+}
+
+fn s3_builder(bucket: &Bucket, s3: &S3, retry: RetryConfig) -> Result<AmazonS3Builder, Error> {
+    let path_style = is_path_style(bucket, s3);
     let mut builder = AmazonS3Builder::new()
         .with_bucket_name(&bucket.name)
         .with_region(&s3.region)

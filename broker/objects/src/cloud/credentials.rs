@@ -160,3 +160,34 @@ pub(super) fn azure_sas(text: &str) -> Option<AzureCredential> {
     let is_signed = pairs.iter().any(|(name, value)| name == "sig" && !value.is_empty());
     is_signed.then_some(AzureCredential::SASToken(pairs))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_missing_or_invalid_file_keeps_the_previous_credentials() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("token");
+        std::fs::write(&path, "sv=1").unwrap();
+        assert!(Reloading::new(&path, azure_sas).is_err());
+        std::fs::write(&path, "sig=a").unwrap();
+        let reloading = Reloading::new(&path, azure_sas).unwrap();
+        for (content, expected) in [
+            (Some(""), "a"),
+            (Some("sv=1&sig="), "a"),
+            (Some("sig=b"), "b"),
+            (None, "b"),
+            (Some("text"), "b"),
+            (Some("sig=a"), "a"),
+        ] {
+            match content {
+                Some(text) => std::fs::write(&path, text).unwrap(),
+                None => std::fs::remove_file(&path).unwrap(),
+            }
+            lock(&reloading.current).read_at -= RELOAD_AFTER;
+            let expected = AzureCredential::SASToken(vec![("sig".into(), expected.into())]);
+            assert_eq!(*reloading.get_credential().await.unwrap(), expected, "{content:?}");
+        }
+    }
+}

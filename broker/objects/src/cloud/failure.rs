@@ -86,7 +86,7 @@ impl Failures {
         Error::new(ErrorKind::Unavailable, key, detail)
     }
 
-    /// Recognizes a wrong key, bucket, region or clock.
+    /// Recognizes a wrong key, bucket, region or clock, and the policies of a bucket.
     fn mistake(&self, code: &str, text: &str) -> Option<(Mistake, String)> {
         let denied = |problem: &str| Some((Mistake::Credentials, problem.to_owned()));
         let wrong_clock = || {
@@ -99,7 +99,23 @@ impl Failures {
                 format!("the region {} is wrong{}", self.region, expected.unwrap_or_default());
             Some((Mistake::Region, problem))
         };
+        let immutable = || {
+            let problem = "a retention policy or a hold forbids overwriting or deleting the object";
+            Some((Mistake::Immutability, problem.to_owned()))
+        };
+        let no_checksum = || Some((Mistake::Checksum, "the bucket requires a checksum".to_owned()));
         match code {
+            "RetentionPolicyNotMet"
+            | "ObjectUnderActiveHold"
+            | "BlobImmutableDueToPolicy"
+            | "BlobImmutableDueToLegalHold" => immutable(),
+            // The library keeps only the reason phrase of a deletion in one of Azure's batches.
+            "" if text.contains("blob is immutable") => immutable(),
+            "InvalidObjectState" | "BlobArchived" | "BlobBeingRehydrated" => {
+                Some((Mistake::Archive, "is archived, and must be restored before a read".into()))
+            }
+            "MissingContentMD5" => no_checksum(),
+            "InvalidRequest" if text.contains("Object Lock") => no_checksum(),
             "InvalidAccessKeyId" => denied("the access key id is unknown to the server"),
             "SignatureDoesNotMatch" => denied("the secret key is wrong"),
             "ExpiredToken" | "InvalidToken" | "InvalidTokenId" | "AuthenticationRequired" => {

@@ -4,6 +4,8 @@ mod classes;
 mod clients;
 mod credentials;
 mod failure;
+mod inspection;
+mod lifecycle;
 mod multipart;
 mod requests;
 mod transport;
@@ -23,6 +25,7 @@ use tokio::sync::Semaphore;
 use self::classes::Classes;
 use self::clients::Purpose;
 use self::failure::Failures;
+use self::inspection::Inspector;
 use self::requests::Damage;
 use self::transport::Transport;
 use self::watchdog::Watchdog;
@@ -59,6 +62,7 @@ pub(crate) struct Cloud {
     parts: Arc<Semaphore>,
     pacer: Pacer,
     failures: Failures,
+    inspector: Inspector,
 }
 
 pub(crate) fn open(
@@ -68,9 +72,10 @@ pub(crate) fn open(
     traffic: &Arc<Traffic>,
 ) -> Result<Arc<Cloud>, Error> {
     let transport = Transport::new(bucket)?;
+    let (reads, signer) = clients::build(bucket, Purpose::Reads, &transport, traffic)?;
     Ok(Arc::new(Cloud {
-        reads: clients::build(bucket, Purpose::Reads, &transport, traffic)?,
-        writes: clients::build(bucket, Purpose::Writes, &transport, traffic)?,
+        reads,
+        writes: clients::build(bucket, Purpose::Writes, &transport, traffic)?.0,
         watchdog: Arc::new(Watchdog::new(bucket.part_bytes)),
         classes: Classes::new(bucket, prefix),
         listing_omits_prefix: matches!(bucket.service, Service::Azure(_)),
@@ -78,6 +83,7 @@ pub(crate) fn open(
         parts: Arc::new(Semaphore::new((UPLOAD_MEMORY_BYTES / bucket.part_bytes).max(2) as usize)),
         pacer,
         failures: Failures::new(bucket),
+        inspector: Inspector { bucket: bucket.clone(), transport, signer },
     }))
 }
 

@@ -3,13 +3,13 @@
 //! The checksum is `Content-MD5`, the only one that S3, its imitations, GCS and Azure all verify. The
 //! client library cannot send it, so this layer adds the header and signs the request again.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use http::header::AUTHORIZATION;
-use http::{HeaderValue, Method};
+use http::{HeaderMap, HeaderValue, Method};
 use http_body_util::BodyExt;
 use md5::{Digest, Md5};
 use object_store::ClientOptions;
@@ -19,31 +19,30 @@ use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody,
     HttpResponse, HttpResponseBody, HttpService,
 };
+use object_store::gcp::GcpCredentialProvider;
 
 use super::transport::Transport;
+use crate::lock;
 use crate::traffic::{Request, Traffic};
 
 /// Marks a put whose body is changed after its checksum was computed, to test the store.
 #[derive(Clone, Copy)]
 pub(super) struct Damage;
 
-/// What signs a request whose headers have changed.
+/// Marks a request whose response headers the caller wants. The library drops most of them.
+#[derive(Clone, Default)]
+pub(super) struct Capture(pub(super) Arc<Mutex<HeaderMap>>);
+
+/// What signs a request whose headers have changed, or that the library did not make.
 #[derive(Clone, Debug)]
 pub(super) enum Signer {
-    S3 {
-        credentials: AwsCredentialProvider,
-        region: String,
-    },
-    Azure {
-        credentials: AzureCredentialProvider,
-        account: String,
-    },
-    /// A bearer token covers no header.
-    Token,
+    S3 { credentials: AwsCredentialProvider, region: String },
+    Azure { credentials: AzureCredentialProvider, account: String },
+    Token(GcpCredentialProvider),
 }
 
 impl Signer {
-    async fn sign(&self, request: &mut HttpRequest) -> object_store::Result<()> {
+    pub(super) async fn sign(&self, request: &mut HttpRequest) -> object_store::Result<()> {
         match self {
             Self::S3 { credentials, region } => {
                 let credential = credentials.get_credential().await?;
@@ -58,7 +57,18 @@ impl Signer {
                 request.headers_mut().remove(AUTHORIZATION);
                 AzureAuthorizer::new(&credential, account).try_authorize(request)
             }
-            Self::Token => Ok(()),
+            // A bearer token covers no header.
+            Self::Token(_) if request.headers().contains_key(AUTHORIZATION) => Ok(()),
+            Self::Token(tokens) => {
+                let token = tokens.get_credential().await?;
+                // A key with `disable_oauth` has an empty token.
+                if !token.bearer.is_empty()
+                    && let Ok(value) = HeaderValue::try_from(format!("Bearer {}", token.bearer))
+                {
+                    request.headers_mut().insert(AUTHORIZATION, value);
+                }
+                Ok(())
+            }
         }
     }
 }
@@ -101,10 +111,14 @@ impl HttpService for Requests {
         }
         let (kind, traffic) = (kind(&request), self.traffic.clone());
         let sent = request.body().content_length() as u64;
+        let capture = request.extensions().get::<Capture>().cloned();
         traffic.count(kind);
         let response = self.http.execute(request).await;
         let response = response.inspect_err(|_| traffic.count_error(kind))?;
         traffic.count_bytes(kind, sent);
+        if let Some(Capture(headers)) = capture {
+            lock(&headers).clone_from(response.headers());
+        }
         let status = response.status();
         let is_expected = match status.as_u16() {
             404 => !matches!(kind, Request::Put | Request::List),

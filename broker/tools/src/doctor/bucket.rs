@@ -85,6 +85,13 @@ fn observations(store: &Store, passed: &Passed) -> Vec<Finding> {
         let text = format!("the clock of {store} differs by {} s", difference_ms / 1_000);
         findings.push(BUCKET.warn(text, FIX_CLOCK));
     }
+    findings.extend(passed.remarks.iter().map(|remark| {
+        let text = format!("{store}: {}", remark.text);
+        match &remark.fix {
+            Some(fix) => BUCKET.warn(text, fix),
+            None => BUCKET.ok(text),
+        }
+    }));
     findings
 }
 
@@ -103,6 +110,22 @@ fn fix(config: &StoreConfig, failed: &Failed) -> &'static str {
         (Some(Mistake::Certificate), _) => {
             "name a PEM file with the store's CA or its self-signed certificate in SSL_CERT_FILE or, \
              for S3, in AWS_CA_BUNDLE; the certificate must be current and name the endpoint's host"
+        }
+        (Some(Mistake::Immutability), _) => {
+            "brokers overwrite and delete objects: use a bucket without a retention policy or \
+             default hold (GCS), or a container without a container-level immutability policy or \
+             legal hold (Azure); versioning and soft delete keep deleted objects instead"
+        }
+        (Some(Mistake::Archive), _) => {
+            "restore the archived objects, and remove the storage class or lifecycle rule that \
+             archives them"
+        }
+        (Some(Mistake::Checksum), _) => {
+            "Object Lock requires a checksum: remove checksum=none from kelda.remote.storage.url, \
+             and rsm.config.storage.aws.checksum.check.enabled=false"
+        }
+        (_, ErrorKind::Invalid) if failed.operation == "storage class" => {
+            "configure a storage class or access tier that the store has, or none"
         }
         (_, ErrorKind::Invalid) if failed.operation == "put" => {
             "check the endpoint; if the store rejects the checksum, set another one or none as \

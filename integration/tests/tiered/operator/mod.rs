@@ -1,5 +1,6 @@
 //! What an operator meets: real object stores, and the commands and pages for tiered topics.
 
+mod policies;
 mod replay;
 mod s3;
 mod sizes;

@@ -15,7 +15,7 @@ use kelda_tls::ca::{Authority, Identity};
 use super::{LARGE, Node, TOPIC};
 use crate::tiered::tiers::{Bucket, TIERED, await_local_start, expect, fill};
 
-fn block_on<T>(future: impl Future<Output = T>) -> T {
+pub(super) fn block_on<T>(future: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
     runtime.expect("a runtime").block_on(future)
 }
@@ -28,7 +28,7 @@ fn store_with(address: &str, parameters: &str) -> Store {
 }
 
 #[track_caller]
-fn expect_finding(finding: &str, level: &str, part: &str) {
+pub(super) fn expect_finding(finding: &str, level: &str, part: &str) {
     assert!(finding.starts_with(level) && finding.contains(part), "{finding}");
 }
 
