@@ -152,6 +152,23 @@ fn fetch_here(core: Rc<Core>, partition: Rc<Partition>, position: Position) -> O
     })
 }
 
+/// The leader's log start offset.
+pub(crate) async fn log_start(
+    core: &Rc<Core>,
+    (topic, index): (&str, PartitionIndex),
+) -> Result<Offset, ErrorCode> {
+    let (leader, partition) = leader(core, (topic, index))?;
+    if leader != core.shared.node_id() {
+        let peer = nodes::peer(core, leader);
+        return Ok(peer.list_offset(core.shared.node_id(), &partition, EARLIEST).await?);
+    }
+    on_partition(core, topic, index, (), |_, partition, ()| {
+        let start = partition.replica.borrow().log().log_start_offset();
+        Box::pin(std::future::ready(Ok(start)))
+    })
+    .await
+}
+
 /// The high watermark of a partition that another broker leads.
 pub(crate) async fn high_watermark_on(
     core: &Core,

@@ -167,15 +167,16 @@ fn deleted_topics(image: &MetadataImage) -> BTreeSet<TopicId> {
 }
 
 /// Runs on the first core until the broker stops. No pass is the last one, because a leader that
-/// learns of a deletion late can append records at any time.
+/// learns of a deletion late can append records at any time. Also trims the metadata topic.
 pub(crate) async fn clean_up_deleted_topics(core: Rc<Core>) {
     let Some(storage) = core.shared.remote_storage.clone() else { return tasks::retire() };
-    let mut failures = 0_u32;
+    let (mut failures, mut trimmer) = (0_u32, metadata::Trimmer::default());
     while !core.shared.is_stopping() {
         let interval = storage.config().task_interval.min(CHECK_INTERVAL_MAX);
         tasks::pause((interval * (1 << failures.min(10))).min(BACKOFF_MAX)).await;
         let before = failures;
         storage.lingering.prune(linger_time(&storage));
+        trimmer.run(&core, &storage).await;
         let image = core.image();
         let deleted = deleted_topics(&image);
         let has_work = may_write(&core) && !deleted.is_empty();

@@ -187,10 +187,16 @@ pub(super) async fn replicas_are_equal(workload: &Workload) -> Outcome {
     for (topic, index, partition) in partitions(&workload.cluster) {
         let name = format!("{}-{index}", topic.name());
         let log = logs.iter().find(|log| log.topic_id == topic.id() && log.index == index);
+        let start = match log {
+            Some(log) => log.kept_from.get(),
+            None if &**topic.name() == kelda_tiered::record::TOPIC => {
+                super::tiered::checks::metadata_start(&workload.cluster)
+            }
+            None => 0,
+        };
         let mut copies = Vec::new();
         for replica in &partition.replicas {
-            let mut copy =
-                Fetched { end: log.map_or(0, |log| log.kept_from.get()), ..Fetched::default() };
+            let mut copy = Fetched { end: start, ..Fetched::default() };
             loop {
                 let part = client
                     .fetch(*replica, (topic.id(), index), partition.leader_epoch, copy.end)

@@ -21,10 +21,12 @@ pub(super) enum Case {
     AbortedRemoteFetch,
     ExpiredSegment,
     DeletedTopicSegment,
+    /// The log start of the remote log metadata has advanced.
+    TrimmedMetadata,
 }
 
 impl Case {
-    pub(super) const ALL: [Self; 13] = [
+    pub(super) const ALL: [Self; 14] = [
         Self::Upload,
         Self::FailedRequest,
         Self::LostResponse,
@@ -38,6 +40,7 @@ impl Case {
         Self::AbortedRemoteFetch,
         Self::ExpiredSegment,
         Self::DeletedTopicSegment,
+        Self::TrimmedMetadata,
     ];
 
     pub(super) fn count(self) {

@@ -5,6 +5,8 @@
 
 mod snapshot;
 mod topic;
+mod trim;
+mod trimmer;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -19,6 +21,7 @@ use protocol_compat::ErrorCode;
 use protocol_compat::batch;
 use protocol_compat::ids::{Offset, PartitionIndex, TopicId};
 
+pub(super) use self::trimmer::Trimmer;
 use super::error::Error;
 use super::{RemoteStorage, lock};
 use crate::core::Core;
@@ -230,18 +233,25 @@ impl Shard {
             TailEvent::Records(records, _) => reader.unsaved_records += self.apply(records),
             TailEvent::Gap(gap) if gap.start > Offset(0) => {
                 tracing::warn!(partition = %self.index, from = %gap.start, to = %gap.end, "records of {TOPIC} were deleted before this broker read them");
+                // The gap may hide the deletion of any known segment. Trimming leaves every record
+                // of the other segments, so the rest of the log rebuilds the catalogs.
+                self.clear();
             }
             TailEvent::Gap(_) => {}
             TailEvent::Truncated(offset) => {
                 tracing::warn!(partition = %self.index, %offset, "{TOPIC} was truncated: reading it from the start");
-                let mut catalogs = lock(&self.catalogs);
-                self.is_loaded.store(false, Ordering::SeqCst);
-                catalogs.clear();
+                self.clear();
             }
         })
         .await?;
         self.is_loaded.store(true, Ordering::SeqCst);
         Ok(())
+    }
+
+    fn clear(&self) {
+        let mut catalogs = lock(&self.catalogs);
+        self.is_loaded.store(false, Ordering::SeqCst);
+        catalogs.clear();
     }
 
     /// Returns the number of records. Clients can write to the topic, so an invalid one is skipped.

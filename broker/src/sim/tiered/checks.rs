@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kelda_tiered::TopicIdPartition;
-use protocol_compat::ids::BrokerId;
+use kelda_tiered::record::TOPIC;
+use protocol_compat::ids::{BrokerId, PartitionIndex};
 use tokio::time::sleep;
 
 use crate::sim::client::{Outcome, ensure};
@@ -194,8 +195,18 @@ pub(super) fn count_diverged(log: &LogModel, shared_end: i64) {
     });
 }
 
+/// The leader's log start of the only partition of the remote log metadata.
+pub(in crate::sim) fn metadata_start(cluster: &Cluster) -> i64 {
+    let image = cluster.metadata.image();
+    let log = image.topics().by_name(TOPIC).map(|it| LogModel::new(it, PartitionIndex(0), false));
+    log.and_then(|log| leader_offsets(cluster, &log).ok()).map_or(0, |now| now.start)
+}
+
 pub(super) fn count_deleted(cluster: &Cluster) {
     let image = cluster.metadata.image();
+    if metadata_start(cluster) > 0 {
+        Case::TrimmedMetadata.count();
+    }
     BUCKET.with_borrow(|bucket| {
         for (name, segments) in &bucket.segments {
             let case = match image.topics().by_id(name.topic_id) {
