@@ -1,7 +1,7 @@
 //! One broker whose logs span both tiers, with a directory as the store.
 
 mod deletion;
-mod trimming;
+pub(super) mod trimming;
 
 use std::fs;
 

@@ -11,17 +11,19 @@ use integration::wire::batch::{Batch, Record};
 use integration::wire::requests::{committed_of, fetch_request, list_offsets_request, text};
 use integration::wire::router::{create_request, success};
 use integration::wire::transactions::{Generation, Transactional};
-use integration::wire::{Client, create_named};
+use integration::wire::{Client, await_leaders, create_named};
 use kafka_protocol::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig,
 };
 use kafka_protocol::messages::{IncrementalAlterConfigsRequest, ListOffsetsRequest};
 use kafka_protocol::protocol::{Encodable, Request};
+use kelda_tiered::record::{Change, TOPIC as METADATA};
 use protocol_compat::ErrorCode;
 
+use super::log::trimming::pad;
 use super::tiers::{
-    EARLIEST_PENDING_UPLOAD, LATEST_TIERED, MAX_TIMESTAMP, await_local_start, base, fill,
-    local_segments, offset,
+    EARLIEST, EARLIEST_PENDING_UPLOAD, LATEST_TIERED, MAX_TIMESTAMP, await_local_start, base,
+    expect, fill, local_segments, offset,
 };
 
 const TIMES: &str = "times";
@@ -263,4 +265,58 @@ fn each_broker_serves_and_deletes_what_the_other_uploaded() -> Result<()> {
     delete_records(&broker, &store, 120)?;
     ensure!(changed.is_empty(), "{}", changed.join("\n"));
     Ok(())
+}
+
+/// Whether the metadata updates a segment that it does not add.
+fn has_update_without_addition(client: &mut Client) -> Result<bool> {
+    let mut added = Vec::new();
+    for record in client.try_read(METADATA, 0, false)?.1 {
+        match kelda_tiered::Record::decode(&record.value.unwrap_or_default())?.change {
+            Change::Add(segment) => added.push(segment.id),
+            Change::Update(update) if !added.contains(&update.id) => return Ok(true),
+            _ => {}
+        }
+    }
+    Ok(false)
+}
+
+#[test]
+fn kafka_replays_the_metadata_that_kelda_has_trimmed() -> Result<()> {
+    let store = PluginStore::new()?;
+    let mut broker = store.start_kafka(&[
+        ("rsm.config.key.prefix", "cluster/"),
+        ("rlmm.config.remote.log.metadata.topic.num.partitions", "1"),
+    ]);
+    let restart = |broker: &mut Broker, kind| {
+        broker.stop();
+        broker.become_kind(kind);
+        broker.start_again();
+        let mut client = broker.connect();
+        for topic in [TIMES, METADATA] {
+            await_leaders(&mut client, topic, 1);
+        }
+        client
+    };
+    let mut client = broker.connect();
+    create_named(&mut client, TIMES, 1, PluginStore::TOPIC_CONFIGS);
+    fill(&mut client, TIMES, 50)?;
+    await_local_start(&mut client, TIMES, 30)?;
+
+    let mut client = restart(&mut broker, Kind::Kelda);
+    fill(&mut client, TIMES, 100)?;
+    await_local_start(&mut client, TIMES, 80)?;
+    delete_records(&broker, &store, 30)?;
+    pad(&mut client)?;
+    eventually(|| {
+        ensure!(offset(&mut client, METADATA, EARLIEST)? > 0, "the metadata is not trimmed");
+        Ok(())
+    })?;
+    assert!(eventually(|| has_update_without_addition(&mut client))?);
+
+    let mut client = restart(&mut broker, Kind::Kafka);
+    expect(&mut client, TIMES, 30..100)?;
+    fill(&mut client, TIMES, 150)?;
+    await_local_start(&mut client, TIMES, 130)?;
+    delete_records(&broker, &store, 120)?;
+    expect(&mut client, TIMES, 120..150)
 }

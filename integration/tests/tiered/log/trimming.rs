@@ -4,12 +4,12 @@ use std::fs;
 
 use anyhow::{Context, Result, ensure};
 use integration::harness::eventually;
-use integration::wire::await_leaders;
 use integration::wire::batch::{Batch, Record, now_ms};
 use integration::wire::router::success;
+use integration::wire::{Client, await_leaders};
 use kelda_tiered::record::{Change, TOPIC as METADATA};
-use kelda_tiered::{Segment, State, TopicIdPartition};
-use protocol_compat::ids::{BrokerId, Offset, PartitionIndex, TopicId, Uuid};
+use kelda_tiered::{EpochEntry, Segment, State, TopicIdPartition};
+use protocol_compat::ids::{BrokerId, LeaderEpoch, Offset, PartitionIndex, TopicId, Uuid};
 
 use super::{BROKER_RESOURCE, Node, TOPIC, TOPIC_RESOURCE};
 use crate::tiered::tiers::{EARLIEST, await_local_start, expect, fill, offset};
@@ -20,17 +20,19 @@ const SETTINGS: [(&str, &str); 2] = [
 ];
 
 /// Appends the 1,200 records of deleted segments of a topic that is gone: more than always stay.
-fn pad(node: &mut Node) -> Result<()> {
+pub(in crate::tiered) fn pad(client: &mut Client) -> Result<()> {
     let name = TopicIdPartition::new("gone", TopicId(Uuid::new_v4()), PartitionIndex(0));
     let records = (0..600).flat_map(|at| {
-        let it = Segment::new(Uuid::new_v4().into(), Offset(at), Offset(at), 100, 5, Vec::new());
+        // Kafka stops its replay at a segment without an epoch.
+        let epochs = vec![EpochEntry { epoch: LeaderEpoch(0), start_offset: Offset(at) }];
+        let it = Segment::new(Uuid::new_v4().into(), Offset(at), Offset(at), 100, 5, epochs);
         let last = kelda_tiered::Record::update(&name, &it, State::DeleteFinished, BrokerId(1), 0);
         [kelda_tiered::Record::add(&name, &it), last]
     });
     let records = records
         .map(|it| Record { value: Some(it.encode().to_vec()), ..Record::value("").at(now_ms()) });
     let batch = Batch::of(records.collect()).bytes();
-    success("Produce", node.client.produce(METADATA, 0, batch).error_code)
+    success("Produce", client.produce(METADATA, 0, batch).error_code)
 }
 
 /// The offsets of the records that add a segment of [`TOPIC`], each with the segment's start.
@@ -58,7 +60,7 @@ fn await_start(node: &mut Node, expected: i64) -> Result<()> {
 fn the_records_of_deleted_segments_are_trimmed_and_an_older_snapshot_is_dropped() -> Result<()> {
     let mut node = Node::filled(&SETTINGS)?;
     node.await_metric("remotelogmetadatacount", |it| it == 9.0)?;
-    pad(&mut node)?;
+    pad(&mut node.client)?;
     let path = node.broker.data().join(".kelda_remote_metadata-0");
     let snapshot = eventually(|| Ok(fs::read(&path)?))?;
 
@@ -69,7 +71,7 @@ fn the_records_of_deleted_segments_are_trimmed_and_an_older_snapshot_is_dropped(
     node.await_metric("remotelogmetadatacount", |it| it == 19.0)?;
     assert_eq!(node.client.delete_records(TOPIC, 0, 110), (0, 110));
     node.bucket.await_objects(TOPIC, |bases| bases.len() == 3 * 8)?;
-    pad(&mut node)?;
+    pad(&mut node.client)?;
     let is_held_back = || node.broker.has_logged("retention is paused");
     eventually(|| is_held_back().then_some(()).context("no pass found records to remove"))?;
     assert_eq!(offset(&mut node.client, METADATA, EARLIEST)?, 0);
@@ -96,14 +98,14 @@ fn the_records_of_deleted_segments_are_trimmed_and_an_older_snapshot_is_dropped(
 fn the_records_of_a_deleted_copy_stay_until_the_log_start_passes_it() -> Result<()> {
     let mut node = Node::start(&SETTINGS, &[("local.retention.bytes", "-2")]);
     await_leaders(&mut node.client, METADATA, 1);
-    pad(&mut node)?;
+    pad(&mut node.client)?;
     fill(&mut node.client, TOPIC, 100)?;
     node.await_metric("remotelogmetadatacount", |it| it == 9.0)?;
     let disable = [("remote.storage.enable", "false"), ("remote.log.delete.on.disable", "true")];
     node.alter((TOPIC_RESOURCE, TOPIC), &disable)?;
     node.bucket.await_objects(TOPIC, <[_]>::is_empty)?;
     let additions = additions(&mut node)?;
-    pad(&mut node)?;
+    pad(&mut node.client)?;
     await_start(&mut node, additions[0].0)?;
 
     assert_eq!(node.client.delete_records(TOPIC, 0, 55), (0, 55));
