@@ -7,12 +7,12 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kelda_tiered::TopicIdPartition;
-use kelda_tiered::record::TOPIC;
+use kelda_tiered::record::{Change, TOPIC};
+use kelda_tiered::{Record, TopicIdPartition};
 use protocol_compat::ids::{BrokerId, PartitionIndex};
 use tokio::time::sleep;
 
-use crate::sim::client::{Outcome, ensure};
+use crate::sim::client::{Client, Outcome, ensure};
 use crate::sim::cluster::Cluster;
 use crate::sim::coverage::Case;
 use crate::sim::model::{Fetched, LogModel, RETENTION_MS, Retention};
@@ -169,6 +169,34 @@ pub(super) fn deleted_objects_are_gone(workload: &Workload) -> Outcome {
                     it.end
                 );
             }
+        }
+        Ok(())
+    })
+}
+
+/// A broker that replays the metadata from its log start finds each complete segment in the store.
+pub(super) async fn metadata_lists_the_segments(cluster: &Rc<Cluster>) -> Outcome {
+    let (image, index) = (cluster.metadata.image(), PartitionIndex(0));
+    let topic = image.topics().by_name(TOPIC).expect("the metadata topic");
+    let partition = topic.partition(index).expect("one partition");
+    let leader = partition.leader.ok_or_else(|| format!("{TOPIC} has no leader"))?;
+    let (mut client, mut end, mut added) =
+        (Client::new(cluster), metadata_start(cluster), BTreeSet::new());
+    loop {
+        let part = client.fetch(leader, (topic.id(), index), partition.leader_epoch, end).await?;
+        for value in part.records.iter().filter_map(|it| it.value.as_ref()) {
+            if let Ok(Change::Add(segment)) = Record::decode(value).map(|it| it.change) {
+                added.insert(segment.id);
+            }
+        }
+        if std::mem::replace(&mut end, part.end) >= part.end {
+            break;
+        }
+    }
+    BUCKET.with_borrow(|bucket| {
+        for (name, segments) in &bucket.segments {
+            let lost = segments.iter().find(|(id, it)| it.is_complete() && !added.contains(*id));
+            ensure!(lost.is_none(), "{TOPIC} lacks {:?} of {name}", lost.map(|it| it.0));
         }
         Ok(())
     })

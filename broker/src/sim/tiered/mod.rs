@@ -190,6 +190,8 @@ pub(super) async fn finish(workload: &Workload) -> usize {
     eventually("replicas are wrong", async || replicas_are_equal(workload).await).await;
     within(limit, "objects stay", async || checks::deleted_objects_are_gone(workload)).await;
     eventually("deleted data stays", async || deleted_data_is_gone(workload)).await;
+    eventually("metadata is lost", async || checks::metadata_lists_the_segments(cluster).await)
+        .await;
     checks::count_deleted(cluster);
     workload.logs().iter().map(|log| log.committed_count()).sum()
 }

@@ -67,12 +67,13 @@ fn the_records_of_deleted_segments_are_trimmed_and_an_older_snapshot_is_dropped(
     node.alter((BROKER_RESOURCE, ""), &[("kelda.retention.paused", "true")])?;
     fill(&mut node.client, TOPIC, 120)?;
     node.await_metric("remotelogmetadatacount", |it| it == 11.0)?;
-    fill(&mut node.client, TOPIC, 200)?;
-    node.await_metric("remotelogmetadatacount", |it| it == 19.0)?;
+    // These deletions precede every segment that stays, so their records are trimmed too.
     assert_eq!(node.client.delete_records(TOPIC, 0, 110), (0, 110));
-    node.bucket.await_objects(TOPIC, |bases| bases.len() == 3 * 8)?;
+    node.await_metric("remotelogmetadatacount", |it| it == 0.0)?;
+    fill(&mut node.client, TOPIC, 200)?;
+    node.await_metric("remotelogmetadatacount", |it| it == 8.0)?;
     pad(&mut node.client)?;
-    let is_held_back = || node.broker.has_logged("retention is paused");
+    let is_held_back = || node.broker.has_logged("did not trim");
     eventually(|| is_held_back().then_some(()).context("no pass found records to remove"))?;
     assert_eq!(offset(&mut node.client, METADATA, EARLIEST)?, 0);
 
