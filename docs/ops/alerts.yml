@@ -144,6 +144,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has completed no backup for 15 minutes"
           description: "A restore from the bucket would get old metadata and group offsets. The broker's log names the cause."
+      - alert: KeldaBackupWithoutCut
+        expr: kelda_backup_cut_age_seconds > 900
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has seen no complete cut of the backup for 15 minutes"
+          description: "A restore would discard records or tear transactions. A broker's backup, a tiered partition or a leader is missing."
       - alert: KeldaSchemaRegistryNotCurrent
         expr: kelda_schema_registry_current == 0
         for: 5m

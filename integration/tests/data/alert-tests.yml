@@ -497,6 +497,24 @@ tests:
       - {series: 'kelda_backup_age_seconds{instance="a"}', values: 60x25}
     alert_rule_test: [{alertname: KeldaBackupStale, eval_time: 25m, exp_alerts: []}]
 
+  - name: KeldaBackupWithoutCut fires
+    interval: 1m
+    input_series:
+      - {series: 'kelda_backup_cut_age_seconds{instance="a"}', values: 0+60x25}
+    alert_rule_test:
+      - alertname: KeldaBackupWithoutCut
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {instance: a, severity: warning}
+            exp_annotations:
+              summary: "a has seen no complete cut of the backup for 15 minutes"
+              description: "A restore would discard records or tear transactions. A broker's backup, a tiered partition or a leader is missing."
+  - name: KeldaBackupWithoutCut is quiet
+    interval: 1m
+    input_series:
+      - {series: 'kelda_backup_cut_age_seconds{instance="a"}', values: 120x25}
+    alert_rule_test: [{alertname: KeldaBackupWithoutCut, eval_time: 25m, exp_alerts: []}]
+
   - name: KeldaSchemaRegistryNotCurrent fires
     interval: 1m
     input_series:

@@ -96,6 +96,14 @@ pub async fn reclaim(
         }
     }
     backup.iter().try_for_each(|claim| restore.check_cluster(claim, &cluster_id))?;
+    let wait = leases.duration().as_secs();
+    observer(Event::Step(&format!("waiting {wait} s to confirm that no broker holds a lease")));
+    if leases.await_renewal(store, leases.duration()).await?.is_some() {
+        return Err(Error::Failed(format!(
+            "a running cluster holds a lease on {store}: either this cluster is not fenced, or another \
+             copy of it owns the prefix"
+        )));
+    }
     let term = generation.and_then(|it| leases.last_term(it)).unwrap_or_default();
     let proof =
         Proof::read(|name| controller::restore::read_state(fs, &directory.join(name)).ok()?);
@@ -108,7 +116,6 @@ pub async fn reclaim(
              than the last lease: try another broker, or see \"Taking a prefix over\" in docs/backup.md",
         ));
     }
-    restore.await_silence(&leases).await?;
     let is_unused = generation.is_none() && owners.generations.is_empty();
     if is_unused {
         observer(Event::Step(&format!(

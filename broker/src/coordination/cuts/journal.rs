@@ -264,6 +264,7 @@ fn read(
     }
     if pass == Pass::Report {
         reading.is_transactional = log.has_transactional_producers();
+        reading.upload_lag_ms = backup::upload_lag_ms(core, log, reading.is_transactional);
     }
     Some(reading)
 }

@@ -60,6 +60,8 @@ structures! {
         epoch: Option<LeaderEpoch>,
         /// The high watermark at the time of the report.
         latest: Offset,
+        /// See [`crate::remote_log::backup::upload_lag_ms`].
+        upload_lag_ms: i64,
     }
 
     /// A commit marker.

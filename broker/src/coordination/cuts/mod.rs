@@ -95,11 +95,11 @@ async fn run(core: Rc<Core>, interval: Duration) {
             Ok(saved_at) => {
                 // All brokers have saved the newest cut that began before their last backups did.
                 while recorded.len() > CUTS_REMEMBERED
-                    || recorded.get(1).is_some_and(|it| *it <= saved_at)
+                    || recorded.get(1).is_some_and(|it| Some(*it) <= saved_at)
                 {
                     recorded.pop_front();
                 }
-                let complete = recorded.front().filter(|it| **it <= saved_at);
+                let complete = recorded.front().filter(|it| Some(**it) <= saved_at);
                 finish.complete_age_ms = complete.map_or(-1, |it| millis(monotonic() - *it));
                 recorded.push_back(attempt.start);
                 failures = 0;
@@ -165,7 +165,7 @@ impl<'a> Attempt<'a> {
 
     /// Makes attempts until one succeeds, and begins none after `deadline`. Returns a time before
     /// which all brokers have backed everything up.
-    async fn repeat(&mut self, deadline: Instant) -> Result<Instant, Failure> {
+    async fn repeat(&mut self, deadline: Instant) -> Result<Option<Instant>, Failure> {
         let mut pause = RETRY_PAUSE;
         loop {
             let result = self.make().await;
@@ -177,7 +177,7 @@ impl<'a> Attempt<'a> {
         }
     }
 
-    async fn make(&mut self) -> Result<Instant, Failure> {
+    async fn make(&mut self) -> Result<Option<Instant>, Failure> {
         for step in [Step::Begin, Step::Collect, Step::Drain] {
             self.step(step).await?;
         }
@@ -188,8 +188,8 @@ impl<'a> Attempt<'a> {
                 age_ms = age_ms.max(own_age_ms.unsigned_abs());
             }
         }
-        let now = monotonic();
-        let saved_at = now.checked_sub(Duration::from_millis(age_ms)).unwrap_or(self.start);
+        let age_ms = age_ms.max(solve::upload_lag_ms(&reports).unsigned_abs());
+        let saved_at = monotonic().checked_sub(Duration::from_millis(age_ms));
         let (before, image) = (&self.image, self.core.image());
         if let Some(new) = members(&image).difference(&members(before)).next() {
             return Err(Failure::Broker(*new));

@@ -67,6 +67,13 @@ pub(super) fn solve(
     Ok((cut, closure.raised))
 }
 
+/// How long a cut waits for tiered segments. Without transactions across partitions it needs none.
+pub(super) fn upload_lag_ms(reports: &[Report]) -> i64 {
+    let readings = || reports.iter().flat_map(|it| it.partitions.values());
+    let may_tear = readings().filter(|it| it.is_transactional).count() > 1;
+    readings().map(|it| it.upload_lag_ms).max().filter(|_| may_tear).unwrap_or(0)
+}
+
 struct Closure<'a> {
     readings: &'a BTreeMap<Key, &'a Reading>,
     raised: BTreeMap<Key, Offset>,

@@ -27,6 +27,7 @@ use kelda_backup::packs::Packer;
 use kelda_config::TopicConfig;
 use kelda_exposition::text::Text;
 use protocol_compat::ids::Timestamp;
+use storage::log::Log;
 use storage::mutation::Protection;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::sleep;
@@ -151,6 +152,12 @@ impl RemoteStorage {
         self.backup.is_refused.load(Ordering::Relaxed) && !self.backup.has_lease()
     }
 
+    /// The time as of which the backup and its newest cut are complete.
+    #[cfg(test)]
+    pub(crate) fn backup_age(&self) -> Duration {
+        self.backup.age().max(self.backup.cut_age())
+    }
+
     /// What a restore would lose, if that is much more than an interval.
     pub(crate) fn backup_shortfall(&self, image: &MetadataImage) -> Option<String> {
         let (backup, config) = (&self.backup, self.config());
@@ -233,6 +240,16 @@ pub(crate) fn backed_up_topics<'a>(
                     .is_enabled
         })
     }
+}
+
+/// How far the bucket is behind a tiered log that a cut has to wait for, and that the backup's age omits.
+pub(crate) fn upload_lag_ms(core: &Core, log: &Log, is_transactional: bool) -> i64 {
+    let Some(storage) = storage(&core.shared).filter(|_| log.is_tiered()) else { return 0 };
+    let config = storage.config();
+    let counts =
+        !config.backup_includes_all_topics && (is_transactional || config.upload_max_age.is_some());
+    let first = log.first_append_from(log.remote_end()).filter(|_| counts);
+    first.map_or(0, |it| core.wall_clock().0.saturating_sub(it.0).max(0))
 }
 
 pub(crate) async fn record_cut(core: &Core, cut: Cut) -> Result<(), Error> {

@@ -2,19 +2,23 @@
 //! revokes permissions and undoes deletions.
 //!
 //! The bucket fails the run when any site but the owner writes. Every restore is compared with its
-//! plan, and every live site with what it has acknowledged.
+//! plan, and every live site with what it has acknowledged. A [`pipeline`] must stay exact throughout.
 
+mod audits;
+mod ownership;
+mod pipeline;
 pub(super) mod read_errors;
 mod report;
 mod site;
 
+use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use kelda_backup::restore::topic::PLAN_CONFIG;
-use kelda_backup::restore::{self, Event, Options};
+use kelda_backup::restore::{self, Choice, Event, Options};
 use kelda_client::clock::wall_clock;
 use kelda_config::bootstrap::bootstrap_config;
 use kelda_objects::PutMode;
@@ -30,6 +34,7 @@ use super::checks::{eventually, nodes_run, within};
 use super::client::ensure;
 use super::node::{Node, Stop};
 use super::os::bucket::{self, BUCKET, Fault};
+use super::os::network::Delay;
 use super::random;
 use super::scenario::await_health;
 
@@ -49,42 +54,67 @@ enum Step {
     EarlierState,
     RevokedKey,
     Failback,
+    ChangedConfigs,
+    WrongStore,
+    LostProof,
+    Leftovers,
     Disaster,
 }
 
 struct Operator {
     settings: Vec<String>,
     site: Rc<Site>,
+    /// The site has backed up a cut since it got the prefix.
+    has_cut: Cell<bool>,
 }
 
 /// Returns the number of records that the last site has.
 pub(super) async fn operated_backup() -> usize {
     use Step::*;
     let has_retention = random::one_in(2);
-    let settings = vec![
+    let mut settings = vec![
         format!("kelda.backup.interval.ms={}", random::pick(&[1_000, 1_000, 3_000])),
         format!("kelda.backup.retention.ms={}", if has_retention { 900_000 } else { 0 }),
         "kelda.backup.include.all.topics=true".to_owned(),
+        "offsets.topic.num.partitions=2".to_owned(),
+        "transaction.state.log.num.partitions=2".to_owned(),
     ];
+    settings.extend(random::one_in(2).then(|| "kelda.remote.upload.max.age.ms=3600000".to_owned()));
     let site = Site::new(&settings, None).await;
-    let mut operator = Operator { settings, site };
+    let mut operator = Operator { settings, site, has_cut: Cell::new(false) };
     operator.hand_over();
     operator.site.start().await;
     operator.site.create_topics().await;
+    pipeline::create_topics(&operator.site).await;
+    operator.site.is_exact.set(true);
     operator.work().await;
-    let mut steps =
-        vec![Faults, Reboot, Clone, PlanBesideCluster, ReplacedDisk, RevokedKey, Failback];
-    if has_retention {
-        steps.extend([RestoredTopic, EarlierState]);
-    }
-    for step in [random::pick(&steps), random::pick(&steps), Disaster] {
+    let mut steps = vec![
+        Faults,
+        Reboot,
+        Clone,
+        PlanBesideCluster,
+        ReplacedDisk,
+        RevokedKey,
+        Failback,
+        ChangedConfigs,
+        WrongStore,
+        LostProof,
+        Disaster,
+    ];
+    steps.extend(if has_retention { &[RestoredTopic, EarlierState][..] } else { &[Leftovers] });
+    for _ in 0..random::within(2..5) {
+        let step = random::pick(&steps);
         tracing::info!(?step, "SIM step");
         operator.perform(step).await;
-        if step != Disaster {
+        operator.work().await;
+        operator.site.check_service().await;
+        if random::one_in(3) {
+            operator.check_coverage().await;
             operator.work().await;
-            operator.site.check_service().await;
         }
     }
+    tracing::info!("SIM last step");
+    operator.perform(Disaster).await;
     operator.site.topics.borrow().values().map(|it| it.acknowledged.len()).sum()
 }
 
@@ -110,12 +140,16 @@ fn mark_restored(site: &Site) {
 
 impl Operator {
     fn hand_over(&self) {
+        self.has_cut.set(false);
         BUCKET.with_borrow_mut(|bucket| bucket.owner = Some(self.site.number()));
     }
 
     async fn work(&self) {
         self.site.set_writing(true);
         self.site.await_backup().await;
+        if !self.has_cut.replace(true) {
+            self.site.await_complete_backup().await;
+        }
         random::pause(500..3000).await;
     }
 
@@ -149,9 +183,22 @@ impl Operator {
                 self.lose_site(None).await;
             }
             Step::Failback => self.fail_back().await,
+            Step::ChangedConfigs => self.change_configs().await,
+            Step::WrongStore => self.mount_wrong_store().await,
+            Step::LostProof => self.lose_proofs().await,
+            Step::Leftovers => self.check_leftovers().await,
             Step::Disaster => {
                 if random::one_in(3) {
                     self.faults().await;
+                }
+                // The brokers then read their partitions for a cut at very different times.
+                let (machine, delay) =
+                    (random::pick(&self.site.cluster.nodes).machine.id, random::within(5..40));
+                let slow =
+                    random::one_in(2).then(|| Delay::new(machine, Duration::from_millis(delay)));
+                if slow.is_some() {
+                    self.site.await_complete_backup().await;
+                    random::pause(0..3000).await;
                 }
                 self.lose_site(None).await;
             }
@@ -237,14 +284,34 @@ impl Operator {
         sleep(Duration::from_secs(5)).await;
         let new = Site::new(&self.settings, None).await;
         let (lost, report) = (std::mem::replace(&mut self.site, new), Report::default());
+        let mut choice = None;
         for node in &self.site.cluster.nodes {
-            let (config, options) = (self.site.cluster.config(node), options(node, true, at));
-            let observer = |event: Event<'_>| report.observe(event);
-            restore::run(&config, &bootstrap_config(&config), &options, wall_clock(), &observer)
-                .await
-                .expect("a restore");
+            let (config, mut options) = (self.site.cluster.config(node), options(node, true, at));
+            let (node_config, observer) =
+                (bootstrap_config(&config), |event: Event<'_>| report.observe(event));
+            while let Err(error) =
+                restore::run(&config, &node_config, &options, wall_clock(), &observer).await
+            {
+                let (is_asked, has_cut) = (
+                    error.to_string().contains("--all-records"),
+                    error.to_string().contains("--consistent"),
+                );
+                assert!(is_asked && choice.is_none(), "a restore fails: {error}");
+                assert!(
+                    has_cut || !self.has_cut.get(),
+                    "the last complete cut is gone: {report:?}"
+                );
+                choice = Some(if has_cut && !random::one_in(5) {
+                    Choice::Consistent
+                } else {
+                    Choice::AllRecords
+                });
+                options.choice = choice;
+            }
             release_disk(node);
         }
+        let is_torn = choice == Some(Choice::AllRecords) || !self.has_cut.get();
+        self.site.is_exact.set(lost.is_exact.get() && !is_torn);
         let damage = report.damage();
         assert!(damage.is_empty(), "an object that a restore needs is gone: {damage:?}");
         self.hand_over();
@@ -269,6 +336,10 @@ impl Operator {
             assert!(lacking.is_none(), "record {newest} is restored without schema {lacking:?}");
         }
         BUCKET.with_borrow_mut(|bucket| bucket.revoked.clear());
+        if self.site.is_exact.get() {
+            tracing::info!(?choice, "SIM results");
+            pipeline::check_results(&self.site).await;
+        }
         lost
     }
 
@@ -386,17 +457,23 @@ impl Operator {
     /// Deletes a topic, and restores the whole cluster as it was before.
     async fn restore_earlier_state(&mut self) {
         let (at, topics) = (wall_clock(), self.site.topics.borrow().clone());
+        let is_exact = self.site.is_exact.get();
         self.site.delete(random::pick(&REPLICATED)).await;
         self.site.set_writing(false);
         self.site.await_backup().await;
         random::pause(0..8000).await;
         let later = self.site.topics.borrow().clone();
         if random::one_in(2) {
-            // A site without the setting comes in between, and must delete no state.
+            // A site without the settings comes in between, and must delete no state and omit no topic.
             let settings = self.settings.clone();
-            self.settings.retain(|it| !it.starts_with("kelda.backup.retention.ms="));
+            let lacking = ["kelda.backup.retention.ms=", "kelda.backup.include.all.topics="];
+            self.settings.retain(|it| !lacking.iter().any(|name| it.starts_with(name)));
             self.lose_site(None).await;
             self.site.await_backup().await;
+            self.check_coverage().await;
+            // The earlier state has a cut of its own timeline.
+            self.has_cut.set(true);
+            self.site.is_exact.set(is_exact);
             self.settings = settings;
         }
         self.site.topics.replace(topics);

@@ -26,7 +26,11 @@ impl Report {
     }
 
     pub(super) fn damage(&self) -> Vec<String> {
-        self.sections.borrow().get("Missing or damaged objects").cloned().unwrap_or_default()
+        self.section("Missing or damaged objects")
+    }
+
+    pub(super) fn section(&self, name: &str) -> Vec<String> {
+        self.sections.borrow().get(name).cloned().unwrap_or_default()
     }
 
     /// The lines of a section about a topic, without its name.

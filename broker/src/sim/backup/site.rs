@@ -9,10 +9,14 @@ use kafka_protocol::messages::create_topics_request::{
     CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig,
 };
 use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
+use kafka_protocol::messages::incremental_alter_configs_request::{
+    AlterConfigsResource, AlterableConfig,
+};
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use kafka_protocol::messages::{
-    CreateTopicsRequest, DeleteTopicsRequest, ListOffsetsRequest, ProduceRequest, TopicName,
+    CreateTopicsRequest, DeleteTopicsRequest, IncrementalAlterConfigsRequest, ListOffsetsRequest,
+    ProduceRequest, TopicName,
 };
 use kelda_client::client::text;
 use kelda_client::clock::wall_clock;
@@ -21,6 +25,7 @@ use protocol_compat::batch::{BatchBuilder, BatchOptions, NewRecord};
 use protocol_compat::ids::{BrokerId, LeaderEpoch, PartitionIndex, TopicId};
 use tokio::task::spawn_local;
 
+use super::pipeline::{self, Pipeline};
 use crate::sim::checks::{eventually, within};
 use crate::sim::client::{Client, Outcome, TIMEOUT_MS, check, ensure};
 use crate::sim::cluster::Cluster;
@@ -34,7 +39,7 @@ pub(super) const EXPIRING: &str = "expiring";
 /// The topics with three replicas that keep every record, and those with one replica on node 3.
 pub(super) const REPLICATED: [&str; 3] = ["tiered", "table", "plain"];
 pub(super) const SOLE: [&str; 2] = ["sole-tiered", "sole-table"];
-const INDEX: PartitionIndex = PartitionIndex(0);
+pub(super) const INDEX: PartitionIndex = PartitionIndex(0);
 /// Longer than two leases.
 const OWNERSHIP_LIMIT: Duration = Duration::from_secs(150);
 
@@ -52,6 +57,9 @@ pub(super) struct History {
 pub(super) struct Site {
     pub cluster: Rc<Cluster>,
     pub topics: RefCell<BTreeMap<&'static str, History>>,
+    pub pipeline: Cell<Pipeline>,
+    /// The pipeline's topics are of one moment. A restore of all records may tear them.
+    pub is_exact: Cell<bool>,
     down: RefCell<Vec<Down>>,
     is_writing: Cell<bool>,
 }
@@ -59,6 +67,10 @@ pub(super) struct Site {
 thread_local! {
     static NUMBERS: Cell<u64> = const { Cell::new(0) };
     static SITES: Cell<u8> = const { Cell::new(0) };
+}
+
+pub(super) fn next_number() -> u64 {
+    NUMBERS.replace(NUMBERS.get() + 1)
 }
 
 fn configs(name: &str) -> Vec<(&'static str, &'static str)> {
@@ -77,10 +89,11 @@ impl Site {
     pub(super) async fn new(settings: &[String], like: Option<&Self>) -> Rc<Self> {
         let number = SITES.replace(SITES.get() + 1);
         let cluster = Cluster::site(number, settings, like.map(|it| &*it.cluster));
-        let (topics, down, is_writing) = Default::default();
-        let site = Rc::new(Self { cluster, topics, down, is_writing });
+        let (topics, pipeline, is_exact, down, is_writing) = Default::default();
+        let site = Rc::new(Self { cluster, topics, pipeline, is_exact, down, is_writing });
         site.stop(Stop::Kill).await;
         spawn_local(Rc::clone(&site).write());
+        pipeline::start(&site);
         site
     }
 
@@ -89,7 +102,7 @@ impl Site {
     }
 
     pub(super) async fn stop(&self, how: Stop) {
-        self.is_writing.set(false);
+        self.set_writing(false);
         for node in &self.cluster.nodes {
             let down = node.stop(how).await;
             self.down.borrow_mut().push(down);
@@ -104,6 +117,11 @@ impl Site {
 
     pub(super) fn set_writing(&self, is_writing: bool) {
         self.is_writing.set(is_writing);
+        self.pipeline.set(if is_writing && self.is_exact.get() {
+            Pipeline::Fed
+        } else {
+            Pipeline::Stopped
+        });
     }
 
     /// Waits until each broker has begun and saved a backup.
@@ -116,6 +134,35 @@ impl Site {
                 ensure!(saves(node.machine.id) > before + 1, "node {}", node.id);
             }
             Ok(())
+        })
+        .await;
+    }
+
+    /// Waits until each broker reports a backup and a cut that have everything up to now.
+    pub(super) async fn await_complete_backup(&self) {
+        let start = tokio::time::Instant::now();
+        within(OWNERSHIP_LIMIT, "the backup stays incomplete", async || {
+            for node in &self.cluster.nodes {
+                let age =
+                    node.running().and_then(|it| Some(it.remote_storage.as_ref()?.backup_age()));
+                ensure!(age.is_some_and(|it| it < start.elapsed()), "node {}: {age:?}", node.id);
+            }
+            Ok(())
+        })
+        .await;
+    }
+
+    pub(super) async fn alter(&self, name: &str, configs: &[(&str, &str)]) {
+        let configs = configs.iter().map(|(name, value)| {
+            AlterableConfig::default().with_name(text(name)).with_value(Some(text(value)))
+        });
+        let topic =
+            AlterConfigsResource::default().with_resource_type(2).with_resource_name(text(name));
+        let request = IncrementalAlterConfigsRequest::default()
+            .with_resources(vec![topic.with_configs(configs.collect())]);
+        eventually("a config is not changed", async || {
+            let response = Client::new(&self.cluster).call_any(1, &request).await?;
+            Ok(check(response.responses[0].error_code, &[])?)
         })
         .await;
     }
@@ -170,7 +217,7 @@ impl Site {
         history
     }
 
-    fn leader(&self, name: &str) -> Outcome<(TopicId, BrokerId, LeaderEpoch)> {
+    pub(super) fn leader(&self, name: &str) -> Outcome<(TopicId, BrokerId, LeaderEpoch)> {
         let image = self.cluster.metadata.image();
         let topic = image.topics().by_name(name).ok_or("no topic")?;
         let partition = topic.partition(INDEX).ok_or("no partition")?;
@@ -191,7 +238,7 @@ impl Site {
 
     async fn produce(&self, client: &mut Client, name: &'static str) -> Outcome {
         let (topic, leader, _) = self.leader(name)?;
-        let number = NUMBERS.replace(NUMBERS.get() + 1);
+        let number = next_number();
         let (key, mut batch) = (number.to_be_bytes(), BatchBuilder::new(BatchOptions::default()));
         let (timestamp, key) = (wall_clock(), Some(&key[..]));
         batch.push(NewRecord { timestamp, key, value: key, headers: &[] })?;
@@ -223,8 +270,8 @@ impl Site {
         records
     }
 
-    pub(super) async fn try_read(&self, name: &str) -> Outcome<Records> {
-        let (mut client, (topic, leader, epoch)) = (Client::new(&self.cluster), self.leader(name)?);
+    /// The log start offset and the high watermark.
+    pub(super) async fn bounds(&self, client: &mut Client, name: &str) -> Outcome<[i64; 2]> {
         let mut bounds = [-2, -1];
         for bound in &mut bounds {
             let partition = ListOffsetsPartition::default().with_timestamp(*bound);
@@ -232,10 +279,16 @@ impl Site {
             let request = ListOffsetsRequest::default()
                 .with_replica_id((-1).into())
                 .with_topics(vec![topic.with_partitions(vec![partition])]);
-            let response = client.call(leader, 7, &request).await?;
+            let response = client.call(self.leader(name)?.1, 7, &request).await?;
             check(response.topics[0].partitions[0].error_code, &[])?;
             *bound = response.topics[0].partitions[0].offset;
         }
+        Ok(bounds)
+    }
+
+    pub(super) async fn try_read(&self, name: &str) -> Outcome<Records> {
+        let (mut client, (topic, leader, epoch)) = (Client::new(&self.cluster), self.leader(name)?);
+        let bounds = self.bounds(&mut client, name).await?;
         let (mut records, [mut next, end], mut empty) = (Records::new(), bounds, 0);
         while next < end {
             let fetched = client.fetch(leader, (topic, INDEX), epoch, next).await?;

@@ -64,10 +64,12 @@ impl Segment {
     }
 }
 
+/// The content and the modification time of each object.
+pub(in crate::sim) type Objects = BTreeMap<String, (Bytes, i64)>;
+
 #[derive(Default)]
 pub(in crate::sim) struct Bucket {
-    /// The content and the modification time of each object.
-    objects: BTreeMap<String, (Bytes, i64)>,
+    objects: Objects,
     pub segments: BTreeMap<TopicIdPartition, BTreeMap<SegmentId, Segment>>,
     pub deletions: u64,
     /// The only site that may write, if a run has several.
@@ -103,6 +105,15 @@ impl Bucket {
 
     pub(in crate::sim) fn remove_below(&mut self, prefix: &str) {
         self.objects.retain(|key, _| !key.starts_with(prefix));
+    }
+
+    /// Exchanges all objects, as the mount of another directory does.
+    pub(in crate::sim) fn mount(&mut self, objects: Objects) -> Objects {
+        std::mem::replace(&mut self.objects, objects)
+    }
+
+    pub(in crate::sim) fn objects(&self) -> &Objects {
+        &self.objects
     }
 
     /// Call before a node changes an object.

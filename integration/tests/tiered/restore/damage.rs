@@ -29,7 +29,8 @@ fn with_records() -> Result<Single> {
     let mut client = it.create("table", &COMPACTED)?;
     await_uploads(&mut client, "events", 100)?;
     for key in ["a", "b", "c"] {
-        put(&mut client, "table", key, Some(key))?;
+        // Smaller records would go to packs.
+        put(&mut client, "table", &key.repeat(300_000), Some(key))?;
         await_backup(&it.cluster)?;
     }
     Ok(it)

@@ -158,11 +158,11 @@ fn a_cluster_that_is_destroyed_under_load_is_restored_twice() -> Result<()> {
         assert_has(&restore(cluster.node(1), &[])?, "Nothing was changed");
         assert!(!cluster.node(1).data().exists());
         // The second time, all nodes compete to make the plan.
+        let flags = ["--apply", ["--all-records", "--consistent"][life]];
         for nodes in cluster.nodes.chunks(if life == 0 { 1 } else { 3 }) {
             thread::scope(|scope| {
-                let runs = Vec::from_iter(
-                    nodes.iter().map(|it| scope.spawn(|| restore(it, &["--apply"]))),
-                );
+                let runs =
+                    Vec::from_iter(nodes.iter().map(|it| scope.spawn(|| restore(it, &flags))));
                 runs.into_iter().try_for_each(|it| {
                     it.join().expect("no panic").map(|report| println!("{report}"))
                 })
@@ -175,14 +175,20 @@ fn a_cluster_that_is_destroyed_under_load_is_restored_twice() -> Result<()> {
         assert_eq!(eventually(identity)?, original);
         assert_has(&kelda(cluster.node(2), "topic describe orders")?, "765432");
         assert!(router.partition("orders", 0)?.leader_epoch > epoch + 64);
-        assert_eq!(eventually(|| router.committed("readers"))?, Some(committed));
+        let offset = eventually(|| router.committed("readers"))?;
+        // The cut may be older than the last uploads.
+        assert!(offset == Some(committed) || life == 1 && offset < Some(committed), "{offset:?}");
+        let mut gained = BTreeSet::new();
         for (topic, served) in TOPICS.iter().zip(&mut served) {
             let found = values(&router, topic)?;
+            gained.insert(found.len().saturating_sub(served.len()));
+            let aged = if life == 0 { aged } else { 1 };
             let least = served.len() + (0..aged).filter(|it| is_committed(*it)).count();
             let later = (0..).filter(|it| is_committed(*it)).map(|it| format!("{life} {it}"));
             served.extend(later.take(found.len().max(least) - served.len()));
             assert_eq!(found, *served, "{topic}");
         }
+        assert!(life == 0 || gained.len() == 1, "a transaction is torn: {gained:?}");
         let next = producer(&router)?;
         assert!(next.producer_id > current.producer_id);
         let (code, ..) = current.end_at(&mut router.coordinator(1, "load")?, 5, true);

@@ -1,9 +1,12 @@
 //! The backup in the bucket and `kelda restore`, by the procedure of `docs/backup.md`.
 
+mod coverage;
+mod cuts;
 mod damage;
 mod disaster;
 mod node;
 mod owner;
+mod packs;
 mod released;
 mod schemas;
 mod states;
@@ -22,6 +25,8 @@ use crate::tiered::tiers::{Bucket, LATEST_TIERED, list, name, offset};
 
 const LIMIT: Duration = Duration::from_secs(90);
 const COMPACTED: [(&str, &str); 1] = [("cleanup.policy", "compact")];
+const ALL_TOPICS: (&str, &str) = ("kelda.backup.include.all.topics", "true");
+const FOREVER: (&str, &str) = ("retention.ms", "-1");
 const FREQUENT: [(&str, &str); 3] = [
     ("kelda.backup.interval.ms", "200"),
     ("offsets.topic.num.partitions", "2"),

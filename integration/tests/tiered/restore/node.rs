@@ -187,8 +187,8 @@ fn a_copy_grows_by_new_records_and_starts_again_after_a_missed_tombstone() -> Re
     })?;
     restart(&mut it, "200");
     values(&it.router, "table")?;
+    eventually(|| (!first[0].exists()).then_some(()).context("the first copy stays"))?;
     it.back_up_and_destroy()?;
-    assert!(!first[0].exists());
     it.restore(&[])?;
     assert_eq!(values(&it.router, "table")?[0], "public");
     Ok(())

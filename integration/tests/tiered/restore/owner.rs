@@ -8,7 +8,8 @@ use anyhow::{Result, ensure};
 use integration::harness::{Cluster, build_kelda, eventually, http, retry_write, run};
 
 use super::{
-    LIMIT, Single, assert_has, await_backup, await_uploads, one_node, refusal, restore, router,
+    COMPACTED, LIMIT, Single, assert_has, await_backup, await_uploads, one_node, put, refusal,
+    restore, router, values,
 };
 use crate::tiered::tiers::{LATEST_TIERED, TIERED, await_local_start, expect, fill, list, offset};
 
@@ -171,4 +172,110 @@ fn a_copy_of_a_running_node_is_fenced_and_deletes_nothing() -> Result<()> {
     assert_has(&refusal(staging.node(1), &["--take-over", "--apply"]), "a live cluster owns");
     await_backup(&it.cluster)?;
     expect(&mut it.node().connect(), "events", 0..104)
+}
+
+/// A node whose only records in the bucket are those of a compacted topic.
+fn with_table() -> Result<Single> {
+    let mut it = Single::start(&[]);
+    put(&mut it.create("table", &COMPACTED)?, "table", "first", Some("first"))?;
+    await_backup(&it.cluster)?;
+    Ok(it)
+}
+
+/// The node backs a further record up, and a restore has both.
+fn continues_its_backup(it: &mut Single) -> Result<()> {
+    retry_write(|| put(&mut it.node().connect(), "table", "second", Some("second")))?;
+    it.back_up_and_destroy()?;
+    it.restore(&[])?;
+    assert_eq!(values(&it.router, "table")?, ["first", "second"]);
+    Ok(())
+}
+
+#[test]
+fn an_empty_mount_point_is_not_taken_for_the_store() -> Result<()> {
+    let mut it = with_table()?;
+    it.node().kill();
+    let (root, unmounted) = (it.bucket.root(), it.bucket.root().with_extension("unmounted"));
+    fs::rename(&root, &unmounted)?;
+    it.node().start_again();
+    await_line(&mut it.cluster, "the store lacks the cluster's backup")?;
+    // This fails unless the directory is still empty.
+    fs::rename(&unmounted, &root)?;
+    continues_its_backup(&mut it)
+}
+
+#[test]
+fn a_mistyped_prefix_that_is_corrected_fences_nothing() -> Result<()> {
+    let mut it = with_table()?;
+    let right = format!("file://{}", it.bucket.root().display());
+    for url in [format!("{right}-mistyped"), right] {
+        it.node().stop();
+        it.node().set("kelda.remote.storage.url", &url);
+        it.node().start_again();
+        await_backup(&it.cluster)?;
+    }
+    continues_its_backup(&mut it)
+}
+
+#[test]
+fn one_command_starts_a_new_backup_in_an_emptied_store() -> Result<()> {
+    let mut it = with_table()?;
+    it.node().stop();
+    fs::remove_dir_all(it.bucket.root().join("kelda-backup"))?;
+    it.node().start_again();
+    await_line(&mut it.cluster, "the store lacks the cluster's backup")?;
+    assert_has(&restore(it.node(), &["--reclaim", "--apply"])?, "holds a lease");
+    continues_its_backup(&mut it)
+}
+
+#[test]
+fn one_command_lifts_the_fence_of_a_running_node_that_has_lost_its_proofs() -> Result<()> {
+    let mut it = with_table()?;
+    let proofs = [".kelda_lease", "__cluster_metadata-0/.kelda_lease"]
+        .map(|name| it.node().data().join(name));
+    it.node().stop();
+    fs::remove_file(&proofs[0])?;
+    it.node().start_again();
+    await_backup(&it.cluster)?;
+    assert_has(&refusal(it.node(), &["--reclaim", "--apply"]), "is not fenced");
+    it.node().stop();
+    proofs.iter().try_for_each(fs::remove_file)?;
+    it.node().start_again();
+    await_lockout(&mut it.cluster)?;
+    assert_has(&restore(it.node(), &["--reclaim"])?, "Nothing was changed");
+    assert_has(&restore(it.node(), &["--reclaim", "--apply"])?, "holds a lease");
+    continues_its_backup(&mut it)
+}
+
+#[test]
+fn one_command_returns_the_prefix_from_a_restore_that_never_started() -> Result<()> {
+    let mut it = with_table()?;
+    it.node().stop();
+    restore(one_node(&it.bucket.settings(&[])).node(1), &["--apply"])?;
+    it.node().start_again();
+    await_lockout(&mut it.cluster)?;
+    restore(it.node(), &["--reclaim", "--apply"])?;
+    continues_its_backup(&mut it)
+}
+
+#[test]
+fn the_fence_of_a_copy_cannot_be_lifted() -> Result<()> {
+    let mut it = with_table()?;
+    let mut staging = one_node(&it.bucket.settings(&[]));
+    it.node().stop();
+    run(Command::new("cp").arg("-aT").args([&it.node().data(), &staging.node(1).data()]), LIMIT)?;
+    it.node().start_again();
+    await_backup(&it.cluster)?;
+    it.node().stop();
+    for name in [".kelda_lease", "__cluster_metadata-0/.kelda_lease"] {
+        fs::remove_file(staging.node(1).data().join(name))?;
+    }
+    staging.start_all();
+    await_lockout(&mut staging)?;
+    assert_has(
+        &refusal(staging.node(1), &["--reclaim", "--apply"]),
+        "another copy of this cluster has held",
+    );
+    it.node().start_again();
+    continues_its_backup(&mut it)
 }

@@ -342,7 +342,7 @@ fn the_requests_of_an_idle_broker_do_not_grow_with_its_partitions() -> Result<()
             (0..5).try_for_each(|_| await_backup(&cluster))?;
             let requests = proxy.requests().split_off(before);
             let is_own = |it: &&String| {
-                ["leases", "owners", "metadata", "positions", "states"]
+                ["leases", "owners", "policies", "metadata", "positions", "states"]
                     .iter()
                     .any(|name| it.contains(name))
                     && it.contains("kelda-backup")

@@ -1,0 +1,169 @@
+//! The cut at which a restore ends, and the last backup before a stop or a deletion.
+
+use anyhow::{Context, Result, ensure};
+use integration::harness::{eventually, retry_write};
+use integration::wire::Client;
+use integration::wire::batch::{Record, now_ms};
+use integration::wire::router::success;
+use integration::wire::transactions::{self, Generation, Transactional};
+use protocol_compat::codec::txn_markers::TaggedMarkersRequest;
+
+use super::{
+    ALL_TOPICS, COMPACTED, FOREVER, Single, assert_has, await_backup, await_uploads, one_node, put,
+    refusal, restore, router, values,
+};
+use crate::tiered::tiers::{TIERED, expect, fill};
+
+const RARELY: (&str, &str) = ("kelda.backup.interval.ms", "3600000");
+
+/// Commits one record to `table` and one to `events`, and the group's offset for `events`.
+fn transact(client: &mut Client, value: &str, offset: i64) -> Result<()> {
+    let mut producer = Transactional::named(client, "pay", Generation::Second, 600_000);
+    for topic in ["table", "events"] {
+        let mut batch = producer.batch(topic, 0, "");
+        batch.records = vec![Record::keyed(value, value).at(now_ms())];
+        success(
+            "Produce",
+            transactions::produce(client, 12, Some("pay"), topic, 0, &batch).error_code,
+        )?;
+    }
+    retry_write(|| {
+        let response = client.try_call(5, &producer.offset_commit("readers", "events", offset))?;
+        success("TxnOffsetCommit", response.topics[0].partitions[0].error_code)
+    })?;
+    producer.end(client, true);
+    producer.wait_for_state(client, "CompleteCommit");
+    Ok(())
+}
+
+#[test]
+fn a_lagging_topic_needs_a_choice_between_a_cut_and_all_records() -> Result<()> {
+    let mut it = Single::start(&[]);
+    it.create("table", &COMPACTED)?;
+    let mut client = it.create("events", &TIERED)?;
+    retry_write(|| it.router.commit("readers", "events", 0))?;
+    transact(&mut client, "first", 1)?;
+    await_backup(&it.cluster)?;
+    // The segment with the first transaction is uploaded, and the one with the second is not.
+    put(&mut client, "events", "k", Some(&"x".repeat(700)))?;
+    put(&mut client, "events", "k", Some(&"y".repeat(400)))?;
+    await_uploads(&mut client, "events", 3)?;
+    transact(&mut client, "second", 2)?;
+    it.back_up_and_destroy()?;
+
+    let refused = refusal(it.node(), &["--apply"]);
+    for part in [
+        "pass --consistent or --all-records",
+        "table-0: offsets 2 to 3",
+        "events-0 lacks the offsets 3 to 5",
+    ] {
+        assert_has(&refused, part);
+    }
+    assert!(!it.node().data().exists());
+    let mut drill = one_node(&it.bucket.settings(&[("kelda.remote.storage.read.only", "true")]));
+    restore(drill.node(1), &["--apply", "--all-records"])?;
+    drill.start_all();
+    assert_eq!(values(&router(&drill), "table")?, ["first", "second"]);
+
+    assert_has(
+        &restore(it.node(), &["--apply", "--consistent"])?,
+        "table-0: offsets 2 to 3 (after the cut)",
+    );
+    it.node().lose_disk();
+    assert_has(&refusal(it.node(), &["--apply", "--all-records"]), "--new-plan");
+    for _ in 0..2 {
+        // The second restore is of the new timeline, which has abandoned the discarded records.
+        it.restore(&[])?;
+        assert_eq!(values(&it.router, "table")?, ["first"]);
+        assert_eq!(values(&it.router, "events")?[0], "first");
+        assert_eq!(eventually(|| it.router.committed("readers"))?, Some(1));
+        it.back_up_and_destroy()?;
+    }
+    Ok(())
+}
+
+#[test]
+fn a_backup_of_all_topics_ends_at_its_cut_and_needs_no_choice() -> Result<()> {
+    let mut it = Single::start(&[ALL_TOPICS, ("kelda.remote.upload.max.age.ms", "3600000")]);
+    it.create("table", &COMPACTED)?;
+    let mut client = it.create("events", &TIERED)?;
+    retry_write(|| it.router.commit("readers", "events", 0))?;
+    for (value, offset) in [("first", 1), ("second", 2)] {
+        transact(&mut client, value, offset)?;
+        await_backup(&it.cluster)?;
+    }
+    let start = std::time::Instant::now();
+    eventually(|| {
+        let waited = start.elapsed().as_secs_f64();
+        let age = it.cluster.scrape(1).value("kelda_backup_cut_age_seconds").context("no age")?;
+        ensure!(age < waited, "the cut is {age} s old");
+        Ok(())
+    })?;
+    it.back_up_and_destroy()?;
+    let report = it.restore(&[])?;
+    assert!(!report.contains("Missing records") && !report.contains("--consistent"), "{report}");
+    for topic in ["table", "events"] {
+        assert_eq!(values(&it.router, topic)?, ["first", "second"]);
+    }
+    assert_eq!(eventually(|| it.router.committed("readers"))?, Some(2));
+    Ok(())
+}
+
+/// A node whose next periodic backup is an hour away.
+fn between_backups(settings: &[(&str, &str)]) -> Result<Single> {
+    let it = Single::start(&[settings, &[RARELY]].concat());
+    eventually(|| it.backup_objects("positions").pop().context("no backup yet"))?;
+    Ok(it)
+}
+
+#[test]
+fn a_deletion_first_saves_the_last_records_and_offsets() -> Result<()> {
+    let mut it = between_backups(&[ALL_TOPICS, ("kelda.backup.retention.ms", "3600000")])?;
+    let address = it.node().address();
+    for (topic, configs) in [("plain", &[FOREVER][..]), ("tiered", &TIERED)] {
+        fill(&mut it.create(topic, configs)?, topic, 24)?;
+        retry_write(|| it.router.commit(topic, topic, 7))?;
+        it.router.delete(topic)?;
+        eventually(|| {
+            let listed = restore(it.node(), &["--list"])?;
+            ensure!(listed.contains(&format!("  {topic}")), "{listed}");
+            Ok(())
+        })?;
+        eventually(|| {
+            let plan = restore(it.node(), &["--topic", topic])?;
+            ensure!(!plan.contains("Missing"), "{plan}");
+            Ok(())
+        })?;
+        restore(it.node(), &["--topic", topic, "--apply", "-b", &address])?;
+        expect(&mut it.node().connect(), topic, 0..24)?;
+        assert_eq!(eventually(|| it.router.committed(topic))?, Some(7));
+    }
+    Ok(())
+}
+
+#[test]
+fn a_clean_stop_saves_the_active_segment_of_a_tiered_topic() -> Result<()> {
+    let mut it = between_backups(&[])?;
+    let mut client = it.create("events", &TIERED)?;
+    fill(&mut client, "events", 24)?;
+    await_uploads(&mut client, "events", 20)?;
+    it.node().stop();
+    it.node().lose_disk();
+    // Otherwise the restore would wait a minute for the lease to end.
+    it.node().set("kelda.remote.storage.read.only", "true");
+    it.restore(&[])?;
+    expect(&mut it.node().connect(), "events", 0..24)
+}
+
+#[test]
+fn a_malformed_step_of_a_cut_is_refused() -> Result<()> {
+    let mut it = Single::start(&[]);
+    let mut client = it.node().connect();
+    // A truncated id, an unknown step, and a report of a cut that has not begun.
+    for step in [vec![1], [&[0; 16][..], &[99, 0]].concat(), [&[0; 16][..], &[3, 0]].concat()] {
+        let mut request = TaggedMarkersRequest::default();
+        request.cut = step.into();
+        assert_eq!(client.try_call(1, &request)?.cut[..], [0]);
+    }
+    await_backup(&it.cluster)
+}
