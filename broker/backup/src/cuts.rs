@@ -14,6 +14,8 @@ use crate::{Error, format};
 
 /// A base is replaced once later cuts have had this many entries more than it has.
 const SLACK_ENTRIES: usize = 256;
+/// A base is used for this long, and kept for twice as long, because any broker may be using one.
+const BASE_MS: i64 = 3_600_000;
 
 structures! {
     /// One partition at a cut.
@@ -42,6 +44,12 @@ structures! {
 
 /// A partition that a cut omits had no records.
 pub type Cut = BTreeMap<(TopicId, PartitionIndex), Extent>;
+
+/// Whether the consumers of a topic delete what they have processed, as Kafka Streams does.
+#[must_use]
+pub fn is_purged_by_consumers(topic: &str) -> bool {
+    topic.ends_with("-repartition")
+}
 
 /// The time of a cut, and that of its base.
 pub(crate) type Name = (Timestamp, Timestamp);
@@ -108,7 +116,9 @@ impl Recorder {
                 return Ok(false);
             }
             self.last = time;
-            if self.written + changed.len() < base.len() + SLACK_ENTRIES {
+            if self.written + changed.len() < base.len() + SLACK_ENTRIES
+                && time.0 - base_time.0 < BASE_MS
+            {
                 let stored = Stored { generation, partitions: changed };
                 format::put(store, &key(store, (time, *base_time)), &stored).await?;
                 self.written += stored.partitions.len();
@@ -137,9 +147,9 @@ impl Recorder {
         // Another broker may have pruned this one's base.
         self.base.take_if(|(time, _)| !all.contains(&(*time, *time)));
         let (old, kept) = all.split_at(all.partition_point(|it| it.0 <= since).saturating_sub(1));
-        let own = self.base.as_ref().map(|(time, _)| *time);
-        let bases = BTreeSet::from_iter(kept.iter().map(|it| it.1).chain(own));
-        let unused = old.iter().filter(|it| !bases.contains(&it.0));
+        let bases = BTreeSet::from_iter(kept.iter().map(|it| it.1));
+        let may_be_used = |it: &Name| it.0 == it.1 && it.0.0 > since.0.saturating_sub(2 * BASE_MS);
+        let unused = old.iter().filter(|it| !bases.contains(&it.0) && !may_be_used(it));
         may_write()?;
         Ok(store.delete(&Vec::from_iter(unused.map(|it| key(store, *it)))).await?)
     }
@@ -175,6 +185,13 @@ mod tests {
         let names = list(store).await.unwrap();
         assert_eq!(Vec::from_iter(names.iter().map(|it| it.0.0)), [10, 40]);
         assert_eq!(read(store, names[1]).await.unwrap().0, cut(3));
-        assert!(store.head(&key(store, names[1])).await.unwrap().size < 100);
+        // Another broker makes cuts for a while, and prunes.
+        let mut other = Recorder::default();
+        other.save((store, owner), cut(4), Timestamp(50)).await.unwrap();
+        let size = store.head(&key(store, names[1])).await.unwrap().size;
+        other.prune(store, Timestamp(55), || Ok(())).await.unwrap();
+        recorder.save((store, owner), cut(5), Timestamp(60)).await.unwrap();
+        assert_eq!(read(store, (Timestamp(60), Timestamp(10))).await.unwrap().0, cut(5));
+        assert!(size < 100);
     }
 }

@@ -63,7 +63,9 @@ pub async fn record(
         // The clock of a resumed snapshot may be behind the last backup of the other timeline.
         let positions = store.list(&format::key(store, "positions/")).await?;
         time = positions.iter().map(|it| Timestamp(it.modified_ms)).fold(now, Timestamp::max);
-        names.extend(gone.iter().map(|(_, name)| name.clone()));
+        // Each restore replaces this topic.
+        let others = gone.iter().filter(|(_, name)| name != kelda_tiered::record::TOPIC);
+        names.extend(others.map(|(_, name)| name.clone()));
     }
     let key = format::key(store, &format!("deleted/{:020}-{first}", time.0));
     let generation = owner.0.generation;

@@ -33,6 +33,8 @@ structures! {
         /// The last count of earlier terms, newest first. One of them may still be the current term
         /// of the right store, if the broker has since run with a wrong one.
         @1 earlier: Vec<(Place, Uuid, i64)>,
+        /// The broker has seen another copy of its cluster hold a lease since its own last one.
+        @2 has_seen_rival: bool,
     }
 }
 
@@ -69,7 +71,7 @@ impl Proof {
             let it = (if it.0 == 0 { place } else { it.0 }, it.1, it.2);
             earlier.extend((same < EARLIER_MAX.0 && earlier.len() < EARLIER_MAX.1).then_some(it));
         }
-        *self = Self { term, count, instance, attempts: Vec::new(), place, earlier };
+        *self = Self { term, count, instance, place, earlier, ..Self::default() };
     }
 
     pub(super) fn attempt(&mut self, term: Uuid) {
@@ -77,10 +79,11 @@ impl Proof {
         self.attempts.push(term);
     }
 
-    /// Gives up every claim to a term. Returns whether there was any.
+    /// Gives up every claim to a term that another copy holds. Returns whether that is news.
     pub(super) fn renounce(&mut self, term: Uuid) -> bool {
         let before = self.clone();
         self.attempts.clear();
+        self.has_seen_rival = true;
         self.earlier.retain(|it| it.1 != term);
         if self.term == term {
             (self.term, self.count) = Default::default();

@@ -26,11 +26,14 @@ struct Pin {
     packs: Option<Span>,
     since_round: u64,
     not_before_round: u64,
+    pause_rounds: u64,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
     pins: BTreeMap<Key, Pin>,
+    /// The last pack with a piece of each topic, while that pack may be live.
+    topics: BTreeMap<TopicId, Timestamp>,
     round: u64,
     /// The packs up to this one are to go soon.
     condemned: Timestamp,
@@ -39,12 +42,19 @@ pub(super) struct Ledger {
 impl Ledger {
     /// Notes a piece that waits for its pack.
     pub(super) fn pin(&mut self, key: Key, writer: LeaderEpoch) {
-        let new = Pin { writer, packs: None, since_round: self.round, not_before_round: 0 };
+        let new = Pin {
+            writer,
+            packs: None,
+            since_round: self.round,
+            not_before_round: 0,
+            pause_rounds: 0,
+        };
         self.pins.entry(key).or_insert(new).writer = writer;
     }
 
     /// Notes that a pack has a piece of the partition, unless the partition was released meanwhile.
     pub(super) fn stored(&mut self, key: Key, pack: Timestamp) {
+        self.topics.insert(key.0, pack);
         if let Some(pin) = self.pins.get_mut(&key) {
             pin.packs = Some((pin.packs.map_or(pack, |it| it.0), pack));
         }
@@ -56,8 +66,7 @@ impl Ledger {
 
     /// Releases a deleted topic. Its bytes leave the bucket only with its packs.
     pub(super) fn release_topics(&mut self, deleted: &BTreeSet<TopicId>) {
-        let pins = self.pins.iter().filter(|(key, _)| deleted.contains(&key.0));
-        let last = pins.filter_map(|(_, pin)| Some(pin.packs?.1)).max();
+        let last = deleted.iter().filter_map(|id| self.topics.remove(id)).max();
         self.condemn(last.unwrap_or_default());
         self.pins.retain(|key, _| !deleted.contains(&key.0));
     }
@@ -69,6 +78,25 @@ impl Ledger {
 
     pub(super) fn writer(&self, key: Key) -> Option<LeaderEpoch> {
         Some(self.pins.get(&key)?.writer)
+    }
+
+    /// The topics that live packs may have.
+    pub(super) fn topics(&self) -> BTreeSet<TopicId> {
+        self.topics.keys().copied().chain(self.keys().map(|it| it.0)).collect()
+    }
+
+    /// The partitions that other brokers lead, and whose turn it is to be checked for their flush.
+    pub(super) fn take_left(&mut self, leads: impl Fn(Key) -> bool) -> Vec<Key> {
+        let left = self
+            .pins
+            .iter_mut()
+            .filter(|(key, pin)| pin.not_before_round <= self.round && !leads(**key));
+        let take = |(key, pin): (&Key, &mut Pin)| {
+            pin.pause_rounds = (pin.pause_rounds * 2).clamp(1, ROUNDS_MAX);
+            pin.not_before_round = self.round + pin.pause_rounds;
+            *key
+        };
+        left.map(take).collect()
     }
 
     pub(super) fn keys(&self) -> impl Iterator<Item = Key> {
@@ -94,6 +122,8 @@ impl Ledger {
     /// Begins a backup, and returns the partitions whose turn it is to leave the packs.
     pub(super) fn take_due(&mut self, now: Timestamp) -> Vec<Key> {
         self.round += 1;
+        let first = self.pins.values().filter_map(|it| Some(it.packs?.0)).min();
+        self.topics.retain(|_, last| first.is_some_and(|it| it <= *last));
         let rounds = ROUNDS_MAX.min(PIECES_MAX / self.pins.len().max(1) as u64);
         let oldest = self.condemned.max(Timestamp(now.0.saturating_sub(AGE_MAX_MS)));
         let due = self.pins.iter().filter_map(|(key, pin)| {
@@ -147,6 +177,8 @@ mod tests {
         for (key, pack) in [(key(1, 0), 1), (key(2, 0), 2), (key(1, 1), 3)] {
             store(&mut ledger, key, pack);
         }
+        // The topic's last piece is flushed, but its pack stays for the other partitions.
+        ledger.release(key(2, 0));
         assert_eq!(ledger.take_due(Timestamp(4)), []);
         ledger.release_topics(&[key(2, 0).0].into());
         assert_eq!(ledger.take_due(Timestamp(5)), [key(1, 0)]);

@@ -188,9 +188,11 @@ pub(crate) fn link(chunks: &[Chunk], pieces: &[Piece], branch: i32) -> Vec<Chunk
     let usable = || pieces.iter().filter(|it| it.generation >= branch && it.writer.0 >= flusher);
     let of_writer = |writer: LeaderEpoch| {
         let (mut last, mut linked) = (chunks.last(), Vec::new());
+        // An earlier release drops the epochs of the chunks when it writes the index.
         for Piece { before, is_first, chunk, .. } in usable().filter(|it| it.writer == writer) {
-            if last.is_some_and(|it| (it.end, it.epoch) == (chunk.start, *before))
-                || *is_first && last.is_none_or(|it| it.end <= chunk.start)
+            if last.is_some_and(|it| {
+                it.end == chunk.start && it.epoch.is_none_or(|it| Some(it) == *before)
+            }) || *is_first && last.is_none_or(|it| it.end <= chunk.start)
             {
                 linked.push(chunk.clone());
                 last = Some(chunk);

@@ -5,11 +5,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use controller::MetadataImage;
+use futures_util::{StreamExt, TryStreamExt, stream};
 use kelda_objects::{PutMode, Store};
 use protocol_compat::ids::{BrokerId, PartitionIndex, Timestamp, TopicId};
 
 use super::ledger::Ledger;
-use super::{Directory, Piece, Pieces, Sizes, Span, list, name, read_directory, visit_live};
+use super::{
+    CONCURRENT_READS, Directory, Piece, Pieces, Sizes, Span, list, name, read_directory, visit_live,
+};
 use crate::positions::Key;
 use crate::{Error, copy, deleted, format, intact};
 
@@ -160,8 +163,8 @@ impl Packer {
         Ok(())
     }
 
-    /// Begins a backup. Releases the partitions of deleted topics, and those that are due and that
-    /// another leader has flushed. Returns the due ones that this broker leads, which it must flush.
+    /// Begins a backup. Releases the partitions of deleted topics, and those that another leader has
+    /// flushed. Returns those that this broker must flush now.
     ///
     /// # Errors
     /// A request failed.
@@ -171,16 +174,16 @@ impl Packer {
         now: Timestamp,
     ) -> Result<Vec<(TopicId, PartitionIndex)>, Error> {
         self.release_deleted(image).await?;
-        let leads = |(topic, index): &Key| {
-            let partition = image.topics().partition(*topic, *index);
+        let leads = |(topic, index): Key| {
+            let partition = image.topics().partition(topic, index);
             partition.is_some_and(|it| it.leader == Some(self.broker))
         };
-        let due = self.state().ledger.take_due(now);
-        let (own, others): (Vec<_>, Vec<_>) = due.into_iter().partition(leads);
-        for key in others {
-            self.release_if_flushed(key).await?;
-        }
-        Ok(own)
+        // Another broker deletes the packs of flushed partitions while this one is fenced.
+        let left = self.state().ledger.take_left(leads);
+        self.release_if_flushed(left).await?;
+        let mut due = self.state().ledger.take_due(now);
+        due.retain(|key| leads(*key));
+        Ok(due)
     }
 
     /// Releases all that it can of a broker that is not running.
@@ -190,15 +193,12 @@ impl Packer {
     pub async fn release_flushed(&self, image: &MetadataImage) -> Result<(), Error> {
         self.release_deleted(image).await?;
         let keys = Vec::from_iter(self.state().ledger.keys());
-        for key in keys {
-            self.release_if_flushed(key).await?;
-        }
-        Ok(())
+        self.release_if_flushed(keys).await
     }
 
     /// A topic that is merely absent may have been lost with the metadata.
     async fn release_deleted(&self, image: &MetadataImage) -> Result<(), Error> {
-        let topics = BTreeSet::from_iter(self.state().ledger.keys().map(|it| it.0));
+        let topics = self.state().ledger.topics();
         let mut absent =
             topics.into_iter().filter(|id| image.topics().by_id(*id).is_none()).peekable();
         if absent.peek().is_some() {
@@ -209,14 +209,17 @@ impl Packer {
         Ok(())
     }
 
-    async fn release_if_flushed(&self, key: Key) -> Result<(), Error> {
-        let Some(writer) = self.state().ledger.writer(key) else { return Ok(()) };
-        let packer = copy::stored_index(&self.store, key).await?.packer;
-        let mut state = self.state();
-        if packer != Some((self.broker, writer)) && state.ledger.writer(key) == Some(writer) {
-            state.ledger.release(key);
-        }
-        Ok(())
+    async fn release_if_flushed(&self, keys: Vec<Key>) -> Result<(), Error> {
+        let check = async |key| {
+            let Some(writer) = self.state().ledger.writer(key) else { return Ok(()) };
+            let packer = copy::stored_index(&self.store, key).await?.packer;
+            let mut state = self.state();
+            if packer != Some((self.broker, writer)) && state.ledger.writer(key) == Some(writer) {
+                state.ledger.release(key);
+            }
+            Ok(())
+        };
+        stream::iter(keys).map(check).buffer_unordered(CONCURRENT_READS).try_collect().await
     }
 
     /// Whether [`Self::prune`] has anything to delete.

@@ -12,8 +12,8 @@ use protocol_compat::ids::{Offset, Timestamp};
 use storage::mutation::Protection;
 
 use super::Choice;
-use super::partitions::{CONCURRENT_PARTITIONS, Limit, State, Storage, Surveyed, Wanted};
-use super::plan::Findings;
+use super::partitions::{self, CONCURRENT_PARTITIONS, Limit, State, Storage, Surveyed, Wanted};
+use super::plan::{Draft, Findings};
 use crate::cuts::{self, Cut, Extent, Name};
 use crate::{Error, intact};
 
@@ -113,20 +113,48 @@ fn extent<'a>(cut: &'a Cut, it: &Wanted) -> Option<&'a Extent> {
     cut.get(&(it.name.topic_id, it.name.partition))
 }
 
-/// The lowest offset that a transaction has committed for each partition, by its index in `wanted`.
+/// The offsets that groups have committed for each partition, by its index in `wanted`, and whether
+/// a transaction has committed each.
 fn inputs<'a>(
     wanted: &[Wanted],
     all: impl Iterator<Item = &'a Surveyed>,
-) -> BTreeMap<usize, Offset> {
+) -> BTreeMap<usize, Vec<(Offset, bool)>> {
     let names =
         wanted.iter().enumerate().map(|(at, it)| ((&*it.name.topic, it.name.partition), at));
-    let (names, mut lowest) = (BTreeMap::from_iter(names), BTreeMap::new());
-    for (topic, index, offset) in all.flat_map(|it| &it.groups).flat_map(|it| it.inputs()) {
+    let (names, mut commits) = (BTreeMap::from_iter(names), BTreeMap::<_, Vec<_>>::new());
+    for (topic, index, offset, is_transactional) in
+        all.flat_map(|it| &it.groups).flat_map(|it| it.inputs())
+    {
         if let Some(at) = names.get(&(topic, index)) {
-            lowest.entry(*at).and_modify(|it: &mut Offset| *it = offset.min(*it)).or_insert(offset);
+            commits.entry(*at).or_default().push((offset, is_transactional));
         }
     }
-    lowest
+    commits
+}
+
+/// How a partition may be planned at a cut, best first. `None` leaves it as it is.
+fn versions(
+    (wanted, draft): (&Wanted, &Draft),
+    (extent, time): (&Extent, Timestamp),
+    commits: &[(Offset, bool)],
+    must_end: bool,
+) -> Vec<Option<Limit>> {
+    let at_cut = Limit { time, start: None, end: extent.end, settled: extent.settled };
+    let is_deleted = |it: Offset| it < draft.log.log_start.min(extent.end);
+    // A consumer may have made its first commit, and deleted its inputs, after the cut.
+    let is_consumed = extent.is_transactional || cuts::is_purged_by_consumers(&wanted.name.topic);
+    let lowest = commits.iter().map(|it| it.0.max(extent.start)).min();
+    let start = lowest.or(is_consumed.then_some(extent.start)).filter(|it| is_deleted(*it));
+    // Retention may have deleted the inputs of a group that lags, and no cut keeps remote segments.
+    let is_needed = wanted.storage == Storage::Chunks
+        && commits.iter().any(|it| it.1 && it.0 >= extent.start && is_deleted(it.0));
+    let with_start = Limit { start, ..at_cut };
+    let whole =
+        (!must_end && draft.reach > extent.end).then_some(Limit { end: draft.reach, ..with_start });
+    let mut all =
+        Vec::from_iter(whole.into_iter().chain([with_start]).filter(|_| start.is_some()).map(Some));
+    all.extend((!is_needed).then_some(must_end.then_some(at_cut)));
+    all
 }
 
 /// The partitions of a plan, before any of them ends at a cut.
@@ -147,7 +175,9 @@ impl<'a> Logs<'a> {
                     || extent(newest, it).is_some_and(|it| it.is_transactional));
             let is_required = match it.storage {
                 Storage::Segments => {
-                    terms.has_all_topics || is_transactional || inputs.contains_key(&at)
+                    terms.has_all_topics
+                        || is_transactional
+                        || inputs.get(&at).is_some_and(|it| it.iter().any(|it| it.1))
                 }
                 storage => storage == Storage::Chunks,
             };
@@ -156,6 +186,17 @@ impl<'a> Logs<'a> {
         let roles = Vec::from_iter(wanted.iter().zip(all).enumerate().map(role));
         let may_tear = roles.iter().filter(|it| it.is_transactional).count() > 1;
         Self { wanted, all, roles, may_tear }
+    }
+
+    /// The time up to which the bucket has every record that a group may have produced.
+    fn outputs_date(&self) -> Option<Timestamp> {
+        let outputs = self
+            .all
+            .iter()
+            .zip(&self.roles)
+            .filter(|(it, role)| role.is_required && it.groups.is_none());
+        let date = |(it, _): (&Surveyed, _)| it.date.filter(|_| it.draft.reach >= it.draft.served);
+        outputs.map(date).min().unwrap_or(Some(Timestamp(i64::MAX)))
     }
 
     /// The partitions whose records end before a cut.
@@ -182,10 +223,11 @@ impl State {
         findings: &mut Findings,
     ) -> Result<Ending, Error> {
         let newest = self.cuts.known.values().rev().flatten().next().cloned();
-        let newest =
-            newest.filter(|it| it.1 >= self.branch() && !Protection::ConsistentCut.is_disabled());
-        let has_cuts = newest.is_some();
-        let newest = newest.map(|it| it.0).unwrap_or_default();
+        // Cuts that cannot be read count, so that a restore without one needs consent.
+        let has_cuts = !self.cuts.names.is_empty()
+            && newest.as_ref().is_none_or(|it| it.1 >= self.branch())
+            && !Protection::ConsistentCut.is_disabled();
+        let newest = newest.filter(|_| has_cuts).map(|it| it.0).unwrap_or_default();
         let logs = Logs::new(wanted, all, &newest, terms);
         let has_groups =
             all.iter().any(|it| it.groups.is_some() && !it.draft.log.chunks.is_empty());
@@ -197,7 +239,9 @@ impl State {
             let draft = &all[at].draft;
             format!("  {} lacks the offsets {} to {}", draft.name, draft.reach, end.0 - 1)
         });
-        let (behind, may_tear) = (abridged(behind.collect()), logs.may_tear);
+        let older =
+            partitions::date(all, terms.tolerance_ms).1.into_iter().map(|it| format!("  {it}"));
+        let (behind, may_tear) = (abridged(behind.chain(older).collect()), logs.may_tear);
         let mut ending = Ending::default();
         let Some(Found { index, cut, mut changed }) = found else {
             if may_tear && (has_cuts || terms.choice == Some(Choice::Consistent)) {
@@ -230,9 +274,11 @@ impl State {
                 age_ms(index).unsigned_abs().div_ceil(1_000)
             ));
             let lines = discarded.iter().map(|(Surveyed { draft, .. }, end)| {
-                format!("  {}: offsets {end} to {}", draft.name, draft.reach.0 - 1)
+                let (last, count) = (draft.reach.0 - 1, draft.reach.0 - end.0);
+                format!("  {}: offsets {end} to {last}, at most {count} records", draft.name)
             });
             findings.choice.extend(abridged(lines.collect()));
+            findings.choice.push("  All other partitions keep their records, so applications can produce these again".to_owned());
             findings.choice.extend([all_records(may_tear)].into_iter().chain(behind));
         }
         if price != Price::Nothing && terms.choice == Some(Choice::AllRecords) {
@@ -292,50 +338,58 @@ impl State {
     ) -> Result<Option<BTreeMap<usize, Surveyed>>, Error> {
         let (time, is_newest) = (self.cuts.names[index].0, index + 1 == self.cuts.names.len());
         let (none, mut changed, mut has_pieces) = (Extent::default(), BTreeMap::new(), false);
+        let outputs_date = logs.outputs_date().filter(|_| is_newest);
         // The offsets come first, because they tell which deleted inputs are needed again.
         for is_offsets in [true, false] {
             let groups = logs.all.iter().enumerate().map(|(at, it)| changed.get(&at).unwrap_or(it));
-            let (inputs, mut limits) = (inputs(logs.wanted, groups), Vec::new());
-            for (at, (wanted, Surveyed { draft, groups, .. })) in
-                logs.wanted.iter().zip(logs.all).enumerate()
-            {
-                let Extent { start, end, settled, is_transactional, .. } =
-                    *extent(cut, wanted).unwrap_or(&none);
-                let needed = inputs.get(&at).map(|it| start.max(*it));
-                let start = needed.filter(|it| *it < draft.log.log_start.min(end));
-                // A log without transactional producers does not say where its last marker is.
-                let is_remote =
-                    is_transactional && draft.spans.last().is_some_and(|it| it.last >= end);
-                let has_later_commit = logs.may_tear && (draft.committed > end || is_remote);
-                let has_later_offsets = settled.is_some() || !is_newest && draft.reach > end;
-                if groups.is_some() == is_offsets
-                    && wanted.storage != Storage::Nowhere
-                    && (has_later_commit || start.is_some() || is_offsets && has_later_offsets)
-                {
-                    limits.push((at, Limit { time, start, end, settled }));
+            let (inputs, mut jobs) = (inputs(logs.wanted, groups), Vec::new());
+            for (at, (wanted, surveyed)) in logs.wanted.iter().zip(logs.all).enumerate() {
+                let Surveyed { draft, groups, date, .. } = surveyed;
+                if groups.is_some() != is_offsets || wanted.storage == Storage::Nowhere {
+                    continue;
                 }
+                let extent = extent(cut, wanted).unwrap_or(&none);
+                // A log without transactional producers does not say where its last marker is.
+                let is_remote = extent.is_transactional
+                    && draft.spans.last().is_some_and(|it| it.last >= extent.end);
+                let is_ahead =
+                    draft.reach > extent.end && (outputs_date.is_none() || outputs_date < *date);
+                let must_end = logs.may_tear && (draft.committed > extent.end || is_remote)
+                    || is_offsets && (is_ahead || extent.settled.is_some());
+                let commits = inputs.get(&at).map_or(&[][..], Vec::as_slice);
+                let versions = versions((wanted, draft), (extent, time), commits, must_end);
+                jobs.extend(versions[0].is_some().then_some((at, extent, versions)));
             }
-            if !limits.is_empty() && !std::mem::replace(&mut has_pieces, true) {
+            if !jobs.is_empty() && !std::mem::replace(&mut has_pieces, true) {
                 self.read_pieces(Some(time)).await?;
             }
-            let plan = async |(at, limit): (usize, Limit)| {
-                let surveyed = self.plan(&logs.wanted[at], None, Some(limit)).await?;
-                let (draft, epoch) =
-                    (&surveyed.draft, extent(cut, &logs.wanted[at]).and_then(|it| it.epoch));
-                let is_exact = draft.reach >= limit.end
-                    && limit.start.is_none_or(|it| draft.log.log_start <= it)
-                    && draft.last_epoch.zip(epoch).is_none_or(|(own, recorded)| own == recorded);
-                Ok::<_, Error>(is_exact.then_some((at, surveyed)))
+            let plan = async |(at, extent, versions): (usize, &Extent, Vec<Option<Limit>>)| {
+                for version in versions {
+                    let Some(limit) = version else { return Ok(Some(None)) };
+                    let surveyed = self.plan(&logs.wanted[at], None, Some(limit)).await?;
+                    if is_exact(&surveyed.draft, limit, extent) {
+                        return Ok(Some(Some((at, surveyed))));
+                    }
+                }
+                Ok::<_, Error>(None)
             };
-            let plans = stream::iter(limits).map(plan).buffered(CONCURRENT_PARTITIONS);
-            let plans: Vec<_> = plans.try_collect().await?;
+            let plans: Vec<_> =
+                stream::iter(jobs).map(plan).buffered(CONCURRENT_PARTITIONS).try_collect().await?;
             let Some(plans) = plans.into_iter().collect::<Option<Vec<_>>>() else {
                 return Ok(None);
             };
-            changed.extend(plans);
+            changed.extend(plans.into_iter().flatten());
         }
         Ok(Some(changed))
     }
+}
+
+/// Whether a draft has the records that `limit` asks for, and those of the cut's history.
+fn is_exact(draft: &Draft, limit: Limit, extent: &Extent) -> bool {
+    let epoch = extent.epoch.filter(|_| limit.end == extent.end);
+    draft.reach >= limit.end
+        && limit.start.is_none_or(|it| draft.log.log_start <= it)
+        && draft.last_epoch.zip(epoch).is_none_or(|(own, recorded)| own == recorded)
 }
 
 fn all_records(may_tear: bool) -> String {
@@ -343,7 +397,9 @@ fn all_records(may_tear: bool) -> String {
         true => "transactions may be committed in only some partitions, and group offsets may be",
         false => "group offsets may be",
     };
-    format!("--all-records: the restore discards nothing, but {risk} ahead of their outputs")
+    format!(
+        "--all-records: the restore discards nothing, but {risk} ahead of their outputs, which stay incomplete"
+    )
 }
 
 fn abridged(mut lines: Vec<String>) -> Vec<String> {

@@ -47,6 +47,8 @@ enum Change {
     Restart(RemotePart),
     /// Batches, of which those up to an offset count, and their leader epoch in a new topic.
     Append(Bytes, Offset, Option<LeaderEpoch>),
+    /// Seals the active segment, so that its upload does not wait for further records.
+    Roll,
     /// The log start, and whether all records count as committed.
     Finish(Offset, bool),
 }
@@ -114,6 +116,9 @@ impl Fill {
             next.0 += i64::from(header.records_count);
         }
         apply(Change::Append(tail.into(), next, epoch)).await?;
+        if plan.needs_upload && !self.is_new_topic {
+            apply(Change::Roll).await?;
+        }
         apply(Change::Finish(plan.log_start, !self.is_new_topic)).await
     }
 }
@@ -147,6 +152,7 @@ impl Step {
                 // The disk works while further downloads run, instead of after the last one.
                 log.request_sync();
             }
+            Change::Roll => drop(log.roll_active_segment(self.1)),
             Change::Finish(start, is_committed) => {
                 log.request_sync();
                 log.run_blocking().map_err(Error::failed)?;

@@ -102,11 +102,13 @@ impl Groups {
         }
     }
 
-    /// The topic, the partition and the offset of each commit that a transaction has made.
-    pub(super) fn inputs(&self) -> impl Iterator<Item = (&str, PartitionIndex, Offset)> {
-        let committed = self.transactional.iter().filter_map(|it| self.commits.get_key_value(it));
-        let all = committed.chain(self.pending.values().flatten());
-        all.filter_map(|((_, topic, index), (_, it))| Some((&**topic, *index, it.as_ref()?.offset)))
+    /// The topic, the partition and the offset of each commit, and whether a transaction has made it.
+    pub(super) fn inputs(&self) -> impl Iterator<Item = (&str, PartitionIndex, Offset, bool)> {
+        let committed = self.commits.iter().map(|it| (it, self.transactional.contains(it.0)));
+        let all = committed.chain(self.pending.values().flatten().map(|it| (it, true)));
+        all.filter_map(|(((_, topic, index), (_, value)), is_transactional)| {
+            Some((&**topic, *index, value.as_ref()?.offset, is_transactional))
+        })
     }
 
     fn replay_share(&mut self, record: ShareRecord) {

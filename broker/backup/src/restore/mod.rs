@@ -164,7 +164,9 @@ pub async fn history(config: &BrokerConfig, now: Timestamp) -> Result<History, E
     }
     let deleted = deleted::read_all(&store).await?.into_iter();
     let mut deleted = Vec::from_iter(deleted.map(|(name, _, time)| (name, time)));
-    deleted.retain(|(_, time)| times.first().is_some_and(|first| first <= time));
+    deleted.retain(|(name, time)| {
+        name != kelda_tiered::record::TOPIC && times.first().is_some_and(|first| first <= time)
+    });
     Ok(History { times, deleted })
 }
 

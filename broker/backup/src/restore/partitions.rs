@@ -45,7 +45,7 @@ pub(super) struct Wanted {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Limit {
     pub(super) time: Timestamp,
-    /// The first offset that a transactional consumer needs, if the log start has passed it since.
+    /// The first offset that a consumer needs, if the log start has passed it since.
     pub(super) start: Option<Offset>,
     pub(super) end: Offset,
     /// See [`crate::cuts::Extent::settled`].
@@ -240,6 +240,8 @@ impl State {
                     copied = copied::plan(self, &mut draft, (position, part), None).await?;
                     draft.lacks_timeline = false;
                 }
+                draft.log.needs_upload =
+                    !draft.log.spans.is_empty() || !draft.log.chunks.is_empty();
                 let next = if copied.start > part.start { part.start } else { draft.reach };
                 if limit.is_none() && next < position.remote_end {
                     let line = format!("{name}: no intact segment holds offset {next}");

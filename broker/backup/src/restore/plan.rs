@@ -54,6 +54,8 @@ structures! {
         tail: Vec<Bytes>,
         /// The remote records that the log downloads, before the chunks.
         @0 spans: Vec<Span>,
+        /// The log is tiered, and no segment of its timeline holds its last records.
+        @1 needs_upload: bool,
     }
 
     /// The offsets that a log takes from a remote segment, and the keys of its objects.
@@ -114,6 +116,8 @@ pub(super) struct Draft {
     /// The bucket supplies the log up to this offset, and the leader epoch before a cut.
     pub(super) reach: Offset,
     pub(super) last_epoch: Option<LeaderEpoch>,
+    /// The high watermark at the partition's last backup.
+    pub(super) served: Offset,
     /// No commit marker lies at or above this offset.
     pub(super) committed: Offset,
     /// The transactions that have no marker yet.
@@ -144,6 +148,7 @@ impl Draft {
             lacks_timeline: false,
             reach: Offset(0),
             last_epoch: None,
+            served: end,
             committed: Offset(0),
             open: Transactions::new(),
             epoch: LeaderEpoch(0),

@@ -83,7 +83,8 @@ pub async fn reclaim(
     let (store, fs) = (&restore.store, &*restore.fs);
     let (directory, cluster_id) = restore.broker(node)?;
     let (owners, leases) = (Owners::list(store).await?, Leases::read(store).await?);
-    let backup = metadata::newest(store, &mut Vec::new()).await?.map(|it| it.1.owner);
+    let backup = metadata::newest(store, &mut Vec::new()).await?.map(|it| it.1);
+    let (topics, backup) = backup.map(|it| (it.topics(), it.owner)).unzip();
     let generation = leases.generation().max(backup.as_ref().map(|it| it.generation));
     let mut obsolete = Vec::new();
     for it in &owners.generations {
@@ -109,14 +110,19 @@ pub async fn reclaim(
         Proof::read(|name| controller::restore::read_state(fs, &directory.join(name)).ok()?);
     let is_outdated =
         proof.count_of(term.id).is_some_and(|it| Some(&it) < term.counts.get(&config.node_id));
-    let members = term.members.into_iter().collect();
-    if is_outdated || !has_all(fs, &directory.join(METADATA_DIR), members).map_err(Error::failed)? {
+    let topics = topics.into_iter().flatten().map(|(id, _)| id.0);
+    let ids = term.members.into_iter().chain(topics).collect();
+    if is_outdated
+        || proof.has_seen_rival
+        || !has_all(fs, &directory.join(METADATA_DIR), ids).map_err(Error::failed)?
+    {
         return Err(Error::failed(
             "another copy of this cluster has held the lease, or this node's directories are older \
              than the last lease: try another broker, or see \"Taking a prefix over\" in docs/backup.md",
         ));
     }
-    let is_unused = generation.is_none() && owners.generations.is_empty();
+    // A broker may have renewed its lease once after the store was emptied.
+    let is_unused = backup.is_none() && owners.generations.is_empty();
     if is_unused {
         observer(Event::Step(&format!(
             "{store} has no backup: the cluster starts a new one there, and its earlier remote \
@@ -148,8 +154,8 @@ pub async fn reclaim(
     Ok(())
 }
 
-/// Whether the metadata log has all these incarnation ids. Each start of a broker chooses a new one,
-/// so the log of another copy has none that this cluster has chosen since the two diverged.
+/// Whether the metadata log has all these ids of topics and of brokers' incarnations. They are random,
+/// so it has none that another copy of the cluster has chosen since the two diverged.
 fn has_all(
     fs: &dyn FileSystem,
     directory: &Path,
@@ -165,7 +171,9 @@ fn has_all(
         let mut position = 0;
         while !ids.is_empty() {
             let count = file.read_at(&mut buffer, position)?;
-            ids.retain(|id| !buffer[..count].windows(16).any(|it| it == id.as_bytes()));
+            for bytes in buffer[..count].array_windows() {
+                ids.remove(&Uuid::from_bytes(*bytes));
+            }
             let Some(step @ 1..) = count.checked_sub(15) else { break };
             position += step as u64;
         }

@@ -13,7 +13,7 @@ use protocol_compat::system_topics;
 
 use super::cut::{Cuts, Terms};
 use super::partitions::{self, Storage, Surveyed, Wanted};
-use super::plan::{Draft, Findings, Plan};
+use super::plan::{Draft, Findings, Plan, Span};
 use super::{Choice, Event, Restore, cluster, tiered};
 use crate::metadata::{self, Backup, Defaults};
 use crate::owner::Claim;
@@ -191,8 +191,8 @@ impl Restore<'_> {
             return Ok(format!("{store} is empty: check the bucket, the prefix or the mount"));
         }
         Ok(format!(
-            "{store} has objects, but no {DIRECTORY}metadata/: the prefix is wrong, or the cluster \
-             ran Kafka or had kelda.backup.interval.ms=0"
+            "{store} has objects, but no {DIRECTORY}metadata/: the prefix or the mount is wrong, or the \
+             cluster ran Kafka or had kelda.backup.interval.ms=0"
         ))
     }
 
@@ -301,8 +301,9 @@ pub(super) fn no_state() -> Error {
 
 fn summarize(image: &MetadataImage, all: &[Surveyed], has_security: bool) -> Vec<String> {
     let topics = all.chunk_by(|a, b| a.draft.name.topic_id == b.draft.name.topic_id).map(|topic| {
-        let remote: u64 =
-            topic.iter().flat_map(|it| &it.segments).map(|it| u64::from(it.size)).sum();
+        let size = |spans: &[Span]| spans.iter().map(|it| it.size).sum::<i64>();
+        let remote: i64 =
+            topic.iter().map(|it| size(&it.draft.spans) - size(&it.draft.log.spans)).sum();
         let local: i64 = topic.iter().map(|it| it.draft.log.download_bytes()).sum();
         let (name, count) = (&topic[0].draft.name.topic, topic.len());
         format!("{name}: partitions {count}, remote bytes {remote}, bytes to download {local}")

@@ -24,6 +24,8 @@ use crate::{Error, intact};
 const CONCURRENT_READS: usize = 16;
 /// More segments than a leader uploads while an earlier upload is unfinished.
 const OVERTAKING_MAX: usize = 16;
+/// More than the clocks of two brokers differ, and than a deposed leader keeps its lease.
+const CLOCK_SKEW_MS: i64 = 120_000;
 
 /// The sizes of each segment's objects, in the order of [`Kind::ALL`].
 pub(super) type Listing = BTreeMap<(Offset, SegmentId), [Option<u64>; 3]>;
@@ -41,13 +43,15 @@ pub(super) struct Source<'a> {
 }
 
 impl Source<'_> {
-    /// Whether a leader of another timeline uploaded the segment: the log skipped its epoch, or a
-    /// restore lies before that epoch.
+    /// Whether a leader of another timeline uploaded the segment: the log skipped its epoch or has
+    /// since had a lower one, or a restore lies before that epoch.
     fn is_foreign(&self, segment: &Segment) -> bool {
         let (Position { epochs, leader_epoch, .. }, epoch) = (self.position, last_epoch(segment));
         let is_skipped = epochs.last().is_some_and(|it| (it.0..*leader_epoch).contains(&epoch))
             && epochs.iter().all(|it| it.0 != epoch);
-        (is_skipped || controller::restore::is_after_loss(self.epoch, epoch))
+        let is_overtaken = epoch > self.epoch
+            && segment.event_timestamp.saturating_add(CLOCK_SKEW_MS) < self.position.time.0;
+        (is_skipped || is_overtaken || controller::restore::is_after_loss(self.epoch, epoch))
             && !Protection::Timelines.is_disabled()
     }
 }

@@ -1,7 +1,7 @@
 //! What one core notes of its transactions while a cut is made.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,7 @@ use controller::MetadataImage;
 use kelda_coordinator::group::api::OffsetCommit;
 use kelda_coordinator::marker::Marker;
 use kelda_coordinator::topics::{OFFSETS_TOPIC, SHARE_STATE_TOPIC, TRANSACTION_TOPIC};
-use protocol_compat::ids::{Offset, PartitionIndex, ProducerId, Uuid};
+use protocol_compat::ids::{Offset, PartitionIndex, ProducerId, TopicId, Uuid};
 
 use super::messages::{Commit, Key, Reading, Report, Serial};
 use crate::core::Core;
@@ -49,6 +49,8 @@ pub(crate) struct Journal {
     /// The number and the marker of each commit that lacks markers, by its coordinator and producer.
     ending: RefCell<BTreeMap<(PartitionIndex, ProducerId), (i64, Marker)>>,
     sessions: RefCell<BTreeMap<Uuid, Session>>,
+    /// The topics for which transactions have committed offsets; `None` before the first cut.
+    consumed: RefCell<Option<BTreeSet<TopicId>>>,
 }
 
 /// Differs between the cores of all brokers and between their starts, and is never 0.
@@ -102,6 +104,9 @@ impl Journal {
     /// Notes the offsets that a transaction commits.
     pub(crate) fn offsets_arrive(&self, partition: PartitionIndex, commit: &OffsetCommit) {
         let Some(producer) = commit.transaction.as_ref().map(|it| it.producer_id) else { return };
+        if let Some(consumed) = &mut *self.consumed.borrow_mut() {
+            consumed.extend(commit.topics.iter().filter_map(|it| it.topic_id));
+        }
         self.note(|session| {
             let inputs = session.inputs.entry((partition, producer)).or_default();
             for (id, topic) in commit.topics.iter().filter_map(|it| Some((it.topic_id?, it))) {
@@ -154,8 +159,12 @@ impl Journal {
     pub(super) async fn begin(&self, core: &Core, cut: Uuid) -> Option<()> {
         self.note(|_| ());
         let (heard, began, image) = (monotonic(), monotonic(), core.image());
-        let (report, is_draining, inputs, entries) = Default::default();
+        let (is_draining, inputs, entries) = Default::default();
         {
+            let mut consumed = self.consumed.borrow_mut();
+            let consumed = consumed.get_or_insert_default();
+            consumed.retain(|id| image.topics().by_id(*id).is_some());
+            let report = Report { consumed: consumed.clone(), ..Report::default() };
             let mut sessions = self.sessions.borrow_mut();
             let session = Session { heard, began, image, report, is_draining, inputs, entries };
             (sessions.len() < SESSIONS_MAX).then(|| sessions.insert(cut, session))?;
@@ -264,7 +273,7 @@ fn read(
     }
     if pass == Pass::Report {
         reading.is_transactional = log.has_transactional_producers();
-        reading.upload_lag_ms = backup::upload_lag_ms(core, log, reading.is_transactional);
+        reading.upload_lag_ms = backup::upload_lag_ms(core, log);
     }
     Some(reading)
 }

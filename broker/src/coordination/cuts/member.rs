@@ -55,6 +55,11 @@ pub(super) async fn respond(core: &Rc<Core>, id: Uuid, step: Step) -> Reply {
         }
         Step::Finish(it) => finish(core, id, it).await.map(Reply::Ticket),
         Step::Await(ticket) => backup::is_saved(core, ticket).map(progress),
+        Step::Cancel => {
+            on_cores(core, move |it| async move { Some(it.cuts.finish(&it, id, None)) })
+                .await
+                .map(|_| Reply::Done)
+        }
         Step::Unknown => None,
     };
     reply.unwrap_or(Reply::Refused)

@@ -1,6 +1,6 @@
 //! What brokers send each other for a cut.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use protocol_compat::ids::{LeaderEpoch, Offset, PartitionIndex, ProducerId, TopicId, Uuid};
@@ -19,6 +19,8 @@ pub(super) enum Step {
     Finish(Finish),
     /// Asks whether the backup of a ticket is complete.
     Await(i64),
+    /// Gives the cut up without a backup.
+    Cancel,
     /// A step of a later release.
     Unknown,
 }
@@ -86,6 +88,8 @@ structures! {
         drained: i64,
         partitions: BTreeMap<Key, Reading>,
         commits: Vec<Commit>,
+        /// The topics that transactions read.
+        consumed: BTreeSet<TopicId>,
     }
 }
 
@@ -98,6 +102,7 @@ impl Field for Step {
             3 => Self::Report,
             4 => Self::Finish(reader.get(field)?),
             5 => Self::Await(reader.get(field)?),
+            6 => Self::Cancel,
             _ => Self::Unknown,
         })
     }
@@ -110,6 +115,7 @@ impl Field for Step {
             Self::Report => writer.put(&3_i8),
             Self::Finish(finish) => writer.put(&4_i8).and_then(|()| writer.put(finish)),
             Self::Await(ticket) => writer.put(&5_i8).and_then(|()| writer.put(ticket)),
+            Self::Cancel => writer.put(&6_i8),
             Self::Unknown => writer.put(&-1_i8),
         }
     }

@@ -25,10 +25,11 @@ use std::time::{Duration, Instant};
 
 use controller::MetadataImage;
 use futures_util::future::join_all;
+use kelda_backup::cuts::is_purged_by_consumers;
 use kelda_coordinator::topics::TRANSACTION_TOPIC;
 use protocol_compat::codec::txn_markers::{TaggedMarkersRequest, TaggedMarkersResponse};
 use protocol_compat::ids::{BrokerId, Offset, TopicId, Uuid};
-use tokio::time::{sleep, timeout_at};
+use tokio::time::{sleep, timeout, timeout_at};
 
 pub(crate) use self::journal::Journal;
 pub(crate) use self::member::handle;
@@ -54,6 +55,7 @@ const RETRY_TIME_MAX: Duration = Duration::from_secs(10);
 const DRAIN_TIME: Duration = Duration::from_secs(10);
 /// A stop or a deletion waits this long for its backup, of which a third may go to the cut.
 const SAVE_TIME: Duration = Duration::from_secs(10);
+const CANCEL_TIME: Duration = Duration::from_millis(250);
 const CUTS_REMEMBERED: usize = 256;
 
 #[derive(Debug, thiserror::Error)]
@@ -281,6 +283,9 @@ pub(crate) async fn save_before_stop(core: Rc<Core>) {
     tickets.retain(|it| it.0 == own);
     if tickets.is_empty() {
         tickets.extend(backup::request(&core, None, Some(Last::Stop)).map(|it| (own, it)));
+        if backup::may_cut(&core) {
+            let _ = timeout(CANCEL_TIME, attempt.step(Step::Cancel)).await;
+        }
     }
     if timeout_at(deadline.into(), attempt.await_backups(tickets)).await != Ok(true) {
         let age = backup::age(&core.shared);
@@ -322,7 +327,11 @@ pub(crate) async fn save_before_deletion(
 /// the inputs of each transaction soon after its commit.
 pub(crate) async fn await_copy(core: &Core, partition: &Partition, deadline: Instant) {
     let is_needed = || core.cuts.is_open() || backup::lacks_cut(core, partition);
-    if !is_needed() || !partition.replica.borrow().log().has_transactional_producers() {
+    let is_input = || {
+        is_purged_by_consumers(&partition.topic.name)
+            || partition.replica.borrow().log().has_transactional_producers()
+    };
+    if !is_needed() || !is_input() {
         return;
     }
     let deadline = deadline.min(monotonic() + SAVE_TIME / 2);

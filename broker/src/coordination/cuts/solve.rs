@@ -69,9 +69,11 @@ pub(super) fn solve(
 
 /// How long a cut waits for tiered segments. Without transactions across partitions it needs none.
 pub(super) fn upload_lag_ms(reports: &[Report]) -> i64 {
-    let readings = || reports.iter().flat_map(|it| it.partitions.values());
-    let may_tear = readings().filter(|it| it.is_transactional).count() > 1;
-    readings().map(|it| it.upload_lag_ms).max().filter(|_| may_tear).unwrap_or(0)
+    let readings = || reports.iter().flat_map(|it| &it.partitions);
+    let consumed = BTreeSet::from_iter(reports.iter().flat_map(|it| &it.consumed));
+    let may_tear = readings().filter(|it| it.1.is_transactional).count() > 1;
+    let needed = readings().filter(|(key, it)| it.is_transactional || consumed.contains(&key.0));
+    needed.map(|it| it.1.upload_lag_ms).max().filter(|_| may_tear).unwrap_or(0)
 }
 
 struct Closure<'a> {
@@ -170,7 +172,7 @@ mod tests {
         let read =
             Reading { is_stable: true, end: Offset(10), latest: Offset(30), ..Reading::default() };
         let partitions = (0..3).map(|index| (key(index), read.clone())).collect();
-        Report { decided: (7, 1), drained: 5, partitions, commits }
+        Report { decided: (7, 1), drained: 5, partitions, commits, ..Report::default() }
     }
 
     fn solved(report: Report) -> Result<(Vec<i64>, BTreeSet<i64>), Option<Key>> {

@@ -40,6 +40,10 @@ impl Backlog {
         self.queue.make_contiguous().sort_by_key(|(key, _)| !topics.contains(&key.0));
     }
 
+    pub(super) fn keys(&self) -> impl Iterator<Item = Key> {
+        self.queue.iter().map(|(key, _)| *key)
+    }
+
     pub(super) fn pop(&mut self) -> Option<(Key, Instant)> {
         let (key, complete_at) = self.queue.pop_front()?;
         self.keys.remove(&key);

@@ -88,6 +88,10 @@ impl Gaps {
         }
     }
 
+    pub(super) fn has(&self, key: Key) -> bool {
+        self.0.contains_key(&key)
+    }
+
     pub(super) fn forget(&mut self, key: Key) {
         self.0.remove(&key);
     }

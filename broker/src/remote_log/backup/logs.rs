@@ -15,6 +15,7 @@ use kelda_backup::metadata::Defaults;
 use kelda_backup::packs::Packer;
 use kelda_backup::positions::Positions;
 use kelda_config::tiered::TieredConfig;
+use kelda_coordinator::topics::OFFSETS_TOPIC;
 use protocol_compat::ids::{LeaderEpoch, Offset};
 use storage::mutation::Protection;
 
@@ -226,6 +227,8 @@ pub(super) fn make_due(core: &Core, keys: &[Key], spares_copied: bool) {
 pub(super) struct Left {
     /// The time of the oldest copy that needs further steps.
     pub(super) backlog: Option<Instant>,
+    /// The round's request waits for one of those copies.
+    pub(super) is_awaited: bool,
     /// The time of the oldest record that a restore would lack, and the number of all.
     pub(super) gaps: (Option<Instant>, u64),
 }
@@ -241,10 +244,19 @@ pub(super) async fn copy(
     let Copies { backlog, targets, gaps, .. } = &core.remote_logs.copies;
     if begins {
         backlog.borrow_mut().admit_deferred();
-        backlog.borrow_mut().prefer(&round.request.deleted);
         targets.borrow_mut().take_if(|(began, _)| *began < round.begun);
     }
-    let (visit, next) = (Visit::new(core, round), || backlog.borrow_mut().pop());
+    // A deletion waits only for its topics and for the offsets, so its round copies nothing else.
+    let mut awaited = round.request.deleted.clone();
+    let is_deletion = !awaited.is_empty() && !round.request.is_stop;
+    if is_deletion {
+        awaited.extend(round.image.topics().by_name(OFFSETS_TOPIC).map(|it| it.id()));
+        backlog.borrow_mut().prefer(&awaited);
+    }
+    let is_awaited =
+        || backlog.borrow().keys().next().is_some_and(|it| !is_deletion || awaited.contains(&it.0));
+    let (visit, next) =
+        (Visit::new(core, round), || is_awaited().then(|| backlog.borrow_mut().pop())?);
     let work = async |_| {
         let mut failed = Vec::new();
         while let Some((key, time)) = next() {
@@ -266,7 +278,17 @@ pub(super) async fn copy(
         backlog.borrow_mut().push(key, time);
         outcome = outcome.and(Err(error));
     }
-    outcome.map(|()| Left { backlog: backlog.borrow().oldest(), gaps: gaps.borrow().total() })
+    let (backlog, (oldest, measured)) = (backlog.borrow(), gaps.borrow().total());
+    let is_awaited = backlog.keys().any(|it| !is_deletion || awaited.contains(&it.0));
+    let unmeasured = backlog.keys().filter(|it| !gaps.borrow().has(*it)).filter_map(|key| {
+        let partition = open_partition(core, key).filter(|it| visit.is_copied(it))?;
+        let end = core.remote_logs.copies.copiers.borrow().get(&key).map(|(_, it)| it.end_offset());
+        let replica = partition.replica.borrow();
+        let start = replica.log().log_start_offset().max(end.unwrap_or_default());
+        u64::try_from(replica.log().high_watermark().0 - start.0).ok()
+    });
+    let gaps = (oldest, measured + unmeasured.sum::<u64>());
+    outcome.map(|()| Left { backlog: backlog.oldest(), is_awaited, gaps })
 }
 
 /// Stores the pieces that wait for their pack.

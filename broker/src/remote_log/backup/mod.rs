@@ -242,13 +242,13 @@ pub(crate) fn backed_up_topics<'a>(
     }
 }
 
-/// How far the bucket is behind a tiered log that a cut has to wait for, and that the backup's age omits.
-pub(crate) fn upload_lag_ms(core: &Core, log: &Log, is_transactional: bool) -> i64 {
-    let Some(storage) = storage(&core.shared).filter(|_| log.is_tiered()) else { return 0 };
-    let config = storage.config();
-    let counts =
-        !config.backup_includes_all_topics && (is_transactional || config.upload_max_age.is_some());
-    let first = log.first_append_from(log.remote_end()).filter(|_| counts);
+/// How far the bucket is behind a tiered log, if the backup's age omits that.
+pub(crate) fn upload_lag_ms(core: &Core, log: &Log) -> i64 {
+    let is_omitted =
+        || storage(&core.shared).is_some_and(|it| !it.config().backup_includes_all_topics);
+    let first = (log.is_tiered() && is_omitted())
+        .then(|| log.first_append_from(log.remote_end()))
+        .flatten();
     first.map_or(0, |it| core.wall_clock().0.saturating_sub(it.0).max(0))
 }
 

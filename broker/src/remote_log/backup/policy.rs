@@ -52,7 +52,14 @@ pub(super) async fn refresh(core: &Core, storage: &RemoteStorage) -> Result<bool
     let has_changed = std::mem::replace(&mut *lock(&state.policy), policy) != policy;
     if has_changed {
         storage.apply_policy();
-        keeper.differences(policy).iter().for_each(|line| tracing::warn!("{line}"));
+        if storage.config().backup_interval.is_some() {
+            keeper.differences(policy).iter().for_each(|line| tracing::warn!("{line}"));
+        } else if policy != Policy::default() {
+            tracing::warn!(
+                "the cluster has a backup, but kelda.backup.interval.ms is 0 on this broker: the \
+                 backup omits the partitions that it leads, and has no cuts"
+            );
+        }
     }
     Ok(has_changed)
 }

@@ -1,5 +1,6 @@
 //! One backup: the metadata, then the positions, then the copied partitions of each core.
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -216,9 +217,6 @@ impl Job {
         if self.begins || self.is_unfinished {
             copied = self.copy((&round, &packer), now, is_full).await.map(Some);
         }
-        if matches!(copied, Ok(Some(_))) && !self.is_unfinished {
-            lock(&storage.backup.requests).saved = self.request.ticket;
-        }
         let (objects, interval) = ((&owner, &*packer, &*self.image), self.full_interval());
         let pruned = self.known.pruner.run((core, storage), objects, (now, interval)).await;
         if let Some(time) = copied? {
@@ -275,6 +273,11 @@ impl Job {
         let left = results.into_iter().collect::<Result<Vec<_>, _>>()?;
         due?;
         self.is_unfinished = left.iter().any(|it| it.backlog.is_some());
+        if !left.iter().any(|it| it.is_awaited) {
+            lock(&self.storage.backup.requests).saved = self.request.ticket;
+            self.request =
+                Arc::new(Request { deleted: BTreeSet::new(), ..(*self.request).clone() });
+        }
         let missing = left.iter().map(|it| it.gaps.1).sum();
         self.storage.backup.missing_records.store(missing, Ordering::Relaxed);
         Ok(left

@@ -20,6 +20,7 @@ use crate::partition_client;
 use crate::remote_log::{RemoteStorage, may_write};
 use crate::runtime::backoff::Backoff;
 use crate::runtime::clock::monotonic;
+use crate::runtime::tasks;
 
 const TOPIC: &str = system_topics::SCHEMAS.name;
 const INDEX: PartitionIndex = PartitionIndex(0);
@@ -80,7 +81,7 @@ pub(in crate::remote_log) async fn await_stored(core: &Rc<Core>, storage: &Arc<R
     if storage.config().backup_interval.is_none() || key(core).is_none() {
         return;
     }
-    let mut stored = storage.backup.schemas.lock().await;
+    let mut stored = tasks::idle(storage.backup.schemas.lock()).await;
     if stored.waived_until > Some(monotonic()) {
         return;
     }

@@ -28,9 +28,11 @@ impl Operator {
     /// The nodes start with an empty store, and later with the right one again.
     pub(super) async fn mount_wrong_store(&self) {
         let site = &self.site;
-        // A segment that is uploaded to the wrong store is lost.
-        let is_accepted =
-            random::one_in(2) && self.settings.iter().any(|it| it.contains("upload.max.age"));
+        // A segment that is uploaded to the wrong store is lost, and a restored cluster takes the
+        // consent for a sign that its segments were deleted.
+        let is_accepted = random::one_in(2)
+            && self.settings.iter().any(|it| it.contains("upload.max.age"))
+            && controller::history::restore_epoch(&site.cluster.metadata.image()).is_none();
         site.set_writing(false);
         // Open transactions end, and their segments are uploaded.
         sleep(Duration::from_secs(if is_accepted { 20 } else { 0 })).await;

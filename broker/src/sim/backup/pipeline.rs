@@ -229,6 +229,8 @@ impl Stage {
             random::pause(if random::one_in(2) { 0..5 } else { 50..400 }).await;
             let (mut records, next) = fetch(site, &mut client, self.input, offset).await?;
             if records.is_empty() {
+                offset = next;
+                random::pause(100..300).await;
                 continue;
             }
             let count = records.len() as u64;
@@ -374,6 +376,13 @@ impl<'a> Transaction<'a> {
     }
 }
 
+fn compare(topic: &str, output: &[u64], source: &[u64]) -> Outcome {
+    let same = output.iter().zip(source).take_while(|(first, second)| first == second).count();
+    let [own, expected] = [output, source].map(|it| &it[same..it.len().min(same + 5)]);
+    ensure!(own == expected, "{topic} has {own:?} instead of {expected:?} after {same} records");
+    Ok(())
+}
+
 /// Lets the stages catch up. Each input must then be in each transactional output exactly once.
 pub(super) async fn check_results(site: &Site) {
     site.pipeline.set(Pipeline::Draining);
@@ -384,10 +393,10 @@ pub(super) async fn check_results(site: &Site) {
             (read(site, client, SINK).await?, keys(read(site, client, AUDIT).await?));
         let (echoed, source) =
             (keys(read(site, client, ECHOED).await?), keys(read(site, client, SOURCE).await?));
-        ensure!(audit == source, "{AUDIT} has {audit:?} for {source:?}");
+        compare(AUDIT, &audit, &source)?;
         let (mut counted, total) = (keys(sink.clone()), BTreeMap::from_iter(sink).remove(&TOTAL));
         counted.retain(|it| *it != TOTAL);
-        ensure!(counted == source, "{SINK} has {counted:?} for {source:?}");
+        compare(SINK, &counted, &source)?;
         ensure!(
             total.unwrap_or(0) == source.len() as u64,
             "the total of {} is {total:?}",

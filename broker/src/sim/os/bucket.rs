@@ -263,7 +263,8 @@ impl Backend for Connection {
 
     async fn list(&self, prefix: &str) -> Result<Vec<Object>, Error> {
         request(prefix, |bucket, prefix| {
-            let keys = bucket.objects.keys().filter(|key| key.starts_with(prefix));
+            let keys = bucket.objects.range(prefix.to_owned()..).map(|it| it.0);
+            let keys = keys.take_while(|key| key.starts_with(prefix));
             keys.map(|key| bucket.head(key)).collect()
         })
         .await

@@ -1,7 +1,11 @@
 //! The cut at which a restore ends, and the last backup before a stop or a deletion.
 
+use std::time::Instant;
+
 use anyhow::{Context, Result, ensure};
-use integration::harness::{eventually, retry_write};
+use integration::harness::s3::{self, S3Server};
+use integration::harness::s3_proxy::{Fault, S3Proxy};
+use integration::harness::{Cluster, eventually, retry_write};
 use integration::wire::Client;
 use integration::wire::batch::{Record, now_ms};
 use integration::wire::router::success;
@@ -9,8 +13,8 @@ use integration::wire::transactions::{self, Generation, Transactional};
 use protocol_compat::codec::txn_markers::TaggedMarkersRequest;
 
 use super::{
-    ALL_TOPICS, COMPACTED, FOREVER, Single, assert_has, await_backup, await_uploads, one_node, put,
-    refusal, restore, router, values,
+    ALL_TOPICS, COMPACTED, FOREVER, FREQUENT, Single, assert_has, await_backup, await_uploads,
+    destroy, one_node, put, refusal, restore, router, values,
 };
 use crate::tiered::tiers::{TIERED, expect, fill};
 
@@ -77,6 +81,7 @@ fn a_lagging_topic_needs_a_choice_between_a_cut_and_all_records() -> Result<()> 
         assert_eq!(values(&it.router, "table")?, ["first"]);
         assert_eq!(values(&it.router, "events")?[0], "first");
         assert_eq!(eventually(|| it.router.committed("readers"))?, Some(1));
+        await_uploads(&mut it.node().connect(), "events", 2)?;
         it.back_up_and_destroy()?;
     }
     Ok(())
@@ -92,7 +97,7 @@ fn a_backup_of_all_topics_ends_at_its_cut_and_needs_no_choice() -> Result<()> {
         transact(&mut client, value, offset)?;
         await_backup(&it.cluster)?;
     }
-    let start = std::time::Instant::now();
+    let start = Instant::now();
     eventually(|| {
         let waited = start.elapsed().as_secs_f64();
         let age = it.cluster.scrape(1).value("kelda_backup_cut_age_seconds").context("no age")?;
@@ -109,10 +114,76 @@ fn a_backup_of_all_topics_ends_at_its_cut_and_needs_no_choice() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn inputs_that_were_deleted_after_the_cut_return_for_their_group() -> Result<()> {
+    let mut it = between_backups(&[ALL_TOPICS, ("kelda.backup.retention.ms", "3600000")])?;
+    let topics = ["input", "app-repartition", "erased"];
+    for topic in topics.into_iter().chain(["other"]) {
+        fill(&mut it.create(topic, &[FOREVER])?, topic, 10)?;
+    }
+    retry_write(|| it.router.commit("readers", "input", 4))?;
+    // A deletion makes a cut. The next backup saves only the new log starts.
+    it.router.delete("other")?;
+    let mut client = it.node().connect();
+    topics.iter().for_each(|topic| assert_eq!(client.delete_records(topic, 0, 10), (0, 10)));
+    eventually(|| {
+        let plan = restore(it.node(), &["--topic", "erased"])?;
+        ensure!(plan.contains("for each replica 0"), "{plan}");
+        Ok(())
+    })?;
+    destroy(&mut it.cluster);
+    it.node().set("kelda.remote.storage.read.only", "true");
+    it.restore(&[])?;
+    let mut client = it.node().connect();
+    expect(&mut client, "input", 4..10)?;
+    expect(&mut client, "app-repartition", 0..10)?;
+    expect(&mut client, "erased", 10..10)
+}
+
+#[test]
+fn offsets_do_not_pass_their_outputs_while_the_broker_that_makes_cuts_cannot_write() -> Result<()> {
+    let server = S3Server::start();
+    let proxy = S3Proxy::start(server.address());
+    let store = s3::settings(&server.address());
+    let store = Vec::from_iter(store.iter().map(|(name, value)| (*name, &**value)));
+    let mut cluster = Cluster::unstarted(3, &[&store[..], &FREQUENT, &[ALL_TOPICS]].concat());
+    s3::settings(proxy.address()).iter().for_each(|(name, value)| cluster.node(1).set(name, value));
+    cluster.start_all();
+    let router = router(&cluster);
+    router.create("input", &[&[2, 3, 1]], &[FOREVER])?;
+    router.create("output", &[&[1, 2, 3]], &[FOREVER])?;
+    router.create("__consumer_offsets", &[&[2, 3, 1]], &COMPACTED)?;
+    cluster.await_metadata()?;
+    fill(&mut cluster.node(2).connect(), "input", 20)?;
+    for end in [10, 20] {
+        fill(&mut cluster.node(1).connect(), "output", end)?;
+        retry_write(|| router.commit("readers", "input", end))?;
+        if end == 10 {
+            await_backup(&cluster)?;
+            proxy.fail(Fault::SlowDown);
+        }
+    }
+    let start = Instant::now();
+    eventually(|| {
+        let waited = start.elapsed().as_secs_f64();
+        let age = cluster.scrape(2).value("kelda_backup_age_seconds").context("no age")?;
+        ensure!(age < waited, "the backup is {age} s old");
+        Ok(())
+    })?;
+    destroy(&mut cluster);
+    proxy.heal();
+    (1..=3).try_for_each(|id| restore(cluster.node(id), &["--apply", "--consistent"]).map(drop))?;
+    cluster.start_all();
+    assert_eq!(eventually(|| router.committed("readers"))?, Some(10));
+    expect(&mut eventually(|| router.leader("output", 0))?, "output", 0..10)
+}
+
 /// A node whose next periodic backup is an hour away.
 fn between_backups(settings: &[(&str, &str)]) -> Result<Single> {
     let it = Single::start(&[settings, &[RARELY]].concat());
-    eventually(|| it.backup_objects("positions").pop().context("no backup yet"))?;
+    for objects in ["positions", "cuts"] {
+        eventually(|| it.backup_objects(objects).pop().context("no backup yet"))?;
+    }
     Ok(it)
 }
 

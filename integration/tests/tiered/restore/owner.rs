@@ -171,7 +171,13 @@ fn a_copy_of_a_running_node_is_fenced_and_deletes_nothing() -> Result<()> {
     await_lockout(&mut staging)?;
     assert_has(&refusal(staging.node(1), &["--take-over", "--apply"]), "a live cluster owns");
     await_backup(&it.cluster)?;
-    expect(&mut it.node().connect(), "events", 0..104)
+    expect(&mut it.node().connect(), "events", 0..104)?;
+    it.node().kill();
+    assert_has(
+        &refusal(staging.node(1), &["--reclaim", "--apply"]),
+        "another copy of this cluster has held",
+    );
+    Ok(())
 }
 
 /// A node whose only records in the bucket are those of a compacted topic.
@@ -220,9 +226,9 @@ fn a_mistyped_prefix_that_is_corrected_fences_nothing() -> Result<()> {
 #[test]
 fn one_command_starts_a_new_backup_in_an_emptied_store() -> Result<()> {
     let mut it = with_table()?;
-    it.node().stop();
+    it.node().freeze();
     fs::remove_dir_all(it.bucket.root().join("kelda-backup"))?;
-    it.node().start_again();
+    it.node().thaw();
     await_line(&mut it.cluster, "the store lacks the cluster's backup")?;
     assert_has(&restore(it.node(), &["--reclaim", "--apply"])?, "holds a lease");
     continues_its_backup(&mut it)
