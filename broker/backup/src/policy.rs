@@ -12,6 +12,7 @@ use protocol_compat::ids::{BrokerId, Timestamp};
 use protocol_compat::wire::structures;
 use storage::mutation::Protection;
 
+use crate::owner::Owners;
 use crate::states::Retention;
 use crate::{Error, format, intact, metadata};
 
@@ -115,7 +116,7 @@ impl Keeper {
     /// caller holds a lease.
     ///
     /// # Errors
-    /// A request failed.
+    /// [`Error::Emptied`], or a request failed.
     pub async fn refresh(
         &mut self,
         store: &Store,
@@ -128,6 +129,10 @@ impl Keeper {
         let objects = store.list(&format::key(store, "policies/")).await?;
         let names = objects.iter().filter_map(|it| Some((&it.key, format::numbers(&it.key)?)));
         let names = BTreeMap::from_iter(names);
+        // A backup in an unmounted directory would make it look like the cluster's store.
+        if names.is_empty() && Owners::list(store).await?.generation().is_none() {
+            return Err(Error::Emptied);
+        }
         self.known.retain(|key, _| names.contains_key(key));
         for (key, (broker, _)) in &names {
             if !self.known.contains_key(*key) {

@@ -48,15 +48,20 @@ structures! {
         live: Vec<Span>,
         /// `live` says nothing about later packs.
         as_of: Timestamp,
-        /// The last pack that was stored before this one.
+        /// The number of earlier packs in `live`, and the last pack that was stored before this one.
+        count: i32,
         previous: Timestamp,
     }
 }
 
 impl Directory {
     fn is_live(&self, pack: Timestamp) -> bool {
-        pack > self.as_of || self.live.iter().any(|(first, last)| (*first..=*last).contains(&pack))
+        pack > self.as_of || contains(&self.live, pack)
     }
+}
+
+fn contains(spans: &[Span], pack: Timestamp) -> bool {
+    spans.iter().any(|(first, last)| (*first..=*last).contains(&pack))
 }
 
 /// A pack's key below the backup's directory.
@@ -116,10 +121,12 @@ async fn visit_live(
     damage: &mut Vec<String>,
     mut visit: impl FnMut(Timestamp, Directory),
 ) -> Result<(), Error> {
-    let mut head = None;
+    let (mut head, mut is_complete) = (None, true);
     for (time, size) in sizes.range(..=since.unwrap_or(Timestamp(i64::MAX))).rev() {
         head = intact(read_directory(store, broker, (*time, *size)).await, damage)?;
-        if head.is_some() {
+        if let Some(Directory { live, count, .. }) = &head {
+            let listed = sizes.range(..*time).filter(|it| contains(live, *it.0)).count();
+            is_complete = i32::try_from(listed).is_ok_and(|it| it >= *count);
             break;
         }
     }
@@ -135,7 +142,8 @@ async fn visit_live(
         expected.extend(is_inside.then_some(directory.previous));
         visit(time, directory);
     }
-    let missing = expected.into_iter().filter(|it| !sizes.contains_key(it));
+    // A span that was rebuilt after a restart can include packs that were rightly deleted before.
+    let missing = expected.into_iter().filter(|it| !is_complete && !sizes.contains_key(it));
     let keys = missing.map(|time| format::key(store, &name(broker, time)));
     damage.extend(keys.map(|key| format!("object {key} does not exist")));
     damage.dedup();
@@ -232,7 +240,7 @@ mod tests {
             ("another history", vec![piece(3, Some(1), (10, 12))], 1, vec![]),
             ("a later leader", vec![next.clone(), piece(3, Some(2), (10, 11))], 1, vec![11]),
             ("an earlier leader", vec![piece(1, None, (10, 12))], 1, vec![]),
-            ("another timeline", vec![next.clone()], 2, vec![]),
+            ("another timeline", vec![next], 2, vec![]),
         ] {
             let linked = link(&chain, &pieces, branch);
             assert_eq!(Vec::from_iter(linked.iter().map(|it| it.end.0)), ends, "{case}");

@@ -11,7 +11,8 @@ use protocol_compat::ids::{BrokerId, PartitionIndex, Timestamp, TopicId};
 
 use super::ledger::Ledger;
 use super::{
-    CONCURRENT_READS, Directory, Piece, Pieces, Sizes, Span, list, name, read_directory, visit_live,
+    CONCURRENT_READS, Directory, Piece, Pieces, Sizes, Span, contains, list, name, read_directory,
+    visit_live,
 };
 use crate::positions::Key;
 use crate::{Error, copy, deleted, format, intact};
@@ -66,6 +67,7 @@ impl Packer {
         visit_live(store, (broker, &sizes), None, &mut Vec::new(), pin).await?;
         // Most of these partitions have had another leader since, which has flushed them.
         state.ledger.condemn(last);
+        state.unused_since = (!sizes.is_empty()).then_some(last);
         state.live = state.ledger.live(last, &BTreeSet::new());
         let (writing, inherited) = Default::default();
         Ok(Self { store: store.clone(), broker, state: Mutex::new(state), writing, inherited })
@@ -97,7 +99,7 @@ impl Packer {
             return Ok(Arc::clone(pieces));
         }
         let pieces = Pieces::read(&self.store, Some(broker), (None, None), &mut Vec::new()).await?;
-        Ok(Arc::clone(known.entry(broker).or_insert(Arc::new(pieces))))
+        Ok(Arc::clone(known.entry(broker).or_insert_with(|| Arc::new(pieces))))
     }
 
     /// Forgets the pieces of earlier leaders, which may write more. Call it after each round.
@@ -134,8 +136,10 @@ impl Packer {
             // Another broker writes no pieces, and may not have seen the owner's last pack.
             let as_of = if waiting.is_empty() { state.last } else { time };
             let (live, previous) = (state.ledger.live(time, &keys), state.stored);
+            let count = state.sizes.keys().filter(|it| contains(&live, **it)).count();
+            let count = i32::try_from(count).map_err(Error::failed)?;
             state.last = time;
-            (time, Directory { pieces: Vec::new(), live, as_of, previous })
+            (time, Directory { pieces: Vec::new(), live, as_of, count, previous })
         };
         let (count, mut bytes) = (waiting.len(), Vec::new());
         for (mut piece, batches) in waiting {
@@ -241,9 +245,7 @@ impl Packer {
         let _turn = self.writing.lock().await;
         let (store, broker) = (&self.store, self.broker);
         let sizes = list(store, Some(broker)).await?.remove(&broker).unwrap_or_default();
-        let is_needed = |pack: &Timestamp| {
-            self.state().live.iter().any(|(first, last)| (first..=last).contains(&pack))
-        };
+        let is_needed = |pack: &Timestamp| contains(&self.state().live, *pack);
         let lost = self.state().sizes.clone();
         let lost = lost.iter().filter(|(pack, size)| sizes.get(*pack) != Some(*size));
         let lost = Vec::from_iter(lost.map(|(pack, _)| *pack).filter(is_needed));
@@ -260,10 +262,14 @@ impl Packer {
             .partition(|it| directory.is_live(*it) || is_needed(it));
         may_write()?;
         store.delete(&Vec::from_iter(unused.into_iter().map(key))).await?;
-        if kept.is_empty() && directory.live.is_empty() && !is_needed(&time) {
+        let is_last_deleted = kept.is_empty() && directory.live.is_empty() && !is_needed(&time);
+        if is_last_deleted {
             store.delete(&[key(time)]).await?;
         }
         let mut state = self.state();
+        if is_last_deleted {
+            state.sizes.remove(&time);
+        }
         let later = sizes.keys().next_back().copied().filter(|it| *it > time);
         let has_more = sizes.range(time..).any(|(pack, _)| !state.sizes.contains_key(pack));
         state.unused_since = later.filter(|_| has_more);

@@ -40,8 +40,8 @@ impl Part {
 }
 
 /// The chunks and pieces of a chain as of a time.
-fn newest(chain: &Chain, pieces: &[Piece], (at, branch): (Timestamp, i32)) -> Vec<Chunk> {
-    let mut chunks = Vec::from_iter(chain.chunks.iter().take_while(|it| it.time <= at).cloned());
+fn newest(chain: &[Chunk], pieces: &[Piece], (at, branch): (Timestamp, i32)) -> Vec<Chunk> {
+    let mut chunks = Vec::from_iter(chain.iter().take_while(|it| it.time <= at).cloned());
     chunks.extend(link(&chunks, pieces, branch));
     chunks
 }
@@ -175,6 +175,6 @@ fn choose(
     let time = (at.unwrap_or(Timestamp(i64::MAX)), branch);
     match part.limit {
         Some(limit) => at_cut((index, pieces), (part, limit), time).unwrap_or_default(),
-        None => part.run(newest(chain.unwrap_or(&Chain::default()), pieces, time)),
+        None => part.run(newest(chain.map_or(&[], |it| &it.chunks), pieces, time)),
     }
 }

@@ -144,7 +144,7 @@ fn versions(
     // A consumer may have made its first commit, and deleted its inputs, after the cut.
     let is_consumed = extent.is_transactional || cuts::is_purged_by_consumers(&wanted.name.topic);
     let lowest = commits.iter().map(|it| it.0.max(extent.start)).min();
-    let start = lowest.or(is_consumed.then_some(extent.start)).filter(|it| is_deleted(*it));
+    let start = lowest.or_else(|| is_consumed.then_some(extent.start)).filter(|it| is_deleted(*it));
     // Retention may have deleted the inputs of a group that lags, and no cut keeps remote segments.
     let is_needed = wanted.storage == Storage::Chunks
         && commits.iter().any(|it| it.1 && it.0 >= extent.start && is_deleted(it.0));
@@ -263,22 +263,20 @@ impl State {
             Some(true) => Price::Records,
         };
         let last = all.iter().filter_map(|it| it.date).max().unwrap_or_default();
-        let age_ms = |index: usize| last.0.saturating_sub(self.cuts.names[index].0.0).max(0);
-        // An idle cluster records no cut, so the next one tells when the backup fell behind.
-        let lag_ms = age_ms((index + 1).min(self.cuts.names.len() - 1));
+        let lag_ms = last.0.saturating_sub(self.cuts.names[index].0.0).max(0);
         ending.refusal = needs_choice(price, lag_ms, terms).then_some(UNCHOSEN);
         if price != Price::Nothing && (ending.refusal.is_some() || terms.choice.is_some()) {
             findings.choice.push(format!(
                 "--consistent: transactions and group offsets are those of {} s before the last \
                  backup, and the restore discards:",
-                age_ms(index).unsigned_abs().div_ceil(1_000)
+                lag_ms.unsigned_abs().div_ceil(1_000)
             ));
             let lines = discarded.iter().map(|(Surveyed { draft, .. }, end)| {
                 let (last, count) = (draft.reach.0 - 1, draft.reach.0 - end.0);
                 format!("  {}: offsets {end} to {last}, at most {count} records", draft.name)
             });
             findings.choice.extend(abridged(lines.collect()));
-            findings.choice.push("  All other partitions keep their records, so applications can produce these again".to_owned());
+            findings.choice.push("  All other partitions keep their records".to_owned());
             findings.choice.extend([all_records(may_tear)].into_iter().chain(behind));
         }
         if price != Price::Nothing && terms.choice == Some(Choice::AllRecords) {
@@ -367,7 +365,11 @@ impl State {
                 for version in versions {
                     let Some(limit) = version else { return Ok(Some(None)) };
                     let surveyed = self.plan(&logs.wanted[at], None, Some(limit)).await?;
-                    if is_exact(&surveyed.draft, limit, extent) {
+                    // The records that return may have commits that the newest state does not show.
+                    let tears = logs.may_tear
+                        && limit.end > extent.end
+                        && surveyed.draft.committed > extent.end;
+                    if !tears && is_exact(&surveyed.draft, limit, extent) {
                         return Ok(Some(Some((at, surveyed))));
                     }
                 }

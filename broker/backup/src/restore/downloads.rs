@@ -25,12 +25,14 @@ const MANIFESTS_AHEAD: usize = 4;
 const CACHE_BYTES: usize = 256 << 20;
 const PACK_BYTES: usize = 12 << 20;
 
+type Pack = Arc<OnceCell<Bytes>>;
+
 /// The budget of all logs that one process restores. A download holds a slot until it is written.
 #[derive(Debug)]
 pub struct Downloads {
     slots: Semaphore,
     /// Whole packs, because each has pieces of many partitions, and the space that is left for them.
-    packs: Mutex<(BTreeMap<String, Arc<OnceCell<Bytes>>>, usize)>,
+    packs: Mutex<(BTreeMap<String, Pack>, usize)>,
 }
 
 impl Default for Downloads {

@@ -102,7 +102,7 @@ impl Source for Leader<'_> {
         let is_cleanable =
             |it: Offset| log.config().cleanup_policy.compact && it < log.active_segment_offset();
         let target = self.target.filter(|it| !is_cleanable(*it));
-        target.map_or(log.high_watermark(), |it| it.min(log.high_watermark()))
+        target.unwrap_or(Offset(i64::MAX)).min(log.high_watermark())
     }
 
     async fn read(&self, from: Offset) -> Result<(Bytes, Offset), Error> {

@@ -40,11 +40,13 @@ const FAILURES_MAX: usize = 4;
 /// The leader epoch and the end of each partition in a cut.
 type Targets = BTreeMap<Key, (LeaderEpoch, Offset)>;
 
+/// The leader epoch and the tenure in which a copier was opened.
+type OpenedIn = (LeaderEpoch, u64);
+
 /// The copies that one core writes.
 #[derive(Debug, Default)]
 pub(in crate::remote_log) struct Copies {
-    /// Each copier, with the leader epoch and the tenure in which it was opened.
-    copiers: RefCell<BTreeMap<Key, ((LeaderEpoch, u64), Copier)>>,
+    copiers: RefCell<BTreeMap<Key, (OpenedIn, Copier)>>,
     backlog: RefCell<Backlog>,
     /// The newest cut, and when it began.
     targets: RefCell<Option<(Instant, Targets)>>,

@@ -64,6 +64,8 @@ struct Job {
     /// Whether the next round begins that backup, and whether a round has finished it.
     begins: bool,
     is_unfinished: bool,
+    /// A stop or a deletion has asked for that backup, so its rounds follow each other at once.
+    hurries: bool,
     /// When all partitions were last visited.
     visited: Option<Instant>,
 }
@@ -82,12 +84,13 @@ pub(super) async fn run(core: Rc<Core>, storage: Arc<RemoteStorage>, interval: D
         begun,
         begins,
         is_unfinished,
+        hurries: false,
         visited,
     };
     let (backup, lines) = (&storage.backup, Quiet::new(1, LOG_INTERVAL));
     let (mut last_round, mut failures) = (None, 0_u32);
     while !job.core.shared.is_stopping() {
-        if !(job.is_unfinished && job.request.is_last() && failures == 0 && may_write(&job.core)) {
+        if !(job.is_unfinished && job.hurries && failures == 0 && may_write(&job.core)) {
             // A restore ignores segments until the backup has their topic, so it starts with the uploads.
             let _ = tokio::time::timeout(interval.min(TICK), backup.wake.notified()).await;
         }
@@ -95,7 +98,7 @@ pub(super) async fn run(core: Rc<Core>, storage: Arc<RemoteStorage>, interval: D
         let (pending, now) =
             (lock(&backup.requests).pending.as_ref().map(Request::is_last), monotonic());
         let is_awaited = pending == Some(true)
-            || failures == 0 && (pending.is_some() || job.is_unfinished && job.request.is_last());
+            || failures == 0 && (pending.is_some() || job.is_unfinished && job.hurries);
         if !may_write(&job.core)
             || !(is_awaited || has_passed(pause.min(BACKOFF_MAX), last_round, now))
         {
@@ -144,7 +147,7 @@ impl Job {
             request.deleted.extend(topics.filter(|id| self.image.topics().by_id(**id).is_some()));
         }
         (self.begun, self.begins) = (request.cut.or(Some(now)).max(self.begun), true);
-        self.request = Arc::new(request);
+        (self.hurries, self.request) = (request.is_last(), Arc::new(request));
     }
 
     fn has_work(&self) -> bool {

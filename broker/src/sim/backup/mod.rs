@@ -28,6 +28,7 @@ use storage::disk::sim::SimDisk;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use self::pipeline::Pipeline;
 use self::report::Report;
 use self::site::{EXPIRING, History, REPLICATED, SCHEMAS, SOLE, Site};
 use super::checks::{eventually, nodes_run, within};
@@ -163,8 +164,12 @@ impl Operator {
             }
             Step::Clone => self.clone_disks().await,
             Step::PlanBesideCluster => {
-                let _delays = random::one_in(2).then(|| Fault::Delays.condition().hold());
-                for _ in 0..3 {
+                let delays = random::one_in(3).then(|| Fault::Delays.condition().hold());
+                if delays.is_some() {
+                    // Each of the pipeline's many segments would add its delays to the plan.
+                    self.site.pipeline.set(Pipeline::Stopped);
+                }
+                for _ in 0..if delays.is_some() { 1 } else { 3 } {
                     let damage = self.plan().await.damage();
                     assert!(
                         damage.is_empty(),

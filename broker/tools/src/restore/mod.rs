@@ -127,7 +127,7 @@ impl Restore {
         options.applies = self.apply;
         options.accepts_damage = self.accept_damage;
         options.choice = (self.consistent.then_some(Choice::Consistent))
-            .or(self.all_records.then_some(Choice::AllRecords));
+            .or_else(|| self.all_records.then_some(Choice::AllRecords));
         options.replans = self.new_plan;
         options.brokers = self.brokers.into_iter().map(BrokerId).collect();
         options.users = self.users;

@@ -239,8 +239,10 @@ fn respond(
     let (method, target) = line.split_once(' ').expect("a request line");
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     let key = path.trim_start_matches("/tiered/");
-    let is_conditional =
-        request.header("if-none-match").or(request.header("x-goog-if-generation-match")).is_some();
+    let is_conditional = request
+        .header("if-none-match")
+        .or_else(|| request.header("x-goog-if-generation-match"))
+        .is_some();
     let md5 = BASE64_STANDARD.encode(<md5::Md5 as md5::Digest>::digest(&request.body));
     match (method, objects.get(key)) {
         _ if path == "/storage/v1/b/tiered" => match policies.resource {

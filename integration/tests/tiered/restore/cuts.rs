@@ -20,6 +20,16 @@ use crate::tiered::tiers::{TIERED, expect, fill};
 
 const RARELY: (&str, &str) = ("kelda.backup.interval.ms", "3600000");
 
+/// Waits until an age that a node reports lies after `start`.
+fn await_age(cluster: &Cluster, id: i32, metric: &str, start: Instant) -> Result<()> {
+    eventually(|| {
+        let waited = start.elapsed().as_secs_f64();
+        let age = cluster.scrape(id).value(metric).context("no age")?;
+        ensure!(age < waited, "{metric} is {age}");
+        Ok(())
+    })
+}
+
 /// Commits one record to `table` and one to `events`, and the group's offset for `events`.
 fn transact(client: &mut Client, value: &str, offset: i64) -> Result<()> {
     let mut producer = Transactional::named(client, "pay", Generation::Second, 600_000);
@@ -97,13 +107,7 @@ fn a_backup_of_all_topics_ends_at_its_cut_and_needs_no_choice() -> Result<()> {
         transact(&mut client, value, offset)?;
         await_backup(&it.cluster)?;
     }
-    let start = Instant::now();
-    eventually(|| {
-        let waited = start.elapsed().as_secs_f64();
-        let age = it.cluster.scrape(1).value("kelda_backup_cut_age_seconds").context("no age")?;
-        ensure!(age < waited, "the cut is {age} s old");
-        Ok(())
-    })?;
+    await_age(&it.cluster, 1, "kelda_backup_cut_age_seconds", Instant::now())?;
     it.back_up_and_destroy()?;
     let report = it.restore(&[])?;
     assert!(!report.contains("Missing records") && !report.contains("--consistent"), "{report}");
@@ -123,7 +127,9 @@ fn inputs_that_were_deleted_after_the_cut_return_for_their_group() -> Result<()>
     }
     retry_write(|| it.router.commit("readers", "input", 4))?;
     // A deletion makes a cut. The next backup saves only the new log starts.
+    let start = Instant::now();
     it.router.delete("other")?;
+    await_age(&it.cluster, 1, "kelda_backup_age_seconds", start)?;
     let mut client = it.node().connect();
     topics.iter().for_each(|topic| assert_eq!(client.delete_records(topic, 0, 10), (0, 10)));
     eventually(|| {
@@ -163,13 +169,7 @@ fn offsets_do_not_pass_their_outputs_while_the_broker_that_makes_cuts_cannot_wri
             proxy.fail(Fault::SlowDown);
         }
     }
-    let start = Instant::now();
-    eventually(|| {
-        let waited = start.elapsed().as_secs_f64();
-        let age = cluster.scrape(2).value("kelda_backup_age_seconds").context("no age")?;
-        ensure!(age < waited, "the backup is {age} s old");
-        Ok(())
-    })?;
+    await_age(&cluster, 2, "kelda_backup_age_seconds", Instant::now())?;
     destroy(&mut cluster);
     proxy.heal();
     (1..=3).try_for_each(|id| restore(cluster.node(id), &["--apply", "--consistent"]).map(drop))?;

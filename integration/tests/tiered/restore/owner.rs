@@ -226,9 +226,11 @@ fn a_mistyped_prefix_that_is_corrected_fences_nothing() -> Result<()> {
 #[test]
 fn one_command_starts_a_new_backup_in_an_emptied_store() -> Result<()> {
     let mut it = with_table()?;
-    it.node().freeze();
-    fs::remove_dir_all(it.bucket.root().join("kelda-backup"))?;
-    it.node().thaw();
+    it.node().stop();
+    // A running broker renews its lease once before it notices.
+    let directories = it.backup_objects("").into_iter().filter(|it| !it.ends_with("leases"));
+    directories.into_iter().try_for_each(fs::remove_dir_all)?;
+    it.node().start_again();
     await_line(&mut it.cluster, "the store lacks the cluster's backup")?;
     assert_has(&restore(it.node(), &["--reclaim", "--apply"])?, "holds a lease");
     continues_its_backup(&mut it)
