@@ -75,7 +75,7 @@ pub(super) async fn run(handle: &Handle, tiered: &Tiered) -> Result<(), Error> {
 /// Whether the deletion of these segments leaves no readable one.
 fn are_last(handle: &Handle, segments: &[Segment]) -> Result<bool, Error> {
     let count = segments.iter().filter(|it| it.state == State::CopyFinished).count();
-    handle.with_tiers(|_, catalog, _| count > 0 && count == catalog.count())
+    handle.with_tiers(|_, catalog, _| count == catalog.count())
 }
 
 /// Makes the log of a topic that is not tiered start at its first local record.

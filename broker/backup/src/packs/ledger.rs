@@ -119,15 +119,16 @@ impl Ledger {
         merged
     }
 
-    /// Begins a backup, and returns the partitions whose turn it is to leave the packs.
-    pub(super) fn take_due(&mut self, now: Timestamp) -> Vec<Key> {
+    /// Begins a backup, and returns the partitions that this broker leads and must flush now.
+    pub(super) fn take_due(&mut self, now: Timestamp, leads: impl Fn(Key) -> bool) -> Vec<Key> {
         self.round += 1;
         let first = self.pins.values().filter_map(|it| Some(it.packs?.0)).min();
         self.topics.retain(|_, last| first.is_some_and(|it| it <= *last));
         let rounds = ROUNDS_MAX.min(PIECES_MAX / self.pins.len().max(1) as u64);
         let oldest = self.condemned.max(Timestamp(now.0.saturating_sub(AGE_MAX_MS)));
         let due = self.pins.iter().filter_map(|(key, pin)| {
-            let (first, _) = pin.packs.filter(|_| pin.not_before_round <= self.round)?;
+            let (first, _) =
+                pin.packs.filter(|_| pin.not_before_round <= self.round && leads(*key))?;
             (first <= oldest || self.round - pin.since_round >= rounds).then_some((first, *key))
         });
         // The budget must empty the packs as fast as their bound requires.
@@ -172,6 +173,19 @@ mod tests {
     }
 
     #[test]
+    fn a_partition_of_another_leader_is_checked_again_at_growing_intervals() {
+        let mut ledger = Ledger::default();
+        store(&mut ledger, key(1, 0), 1);
+        ledger.condemn(Timestamp(1));
+        let is_checked = |_: &i64| {
+            let left = ledger.take_left(|_| false);
+            assert_eq!(ledger.take_due(Timestamp(2), |_| false), []);
+            !left.is_empty()
+        };
+        assert_eq!(Vec::from_iter((0..20).filter(is_checked)), [0, 1, 3, 7, 15]);
+    }
+
+    #[test]
     fn a_deletion_makes_the_partitions_in_the_same_packs_due() {
         let mut ledger = Ledger::default();
         for (key, pack) in [(key(1, 0), 1), (key(2, 0), 2), (key(1, 1), 3)] {
@@ -179,9 +193,9 @@ mod tests {
         }
         // The topic's last piece is flushed, but its pack stays for the other partitions.
         ledger.release(key(2, 0));
-        assert_eq!(ledger.take_due(Timestamp(4)), []);
+        assert_eq!(ledger.take_due(Timestamp(4), |_| true), []);
         ledger.release_topics(&[key(2, 0).0].into());
-        assert_eq!(ledger.take_due(Timestamp(5)), [key(1, 0)]);
+        assert_eq!(ledger.take_due(Timestamp(5), |_| true), [key(1, 0)]);
     }
 
     #[test]
@@ -190,7 +204,7 @@ mod tests {
             let (mut ledger, mut flushes) = (Ledger::default(), 0);
             for round in 1..=rounds {
                 (0..partitions).for_each(|index| store(&mut ledger, key(1, index), round));
-                for key in ledger.take_due(Timestamp(round)) {
+                for key in ledger.take_due(Timestamp(round), |_| true) {
                     ledger.release(key);
                     flushes += 1;
                 }

@@ -185,9 +185,7 @@ impl Packer {
         // Another broker deletes the packs of flushed partitions while this one is fenced.
         let left = self.state().ledger.take_left(leads);
         self.release_if_flushed(left).await?;
-        let mut due = self.state().ledger.take_due(now);
-        due.retain(|key| leads(*key));
-        Ok(due)
+        Ok(self.state().ledger.take_due(now, leads))
     }
 
     /// Releases all that it can of a broker that is not running.
