@@ -111,8 +111,6 @@ pub enum Protection {
     MinRacks,
     /// A restore ends the partitions of transactions at a recorded cut.
     ConsistentCut,
-    /// A cut includes all records of each transaction that it commits.
-    CutClosure,
     /// A broker without a setting of the backup keeps the value that the bucket has.
     StoredPolicy,
     /// The backup has the records of a tiered partition that are in no remote segment.

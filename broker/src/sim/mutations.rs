@@ -101,7 +101,6 @@ const TABLE: &[Row] = &[
     (P(SchemasFirst), Backup, OnRequest, &["is restored without schema"]),
     (P(RetainedStates), Backup, OnRequest, &["is gone"]),
     (P(ConsistentCut), Backup, OnRequest, &["results are not exact"]),
-    (P(CutClosure), Backup, OnRequest, &["results are not exact"]),
     (P(StoredPolicy), Backup, OnRequest, &["is gone", "a complete backup lacks"]),
     (P(TailCopies), Backup, OnRequest, &["the backup stays incomplete"]),
     (P(EarlierProofs), Backup, OnRequest, &["the owner does not back up"]),

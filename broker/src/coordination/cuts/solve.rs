@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kelda_backup::cuts::{Cut, Extent};
 use protocol_compat::ids::{Offset, TopicId};
-use storage::mutation::Protection;
 
 use super::messages::{Commit, Key, Reading, Report, Serial};
 
@@ -91,7 +90,7 @@ impl Closure<'_> {
     /// Returns false for an offset that the partition has not committed.
     fn raise(&mut self, key: Key, end: Offset) -> bool {
         let exists = self.readings.get(&key).is_some_and(|it| end <= it.latest);
-        if exists && self.end(key) < Some(end) && !Protection::CutClosure.is_disabled() {
+        if exists && self.end(key) < Some(end) {
             self.raised.insert(key, end);
         }
         exists

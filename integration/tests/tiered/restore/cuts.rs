@@ -121,13 +121,12 @@ fn a_backup_of_all_topics_ends_at_its_cut_and_needs_no_choice() -> Result<()> {
 #[test]
 fn inputs_that_were_deleted_after_the_cut_return_for_their_group() -> Result<()> {
     let mut it = between_backups(&[ALL_TOPICS, ("kelda.backup.retention.ms", "3600000")])?;
-    let topics = ["input", "app-repartition", "erased"];
+    let (topics, start) = (["input", "app-repartition", "erased"], Instant::now());
     for topic in topics.into_iter().chain(["other"]) {
         fill(&mut it.create(topic, &[FOREVER])?, topic, 10)?;
     }
     retry_write(|| it.router.commit("readers", "input", 4))?;
     // A deletion makes a cut. The next backup saves only the new log starts.
-    let start = Instant::now();
     it.router.delete("other")?;
     await_age(&it.cluster, 1, "kelda_backup_age_seconds", start)?;
     let mut client = it.node().connect();
