@@ -90,9 +90,8 @@ pub(crate) fn last_run(chunks: &[Chunk]) -> &[Chunk] {
 impl Chunk {
     /// Describes batches that were just read from the log.
     pub(super) fn of(batches: &[u8], offsets: Range<Offset>, log: &Log) -> Self {
-        // The cleaner reads no record of the active segment.
         let compacted_by =
-            if has_gaps(batches, &offsets) { log.active_segment_offset() } else { Offset(0) };
+            if has_gaps(batches, &offsets) { log.compaction_horizon() } else { Offset(0) };
         Self {
             epoch: log.leader_epoch_at(Offset(offsets.end.0 - 1)),
             compacted_by: Some(compacted_by),

@@ -100,7 +100,7 @@ impl Source for Leader<'_> {
     fn end(&self, log: &Log) -> Offset {
         // The cleaner may have replaced records with later ones than the target.
         let is_cleanable =
-            |it: Offset| log.config().cleanup_policy.compact && it < log.active_segment_offset();
+            |it: Offset| log.config().cleanup_policy.compact && it < log.compaction_horizon();
         let target = self.target.filter(|it| !is_cleanable(*it));
         target.unwrap_or(Offset(i64::MAX)).min(log.high_watermark())
     }

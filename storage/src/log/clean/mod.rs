@@ -67,6 +67,15 @@ impl Log {
         if is_compacted { self.compaction.removed } else { RemovedDeletes::default() }
     }
 
+    /// Compaction has removed no record because of anything at or above this offset. The cleaner
+    /// reads no record of the active segment, but a marker there commits the records before it.
+    #[must_use]
+    pub fn compaction_horizon(&self) -> Offset {
+        let markers_end = self.compaction.markers_end.min(self.high_watermark());
+        let active = self.active_segment_offset();
+        if self.has_transactional_producers() { active.max(markers_end) } else { active }
+    }
+
     /// Makes the next cleanings keep expired tombstones and markers, or remove them again.
     pub fn keep_deletes(&mut self, keeps: bool) {
         self.compaction.keeps_deletes = keeps;
@@ -351,6 +360,7 @@ impl Log {
 
     /// Takes over the segment whose files stand in the place of the group's.
     fn put_in_place(&mut self, cleaned: Box<Cleaned>) {
+        self.compaction.markers_end = self.compaction.markers_end.max(self.high_watermark());
         if let Some(end) = cleaned.removed_deletes_end {
             self.compaction.note_removed(end);
         }

@@ -47,14 +47,18 @@ pub(in crate::log) struct Compaction {
     /// A retention pass waits for the end of the cleaning.
     pub(super) retention_waits: bool,
     pub(super) removed: RemovedDeletes,
+    /// No cleaning so far has seen a transaction marker at or above this offset.
+    pub(super) markers_end: Offset,
     /// Expired tombstones and markers stay for now.
     pub(super) keeps_deletes: bool,
 }
 
 impl Compaction {
     /// Anything may have been removed from the compacted part of a log that was just opened.
-    pub(in crate::log) fn loaded(compacted_end: Offset) -> Self {
-        Self { removed: RemovedDeletes { end: compacted_end, count: 0 }, ..Self::default() }
+    pub(in crate::log) fn loaded(compacted_end: Offset, log_end: Offset) -> Self {
+        let markers_end = if compacted_end > Offset(0) { log_end } else { Offset(0) };
+        let removed = RemovedDeletes { end: compacted_end, count: 0 };
+        Self { removed, markers_end, ..Self::default() }
     }
 
     /// Notes that a tombstone or a marker below `end` is, or may be, missing.

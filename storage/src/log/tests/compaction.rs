@@ -390,6 +390,21 @@ fn o89_aborted_records_go_and_markers_stay_as_long_as_they_are_needed() {
 }
 
 #[test]
+fn the_compaction_horizon_includes_a_commit_marker_in_the_active_segment() {
+    let mut t = T::new(config());
+    t.put("k", Some("old"));
+    let (records, producer) = (&[(&b"k"[..], Some(&b"new"[..]))], Some((1, 0, 0)));
+    t.pairs(Pairs { records, producer, transactional: true, ..Pairs::default() });
+    t.roll();
+    t.append_batch(marker(1, 0, false, 1000));
+    assert_eq!(t.log.compaction_horizon(), t.log.active_segment_offset());
+    assert!(t.log.compaction_horizon() < t.log.written());
+    t.clean();
+    assert_eq!(t.text()[0], "k=new@1");
+    assert_eq!(t.log.compaction_horizon(), t.log.written());
+}
+
+#[test]
 fn keys_that_do_not_fit_take_several_passes() {
     let mut t = T::new(config());
     for n in 0..200 {
