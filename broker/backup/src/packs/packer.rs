@@ -48,13 +48,17 @@ pub struct Packer {
     inherited: tokio::sync::Mutex<BTreeMap<BrokerId, Arc<Pieces>>>,
 }
 
+async fn sizes_of(store: &Store, broker: BrokerId) -> Result<Sizes, Error> {
+    Ok(list(store, Some(broker)).await?.remove(&broker).unwrap_or_default())
+}
+
 impl Packer {
     /// Reads the directories of a broker's live packs.
     ///
     /// # Errors
     /// A request failed.
     pub async fn load(store: &Store, broker: BrokerId) -> Result<Self, Error> {
-        let sizes = list(store, Some(broker)).await?.remove(&broker).unwrap_or_default();
+        let sizes = sizes_of(store, broker).await?;
         let last = sizes.keys().next_back().copied().unwrap_or_default();
         let mut state = State { last, stored: last, ..State::default() };
         let pin = |time, directory: Directory| {
@@ -242,7 +246,7 @@ impl Packer {
     ) -> Result<usize, Error> {
         let _turn = self.writing.lock().await;
         let (store, broker) = (&self.store, self.broker);
-        let sizes = list(store, Some(broker)).await?.remove(&broker).unwrap_or_default();
+        let sizes = sizes_of(store, broker).await?;
         let is_needed = |pack: &Timestamp| contains(&self.state().live, *pack);
         let lost = self.state().sizes.clone();
         let lost = lost.iter().filter(|(pack, size)| sizes.get(*pack) != Some(*size));
@@ -250,8 +254,8 @@ impl Packer {
         lost.iter().for_each(|pack| self.state().ledger.condemn(*pack));
 
         let head = sizes.range(..=since).next_back().map(|(time, size)| (*time, *size));
-        let Some((time, _)) = head else { return Ok(lost.len()) };
-        let read = read_directory(store, broker, (time, sizes[&time])).await;
+        let Some((time, size)) = head else { return Ok(lost.len()) };
+        let read = read_directory(store, broker, (time, size)).await;
         let Some(directory) = intact(read, &mut Vec::new())? else { return Ok(lost.len()) };
         let key = |pack| format::key(store, &name(broker, pack));
         let (kept, unused): (Vec<_>, Vec<_>) = sizes

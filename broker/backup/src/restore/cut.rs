@@ -287,14 +287,7 @@ impl State {
         }
         for (at, new) in changed {
             let old = std::mem::replace(&mut all[at], new).draft;
-            let draft = &mut all[at].draft;
-            draft.report_missing(draft.reach..old.reach, "after the cut");
-            draft.findings.damage = old.findings.damage;
-            let lines = draft.findings.missing.drain(..).chain(old.findings.missing);
-            let mut seen = BTreeSet::new();
-            draft.findings.missing =
-                Vec::from_iter(lines).into_iter().filter(|it| seen.insert(it.clone())).collect();
-            draft.epoch = draft.epoch.max(old.epoch);
+            inherit_findings(&mut all[at].draft, old);
         }
         for (it, surveyed) in wanted.iter().zip(all) {
             surveyed.close(extent(&cut, it).map_or(&[], |it| &it.commits));
@@ -384,6 +377,16 @@ impl State {
         }
         Ok(Some(changed))
     }
+}
+
+/// Gives a draft that ends at a cut what the draft of all records has found.
+fn inherit_findings(draft: &mut Draft, old: Draft) {
+    draft.report_missing(draft.reach..old.reach, "after the cut");
+    draft.findings.damage = old.findings.damage;
+    draft.findings.missing.extend(old.findings.missing);
+    let mut seen = BTreeSet::new();
+    draft.findings.missing.retain(|it| seen.insert(it.clone()));
+    draft.epoch = draft.epoch.max(old.epoch);
 }
 
 /// Whether a draft has the records that `limit` asks for, and those of the cut's history.

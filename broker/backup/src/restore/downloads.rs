@@ -71,11 +71,10 @@ impl Downloads {
         directory: &str,
         chunk: &Chunk,
     ) -> Result<Bytes, Error> {
-        let (Ok(start), key) =
-            (usize::try_from(chunk.position), copy::chunk_key(store, directory, chunk))
-        else {
+        let Ok(start) = usize::try_from(chunk.position) else {
             return copy::read_chunk(store, directory, chunk).await;
         };
+        let key = copy::chunk_key(store, directory, chunk);
         let cell = {
             let (packs, space) = &mut *self.packs.lock().await;
             if !packs.contains_key(&key) && *space >= PACK_BYTES {
