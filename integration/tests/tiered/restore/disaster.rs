@@ -252,6 +252,15 @@ fn a_topic_that_is_deleted_under_load_returns_while_another_is_served() -> Resul
             running.try_for_each(|_| put(&mut bystander, "other", "k", Some("v")))
         });
         let operate = || {
+            // Only a large append is sure to move the first records from the packs into a chunk.
+            let mut coordinator = router.coordinator(1, "big")?;
+            let big = Transactional::named(&mut coordinator, "big", Generation::Second, 600_000);
+            let batch = big.batch("orders", 0, &"x".repeat(300_000));
+            let mut leader = router.leader("orders", 0)?;
+            let sent = transactions::produce(&mut leader, 12, Some("big"), "orders", 0, &batch);
+            success("Produce", sent.error_code)?;
+            success("EndTxn", big.end_at(&mut coordinator, 5, false).0)?;
+            await_backup(&cluster)?;
             for count in [10, 20, 30] {
                 eventually(|| {
                     ensure!(done.load(Ordering::SeqCst) >= count, "the load has stalled");
