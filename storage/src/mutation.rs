@@ -117,6 +117,12 @@ pub enum Protection {
     TailCopies,
     /// A broker keeps the proof of its lease on one prefix while it uses another.
     EarlierProofs,
+    /// A mirror's comparison covers what was selected, and not only what is being copied.
+    WholeComparison,
+    /// A resync copies a compacted partition anew if the source may have removed tombstones.
+    FreshTombstones,
+    /// A mirror's group offsets pass over a topic that has stopped or stalled.
+    IndependentTopics,
 }
 
 thread_local! {

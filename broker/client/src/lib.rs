@@ -19,6 +19,7 @@ pub mod filter;
 pub mod history;
 pub mod lines;
 pub mod membership;
+pub mod mirror;
 pub mod producer;
 pub mod profiles;
 pub mod properties;

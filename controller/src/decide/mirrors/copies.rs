@@ -1,60 +1,25 @@
-//! Follows what the brokers find at the source: topics, partitions, configs and ACLs.
+//! Follows what the brokers find at the source: topics, partitions and configs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kafka_protocol::messages::create_acls_request::AclCreation;
+use kafka_protocol::messages::TopicName;
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
-use kafka_protocol::messages::{CreateAclsRequest, TopicName};
 use protocol_compat::ErrorCode;
-use protocol_compat::ids::{PartitionIndex, TopicId};
-use serde::Deserialize;
+use protocol_compat::ids::TopicId;
 
-use super::{Decided, Editor, invalid, note_key};
-use crate::acl::PatternType;
-use crate::config_defs::{is_topic_config, tiered};
-use crate::decide::{acls, configs, partitions, text, topics};
+use super::{Decided, Editor, invalid};
+use crate::decide::{configs, partitions, text, topics};
 use crate::error::RequestError;
 use crate::image::TopicImage;
 use crate::image::configs::ConfigResourceKind;
-use crate::mirror::{self, MirroredTopic, Phase, ReturnProducer, Rewind, StopCause};
+use crate::mirror::configs::RETENTION;
+use crate::mirror::{self, MirroredTopic, Phase, SourceTopic};
 use crate::records::MetadataRecord;
-use crate::records::metadata::{ConfigRecord, RemoveAccessControlEntryRecord};
+use crate::records::metadata::ConfigRecord;
 
 /// The most partitions that one change may create.
 const PARTITIONS_MAX: usize = 10_000;
-const PRODUCERS_MAX: usize = 200;
 const TEXT_BYTES_MAX: usize = 1_000;
-const RETENTION: [&str; 2] = ["retention.ms", "retention.bytes"];
-
-#[derive(Deserialize)]
-pub(super) struct SourceTopic {
-    name: String,
-    id: Option<String>,
-    partitions: usize,
-    /// The highest leader epoch of its partitions.
-    epoch: i32,
-    configs: BTreeMap<String, String>,
-}
-
-/// A leader's change of the note on its partition.
-#[derive(Deserialize)]
-pub(super) struct NoteChange {
-    topic: String,
-    partition: i32,
-    leader_epoch: i32,
-    stopped: Option<(StopCause, String)>,
-    #[serde(default)]
-    needs_resync: bool,
-    /// The offset from which the resync must replace the records.
-    rewind_to: Option<i64>,
-    #[serde(default)]
-    is_resynced: bool,
-    /// A new producer, with the number of those before it.
-    producer: Option<(usize, ReturnProducer)>,
-}
-
-/// A literal ACL: resource type and name, principal, host, operation and permission.
-pub(super) type SourceAcl = (i8, String, String, String, i8, i8);
 
 impl Editor<'_, '_> {
     pub(super) fn follow_topics(
@@ -85,39 +50,17 @@ impl Editor<'_, '_> {
         Ok(())
     }
 
-    /// The source's values that are valid here, below the operator's.
-    fn configs_of(&self, source: &SourceTopic) -> BTreeMap<String, String> {
-        let mut configs = source.configs.clone();
-        configs.retain(|name, value| {
-            mirror::COPIED_CONFIGS.contains(&name.as_str())
-                && is_topic_config(name, value)
-                && !(self.link.settings.keep && name.starts_with("retention."))
-        });
-        configs.extend(self.link.settings.configs.clone());
-        // A compacted topic cannot be tiered.
-        if configs.get("cleanup.policy").is_some_and(|it| it.contains("compact")) {
-            configs.retain(|name, _| name != tiered::TOPIC_ENABLE && !name.starts_with("local."));
-        }
-        configs
-    }
-
     fn create_topic(&mut self, source: &SourceTopic) -> Decided {
-        let mut configs = self.configs_of(source);
-        if self.link.settings.keep {
-            for name in RETENTION {
-                configs.entry(name.to_owned()).or_insert_with(|| "-1".to_owned());
-            }
-        }
+        let configs = self.link.settings.new_configs(&source.configs);
         let configs = configs.iter().map(|(name, value)| {
             CreatableTopicConfig::default().with_name(text(name)).with_value(Some(text(value)))
         });
-        // Kafka's default of one replica would not survive what a standby is for.
-        let brokers = i16::try_from(self.context.image.brokers().take(3).count()).unwrap_or(1);
-        let default = self.context.settings.number("default.replication.factor", 1).max(brokers);
+        let default = self.context.settings.number("default.replication.factor", 1);
+        let factor = self.link.settings.new_replication_factor(self.context.image, default);
         let request = CreatableTopic::default()
             .with_name(TopicName(text(&source.name)))
             .with_num_partitions(i32::try_from(source.partitions).unwrap_or(0))
-            .with_replication_factor(self.link.settings.replication_factor.unwrap_or(default))
+            .with_replication_factor(factor)
             .with_configs(configs.collect());
         let (created, mut records) = topics::create_one(self.context, &request)?;
         let epoch = self.epoch_above(source.epoch);
@@ -141,6 +84,10 @@ impl Editor<'_, '_> {
             since_ms: self.now_ms,
             cut: None,
             returned_epoch: 0,
+            has_old_records: false,
+            is_unawaited: false,
+            skipped_offsets: 0,
+            translates: false,
         };
         self.set_topic(TopicId(created.topic_id), &topic);
         Ok(())
@@ -176,18 +123,17 @@ impl Editor<'_, '_> {
             }
         }
         let overrides = image.configs().of_topic(local.name()).into_iter().flatten();
-        let mut all = BTreeMap::from_iter(overrides.map(|(k, v)| (k.to_string(), v.to_string())));
-        let mut changed = self.configs_of(source);
-        changed.retain(|name, value| {
-            mirror::COPIED_CONFIGS.contains(&name.as_str()) && all.get(name) != Some(value)
-        });
-        if changed.is_empty() {
+        let before = BTreeMap::from_iter(overrides.map(|(k, v)| (k.to_string(), v.to_string())));
+        let mut all = before.clone();
+        all.extend(self.link.settings.followed_configs(&source.configs));
+        if all == before {
             return Ok(());
         }
-        all.extend(changed.clone());
+        self.link.settings.fit_local_retention(&before, &mut all);
         configs::validate_topic(self.context, &all)
             .map_err(|refusal| RequestError::new(refusal.code, refusal.message))?;
-        changed.into_iter().for_each(|(name, value)| self.set_config(local, name, value));
+        all.retain(|name, value| before.get(name) != Some(value));
+        all.into_iter().for_each(|(name, value)| self.set_config(local, name, value));
         Ok(())
     }
 
@@ -205,109 +151,11 @@ impl Editor<'_, '_> {
         let image = self.context.image;
         for (id, _) in self.topics_in(Phase::is_copying) {
             let Some(topic) = image.topics().by_id(id) else { continue };
-            for name in RETENTION {
+            for (name, _) in RETENTION {
                 let value =
                     self.link.settings.configs.get(name).map_or("-1", String::as_str).to_owned();
                 self.set_config(topic, name.to_owned(), value);
             }
         }
-    }
-
-    /// Only the current leader counts: a resync may have answered what an earlier one found.
-    pub(super) fn change_note(&mut self, change: NoteChange) {
-        let (image, index) = (self.context.image, PartitionIndex(change.partition));
-        let Some(topic) = change.topic.parse().ok().and_then(|id| image.topics().by_id(id)) else {
-            return;
-        };
-        if topic.partition(index).is_none_or(|it| it.leader_epoch.0 != change.leader_epoch)
-            || mirror::topic(image, topic.id()).is_none_or(|it| it.link != self.name)
-        {
-            return;
-        }
-        let (key, before) = (note_key(topic.id(), index), mirror::note(image, topic.id(), index));
-        let mut note = before.clone();
-        if change.is_resynced && note.needs_resync {
-            // The new epoch also makes the followers forget the high watermark of the removed records.
-            self.raise_partition(topic, index, change.leader_epoch.saturating_add(1));
-            return self.remove(&key);
-        }
-        if change.needs_resync && !note.needs_resync {
-            // Followers notice a truncation only in a new epoch.
-            self.raise_partition(topic, index, change.leader_epoch.saturating_add(1));
-            note.needs_resync = true;
-        }
-        if let Some(offset) = change.rewind_to
-            && note.needs_resync
-            && note.rewind.is_none_or(|it| it.offset > offset)
-        {
-            note.rewind = Some(Rewind { offset, pending_id: Some(self.context.next_offset) });
-        }
-        if let Some((cause, reason)) = change.stopped {
-            note.stopped
-                .get_or_insert_with(|| (cause, reason.chars().take(TEXT_BYTES_MAX).collect()));
-        }
-        if let Some((count, producer)) = change.producer
-            && count == note.producers.len()
-            && count < PRODUCERS_MAX
-            && producer.0.as_ref().is_none_or(|id| id.len() <= 100)
-        {
-            note.producers.push(producer);
-        }
-        if note != before {
-            self.set(&key, &note);
-        }
-    }
-
-    /// Creates the missing ACLs, and removes those that the link has created and the source has lost.
-    pub(super) fn follow_acls(&mut self, wanted: Vec<SourceAcl>) -> Decided {
-        let (image, wanted) = (self.context.image, BTreeSet::from_iter(wanted));
-        if !self.link.settings.acls || self.link.is_closed {
-            return Ok(());
-        }
-        let prefix = format!("{}{}.", mirror::ACL, self.name);
-        let creations =
-            wanted.iter().map(|(kind, name, principal, host, operation, permission)| {
-                AclCreation::default()
-                    .with_resource_type(*kind)
-                    .with_resource_name(text(name))
-                    .with_resource_pattern_type(PatternType::Literal.code())
-                    .with_principal(text(principal))
-                    .with_host(text(host))
-                    .with_operation(*operation)
-                    .with_permission_type(*permission)
-            });
-        let request = CreateAclsRequest::default().with_creations(creations.collect());
-        let created = acls::create(self.context, &request);
-        if let Some(failed) = created.response.results.iter().find(|it| it.error_code != 0) {
-            return Err(invalid(failed.error_message.as_deref().unwrap_or("Invalid ACL.")));
-        }
-        for record in created.records {
-            if let MetadataRecord::AccessControlEntry(entry) = &record {
-                self.set(&format!("{prefix}{}", entry.id), &true);
-            }
-            self.records.push(record);
-        }
-        let mut copied =
-            BTreeSet::from_iter(mirror::entries::<bool>(image, &prefix).map(|it| it.0));
-        for (id, it) in image.acls().iter() {
-            let (name, principal) = (it.resource_name.clone(), it.principal.clone());
-            let acl = (
-                it.resource_type,
-                name,
-                principal,
-                it.host.clone(),
-                it.operation,
-                it.permission_type,
-            );
-            let key = id.to_string();
-            if wanted.contains(&acl) {
-                copied.remove(key.as_str());
-            } else if copied.contains(key.as_str()) {
-                let record = RemoveAccessControlEntryRecord { id };
-                self.records.push(MetadataRecord::RemoveAccessControlEntry(record));
-            }
-        }
-        copied.into_iter().for_each(|id| self.remove(&format!("{prefix}{id}")));
-        Ok(())
     }
 }

@@ -3,89 +3,32 @@
 //! A change of the writing side raises the leader epochs in the same batch. Leaders that have not
 //! heard of it can then commit nothing, and the start of the new epoch marks the cut in each log.
 
+mod acls;
 mod copies;
+mod groups;
+mod notes;
 mod phases;
+mod returns;
 #[cfg(test)]
 mod tests;
+
+use std::collections::BTreeSet;
 
 use kafka_protocol::messages::incremental_alter_configs_request::AlterConfigsResource;
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::{PartitionIndex, TopicId};
-use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
+use serde::Serialize;
+use serde::de::IgnoredAny;
 
-use self::copies::{NoteChange, SourceAcl, SourceTopic};
 use super::Context;
 use crate::error::RequestError;
 use crate::image::MetadataImage;
-use crate::mirror::{self, GroupHome, LinkSettings, MirrorLink, Outage};
+use crate::mirror::{self, Change, GroupHome, MirrorLink, Omissions, Phase, SettingsChange};
 use crate::records::MetadataRecord;
 use crate::{config_defs, history};
 
 /// Far below the limit of a string in a metadata record.
 const SETTINGS_BYTES_MAX: usize = 16_000;
-
-#[derive(Deserialize)]
-#[serde(tag = "op", rename_all = "snake_case", deny_unknown_fields)]
-enum Change {
-    Create {
-        settings: Map<String, Value>,
-    },
-    Alter {
-        settings: Map<String, Value>,
-    },
-    Delete,
-    /// Without `topics`, all that are being copied.
-    Promote {
-        topics: Option<Vec<String>>,
-        quiet_ms: u64,
-        timeout_ms: u64,
-    },
-    Failover,
-    /// The topics may be stopped, promoted, or ordinary topics of this cluster.
-    Resync {
-        topics: Vec<String>,
-    },
-    Return {
-        is_final: bool,
-    },
-    CancelReturn,
-    Verify,
-    /// The remaining changes come from brokers.
-    Promoted {
-        id: i64,
-    },
-    NotPromoted {
-        id: i64,
-        reason: String,
-    },
-    Returned {
-        epoch: i32,
-    },
-    Verified {
-        id: i64,
-    },
-    /// All coordinators have applied the rewinds up to this id.
-    Rewound {
-        id: i64,
-    },
-    Outage {
-        outage: Option<Outage>,
-    },
-    Topics {
-        cluster_id: Option<String>,
-        topics: Vec<SourceTopic>,
-    },
-    Notes {
-        notes: Vec<NoteChange>,
-    },
-    Groups {
-        groups: Vec<(String, Option<GroupHome>)>,
-    },
-    Acls {
-        acls: Vec<SourceAcl>,
-    },
-}
 
 /// One decision about one link.
 struct Editor<'a, 'c> {
@@ -93,6 +36,7 @@ struct Editor<'a, 'c> {
     name: &'a str,
     link: MirrorLink,
     now_ms: i64,
+    is_upgraded: bool,
     records: Vec<MetadataRecord>,
 }
 
@@ -126,7 +70,8 @@ pub(super) fn alter(
         (Some(_), _) => {}
     }
     let (link, is_deleted) = (before.clone().unwrap_or_default(), matches!(change, Change::Delete));
-    let mut editor = Editor { context, name, link, now_ms, records: Vec::new() };
+    let is_upgraded = mirror::is_upgraded(context.image);
+    let mut editor = Editor { context, name, link, now_ms, is_upgraded, records: Vec::new() };
     editor.apply(change)?;
     let (key, link) = (format!("{}{name}", mirror::LINK), editor.link.clone());
     if is_deleted {
@@ -154,21 +99,40 @@ impl Editor<'_, '_> {
             Change::Promote { topics, quiet_ms, timeout_ms } => {
                 self.promote(topics, quiet_ms, timeout_ms)?;
             }
-            Change::Failover => self.fail_over(),
+            Change::Failover => self.fail_over()?,
             Change::Resync { topics } => self.resync(&topics)?,
-            Change::Return { is_final } => self.start_return(is_final)?,
-            Change::CancelReturn => self.cancel_return(),
+            Change::Return { is_final, topics, translates } => {
+                self.start_return(topics.as_deref(), (is_final, translates))?;
+            }
+            Change::CancelReturn { topics } => self.cancel_return(topics.as_deref())?,
             Change::Verify => self.verify()?,
             Change::Promoted { id } => self.end_promotion(id, None),
             Change::NotPromoted { id, reason } => self.end_promotion(id, Some(reason)),
-            Change::Returned { epoch } => self.end_return(epoch),
+            Change::Returned { epoch } => self.end_whole_return(epoch),
+            Change::TopicsReturned { topics } => self.end_return_of(&topics),
             Change::Verified { id } => drop(self.link.verification.take_if(|it| *it == id)),
-            Change::Rewound { id } => self.end_rewinds(id),
+            Change::Rewound { id, except } => self.end_rewinds(id, &except),
+            Change::Compared { omissions } => self.record_omissions(&omissions)?,
+            Change::Awaited { topics } => self.await_topics(topics)?,
             Change::Outage { outage } => self.link.outage = outage,
             Change::Topics { cluster_id, topics } => self.follow_topics(cluster_id, &topics)?,
-            Change::Notes { notes } => notes.into_iter().for_each(|note| self.change_note(note)),
+            Change::Notes { notes } => self.change_notes(notes),
             Change::Groups { groups } => self.move_groups(groups),
-            Change::Acls { acls } => self.follow_acls(acls)?,
+            Change::GroupsFollow { groups } => {
+                self.check_upgraded()?;
+                let groups = groups.into_iter().map(|(id, topics)| (id, topics, false));
+                self.follow_in_topics(groups, (GroupHome::Here, Phase::is_copying));
+            }
+            Change::GroupsLeave { groups } => {
+                self.check_upgraded()?;
+                let is_returning = |phase| phase == Phase::Returning;
+                self.follow_in_topics(groups.into_iter(), (GroupHome::Leaving, is_returning));
+            }
+            Change::Acls { acls } => self.replace_acls(&acls)?,
+            Change::AclChanges { create, remove } => {
+                let remove = BTreeSet::from_iter(remove);
+                self.change_acls(&create, |acl| remove.contains(acl))?;
+            }
         }
         Ok(())
     }
@@ -182,17 +146,41 @@ impl Editor<'_, '_> {
         self.records.push(history::removal(key));
     }
 
-    fn configure(&mut self, changed: Map<String, Value>) -> Decided {
-        let mut all = serde_json::to_value(&self.link.settings).expect("plain data");
-        for (name, value) in changed {
-            *all.get_mut(&name).ok_or_else(|| invalid(format!("Unknown setting {name}.")))? = value;
+    fn check_upgraded(&self) -> Decided {
+        let message = "This step of a mirror needs all brokers to be upgraded.";
+        self.is_upgraded
+            .then_some(())
+            .ok_or_else(|| RequestError::new(ErrorCode::UnsupportedVersion, message))
+    }
+
+    fn record_omissions(&mut self, omissions: &Omissions) -> Decided {
+        self.check_upgraded()?;
+        if serde_json::json!(omissions).to_string().len() > Omissions::BYTES_MAX {
+            return Err(invalid("The comparison is too large."));
         }
-        let mut settings: LinkSettings = serde_json::from_value(all)
-            .map_err(|error| invalid(format!("Invalid setting: {error}.")))?;
-        // A change names only the configs that differ. An empty value removes one.
-        settings.configs =
-            self.link.settings.configs.clone().into_iter().chain(settings.configs).collect();
-        settings.configs.retain(|_, value| !value.is_empty());
+        self.set(&format!("{}{}", mirror::OMISSIONS, self.name), omissions);
+        Ok(())
+    }
+
+    fn await_topics(&mut self, changes: Vec<(String, bool)>) -> Decided {
+        self.check_upgraded()?;
+        let mut topics = mirror::topics_of(self.context.image, self.name);
+        for (name, is_awaited) in changes {
+            if let Some((id, mut topic)) = topics.remove(name.as_str())
+                && topic.phase.is_copying()
+                && topic.is_unawaited == is_awaited
+            {
+                topic.is_unawaited = !is_awaited;
+                self.set_topic(id, &topic);
+            }
+        }
+        Ok(())
+    }
+
+    fn configure(&mut self, change: SettingsChange) -> Decided {
+        // The next wave. After a failover, only a resync makes the source count again.
+        self.link.is_closed &= self.link.has_failed_over || !change.selects();
+        let settings = change.applied_to(self.link.settings.clone());
         if serde_json::json!(settings).to_string().len() > SETTINGS_BYTES_MAX {
             return Err(invalid(format!("The settings exceed {SETTINGS_BYTES_MAX} bytes.")));
         }
@@ -233,14 +221,14 @@ impl Editor<'_, '_> {
             }
             topic.link.clear();
             self.set(&format!("{}{id}", mirror::TOPIC), &topic);
-            self.records.extend(note_removals(image, id));
+            self.records.extend(detail_removals(image, id));
         }
         for group in mirror::groups_of(image, link).keys() {
-            self.remove(&format!("{}{group}", mirror::GROUP));
+            self.set_home(group, None);
         }
-        let prefix = format!("{}{link}.", mirror::ACL);
-        for (id, _) in mirror::entries::<Value>(image, &prefix) {
-            self.remove(&format!("{prefix}{id}"));
+        self.records.extend(removals(image, &format!("{}{link}.", mirror::ACL)));
+        if self.is_upgraded {
+            self.remove(&format!("{}{link}", mirror::OMISSIONS));
         }
         Ok(())
     }
@@ -250,10 +238,14 @@ fn note_key(id: TopicId, index: PartitionIndex) -> String {
     format!("{}{id}.{index}", mirror::NOTE)
 }
 
-fn note_removals(image: &MetadataImage, id: TopicId) -> Vec<MetadataRecord> {
-    let prefix = format!("{}{id}.", mirror::NOTE);
-    let notes = mirror::entries::<Value>(image, &prefix);
-    notes.map(|(index, _)| history::removal(&format!("{prefix}{index}"))).collect()
+fn removals(image: &MetadataImage, prefix: &str) -> Vec<MetadataRecord> {
+    let all = mirror::entries::<IgnoredAny>(image, prefix);
+    all.map(|(rest, _)| history::removal(&format!("{prefix}{rest}"))).collect()
+}
+
+/// The records that remove a topic's notes and followers.
+fn detail_removals(image: &MetadataImage, id: TopicId) -> Vec<MetadataRecord> {
+    [mirror::NOTE, mirror::FOLLOWER].map(|kind| removals(image, &format!("{kind}{id}."))).concat()
 }
 
 /// The records that forget a deleted topic.
@@ -261,7 +253,7 @@ pub(super) fn forget(image: &MetadataImage, id: TopicId) -> Vec<MetadataRecord> 
     if mirror::topic(image, id).is_none() {
         return Vec::new();
     }
-    let mut records = note_removals(image, id);
+    let mut records = detail_removals(image, id);
     records.push(history::removal(&format!("{}{id}", mirror::TOPIC)));
     records
 }

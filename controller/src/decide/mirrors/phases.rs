@@ -6,15 +6,18 @@ use protocol_compat::ErrorCode;
 use protocol_compat::ids::{LeaderEpoch, PartitionIndex, TopicId};
 use protocol_compat::system_topics::{self, SCHEMAS};
 
-use super::{Decided, Editor, invalid, note_key, note_removals};
+use super::{Decided, Editor, invalid};
 use crate::error::RequestError;
 use crate::history;
 use crate::image::{PartitionImage, TopicImage, snapshot_io};
-use crate::mirror::{
-    self, GroupHome, MirroredTopic, PartitionNote, Phase, Promotion, Rewind, StopCause,
-};
+use crate::mirror::{self, GroupHome, MirroredTopic, PartitionNote, Phase, Promotion, StopCause};
 
 const REASON_CHARS_MAX: usize = 2_000;
+
+/// Whether no comparison can tell which of a stopped partition's records are right.
+fn is_unusable(cause: StopCause) -> bool {
+    matches!(cause, StopCause::Recreated | StopCause::Stale)
+}
 
 impl Editor<'_, '_> {
     pub(super) fn topics_in(
@@ -26,7 +29,8 @@ impl Editor<'_, '_> {
     }
 
     pub(super) fn set_topic(&mut self, id: TopicId, topic: &MirroredTopic) {
-        self.set(&format!("{}{id}", mirror::TOPIC), topic);
+        let topic = if self.is_upgraded { topic.clone() } else { topic.in_format_4() };
+        self.set(&format!("{}{id}", mirror::TOPIC), &topic);
     }
 
     /// An epoch that follows the clock is also above those that the source has reached meanwhile.
@@ -50,7 +54,7 @@ impl Editor<'_, '_> {
     }
 
     /// Gives all partitions of a topic one new leader epoch, and returns it.
-    fn raise(&mut self, id: TopicId) -> i32 {
+    pub(super) fn raise(&mut self, id: TopicId) -> i32 {
         let Some(topic) = self.context.image.topics().by_id(id) else { return 0 };
         let known = topic.partitions().map(|(_, it)| it.leader_epoch.0).max().unwrap_or(0);
         let epoch = self.epoch_above(known);
@@ -61,15 +65,13 @@ impl Editor<'_, '_> {
     fn cut(&mut self, (id, topic): (TopicId, MirroredTopic), phase: Phase) {
         let epoch = self.raise(id);
         let cut = Some((epoch, self.now_ms));
-        self.set_topic(id, &MirroredTopic { phase, epoch, cut, ..topic });
+        self.set_topic(id, &MirroredTopic { phase, epoch, cut, is_unawaited: false, ..topic });
         for (index, note) in mirror::notes(self.context.image, id) {
             // The next resync must also remove what an unfinished one has left.
-            let PartitionNote { cut_epoch, needs_new_copy, .. } = note;
-            let kept = PartitionNote { cut_epoch, needs_new_copy, ..PartitionNote::default() };
-            match kept == PartitionNote::default() {
-                true => self.remove(&note_key(id, index)),
-                false => self.set(&note_key(id, index), &kept),
-            }
+            let PartitionNote { cut_epoch, cut_ms, needs_new_copy, .. } = note;
+            let needs_new_copy = needs_new_copy || note.stopped.is_some_and(|it| is_unusable(it.0));
+            let kept = PartitionNote { cut_epoch, cut_ms, needs_new_copy, ..Default::default() };
+            self.set_note(id, index, &kept);
         }
     }
 
@@ -80,7 +82,7 @@ impl Editor<'_, '_> {
         Ok(())
     }
 
-    fn check_idle(&self) -> Decided {
+    pub(super) fn check_idle(&self) -> Decided {
         if self.link.promotion.is_some() {
             return Err(invalid(format!("Mirror {} is being promoted.", self.name)));
         }
@@ -105,19 +107,12 @@ impl Editor<'_, '_> {
         timeout_ms: u64,
     ) -> Decided {
         self.check_idle()?;
-        let mut topics = mirror::topics_of(self.context.image, self.name);
-        topics.retain(|_, (_, topic)| topic.phase == Phase::Mirroring);
-        if let Some(names) = &names {
-            if let Some(name) = names.iter().find(|name| !topics.contains_key(name.as_str())) {
-                return Err(invalid(format!("Mirror {} does not copy topic {name}.", self.name)));
-            }
-            let names = BTreeSet::from_iter(names.iter().map(String::as_str));
-            topics.retain(|name, _| names.contains(&**name));
-        }
+        let topics =
+            self.selected(names.as_deref(), (|phase| phase == Phase::Mirroring, "copy"))?;
         if topics.is_empty() {
             return Err(invalid(format!("Mirror {} has no topic to promote.", self.name)));
         }
-        for (id, topic) in topics.into_values() {
+        for (id, topic) in topics {
             self.set_topic(id, &MirroredTopic { phase: Phase::Promoting, ..topic });
         }
         let (id, is_whole) = (self.context.next_offset, names.is_none());
@@ -139,39 +134,28 @@ impl Editor<'_, '_> {
         self.link.promotion_failure = failure.map(|it| it.chars().take(REASON_CHARS_MAX).collect());
     }
 
-    /// The notes stay, so that the return can start again where it was.
-    pub(super) fn cancel_return(&mut self) {
-        for (id, topic) in self.topics_in(Phase::is_writing_back) {
-            let epoch = self.raise(id);
-            self.set_topic(id, &MirroredTopic { phase: Phase::Promoted, epoch, ..topic });
-        }
-        self.admit_groups(GroupHome::Leaving);
-    }
-
-    fn admit_groups(&mut self, from: GroupHome) {
-        for (group, home) in mirror::groups_of(self.context.image, self.name) {
-            if home == from {
-                self.set(&format!("{}{group}", mirror::GROUP), &(self.name, GroupHome::Here));
-            }
-        }
-    }
-
-    pub(super) fn fail_over(&mut self) {
+    pub(super) fn fail_over(&mut self) -> Decided {
         for topic in self.topics_in(Phase::is_copying) {
             self.cut(topic, Phase::FailedOver);
         }
-        self.cancel_return();
-        self.admit_groups(GroupHome::Source);
+        self.cancel_return(None)?;
+        self.topics_in(|_| true).into_iter().for_each(|(id, _)| self.remove_followers(id));
+        for (group, home) in mirror::groups_of(self.context.image, self.name) {
+            if home == GroupHome::Source {
+                self.set_home(&group, Some(GroupHome::Here));
+            }
+        }
         if self.link.promotion.take().is_some() {
             self.link.promotion_failure = Some("a failover has replaced it".to_owned());
         }
         (self.link.is_closed, self.link.has_failed_over) = (true, true);
         self.cancel_verification();
+        Ok(())
     }
 
     pub(super) fn resync(&mut self, names: &[String]) -> Decided {
         self.check_idle()?;
-        let (image, mut was_written) = (self.context.image, false);
+        let (image, mut was_written, mut ids) = (self.context.image, false, BTreeSet::new());
         for name in BTreeSet::from_iter(names) {
             let topic = image.topics().by_name(name).ok_or_else(|| {
                 let message = format!("Topic {name} does not exist.");
@@ -189,13 +173,15 @@ impl Editor<'_, '_> {
             }
             was_written |= before.as_ref().is_none_or(|it| !it.phase.is_copying());
             self.resync_topic(topic, before);
+            ids.insert(topic.id());
         }
+        self.settle_leaving(&ids, false);
         if was_written {
             (self.link.is_closed, self.link.has_failed_over) = (false, false);
             // Their offsets may refer to records that are set aside. Idle groups follow the source again.
             for (group, home) in mirror::groups_of(image, self.name) {
-                if home != GroupHome::Source {
-                    self.remove(&format!("{}{group}", mirror::GROUP));
+                if home == GroupHome::Here {
+                    self.set_home(&group, None);
                 }
             }
         }
@@ -203,25 +189,25 @@ impl Editor<'_, '_> {
     }
 
     fn resync_topic(&mut self, topic: &TopicImage, before: Option<MirroredTopic>) {
-        let (id, mut is_recreated) = (topic.id(), false);
-        let epoch = self.raise(id);
-        for (index, _) in topic.partitions() {
-            let note = mirror::note(self.context.image, id, index);
-            let cause = note.stopped.map(|(cause, _)| cause);
-            is_recreated |= cause == Some(StopCause::Recreated);
-            let needs_new_copy = note.needs_new_copy
-                || matches!(cause, Some(StopCause::Recreated | StopCause::Stale));
-            let cut = before.as_ref().filter(|it| it.link == self.name).and_then(|it| it.cut);
-            let cut_epoch = note.cut_epoch.or_else(|| cut.map(|(epoch, _)| epoch));
-            let note = PartitionNote {
-                needs_resync: true,
-                needs_new_copy,
-                cut_epoch,
-                ..Default::default()
-            };
-            self.set(&note_key(id, index), &note);
-        }
+        let (id, epoch) = (topic.id(), self.raise(topic.id()));
         let before = before.filter(|it| it.link == self.name);
+        let was_copying = before.as_ref().is_some_and(|it| it.phase.is_copying());
+        let notes = mirror::notes(self.context.image, id);
+        // The next id of the source's topic counts, so no partition may keep the old topic's records.
+        let is_recreated =
+            notes.iter().any(|it| matches!(it.1.stopped, Some((StopCause::Recreated, _))));
+        for (index, _) in topic.partitions() {
+            let old = mirror::note(self.context.image, id, index);
+            let mut note = PartitionNote::of_resync(before.as_ref().and_then(|it| it.cut));
+            if old.cut_epoch.is_some() {
+                (note.cut_epoch, note.cut_ms) = (old.cut_epoch, None);
+            }
+            note.needs_new_copy = old.needs_new_copy
+                || is_recreated
+                || was_copying && old.stopped.is_some_and(|it| is_unusable(it.0));
+            note.needs_source_start = was_copying && !old.needs_resync;
+            self.set_note(id, index, &note);
+        }
         let was_writing_back = before.as_ref().is_some_and(|it| it.phase.is_writing_back());
         let returned_epoch = before.as_ref().map_or(0, |it| it.returned_epoch);
         let topic = MirroredTopic {
@@ -233,93 +219,11 @@ impl Editor<'_, '_> {
             since_ms: self.now_ms,
             cut: None,
             returned_epoch: if was_writing_back { epoch } else { returned_epoch },
+            has_old_records: true,
+            is_unawaited: false,
+            skipped_offsets: 0,
+            translates: false,
         };
         self.set_topic(id, &topic);
-    }
-
-    pub(super) fn end_rewinds(&mut self, last_id: i64) {
-        let image = self.context.image;
-        for (id, _) in self.topics_in(Phase::is_copying) {
-            for (index, mut note) in mirror::notes(image, id) {
-                let is_seen =
-                    |it: &mut Rewind| it.pending_id.take_if(|it| *it <= last_id).is_some();
-                if note.rewind.as_mut().is_some_and(is_seen) {
-                    self.set(&note_key(id, index), &note);
-                }
-            }
-        }
-    }
-
-    pub(super) fn start_return(&mut self, is_final: bool) -> Decided {
-        self.check_idle()?;
-        let (image, link) = (self.context.image, self.name);
-        if !self.topics_in(|phase| phase == Phase::FailedOver).is_empty() {
-            return Err(invalid(format!(
-                "Mirror {link} has failed over, so its source may have records that no client can \
-                 remove. Only a Kelda source can follow this cluster, with a mirror of its own."
-            )));
-        }
-        let topics = self.topics_in(|phase| !phase.is_copying());
-        if topics.is_empty() {
-            return Err(invalid(format!("Mirror {link} has no promoted topic.")));
-        }
-        let phase = if is_final { Phase::Returning } else { Phase::PreparingReturn };
-        for (id, topic) in topics {
-            let epoch = self.raise(id);
-            self.set_topic(id, &MirroredTopic { phase, epoch, ..topic });
-            for (index, _) in image.topics().by_id(id).iter().flat_map(|it| it.partitions()) {
-                let mut note = mirror::note(image, id, index);
-                if note.stopped.take().is_some() {
-                    self.set(&note_key(id, index), &note);
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// The source has all records and offsets, so the topics become its copies again.
-    pub(super) fn end_return(&mut self, seen_epoch: i32) {
-        let topics = self.topics_in(|phase| phase == Phase::Returning);
-        let groups = mirror::groups_of(self.context.image, self.name);
-        if topics.iter().map(|(_, topic)| topic.epoch).max() != Some(seen_epoch)
-            || groups.values().any(|home| *home == GroupHome::Leaving)
-        {
-            return;
-        }
-        for (id, topic) in topics {
-            let (phase, epoch, since_ms) = (Phase::Mirroring, self.raise(id), self.now_ms);
-            let returned_epoch = epoch;
-            let topic =
-                MirroredTopic { phase, epoch, since_ms, cut: None, returned_epoch, ..topic };
-            self.set_topic(id, &topic);
-            self.records.extend(note_removals(self.context.image, id));
-        }
-        (self.link.is_closed, self.link.has_failed_over) = (false, false);
-    }
-
-    /// Applies the moves that still fit the link's state; the brokers repeat the others.
-    pub(super) fn move_groups(&mut self, moves: Vec<(String, Option<GroupHome>)>) {
-        use GroupHome::{Here, Leaving, Source};
-        let is_returning = !self.topics_in(|phase| phase == Phase::Returning).is_empty();
-        for (group, to) in moves {
-            let known = mirror::group(self.context.image, &group);
-            if known.as_ref().is_some_and(|(link, _)| link != self.name) {
-                continue;
-            }
-            let fits = match (known.map(|(_, home)| home), to) {
-                (None, Some(Source)) => !self.link.has_failed_over,
-                (None | Some(Here), Some(Leaving)) | (Some(Leaving), Some(Source)) => is_returning,
-                (None | Some(Source), Some(Here)) => !is_returning,
-                (Some(Source), None) => true,
-                (Some(Here), None) => !self.link.is_closed,
-                _ => false,
-            };
-            let key = format!("{}{group}", mirror::GROUP);
-            match to {
-                _ if !fits || group.len() > REASON_CHARS_MAX => {}
-                Some(home) => self.set(&key, &(self.name, home)),
-                None => self.remove(&key),
-            }
-        }
     }
 }

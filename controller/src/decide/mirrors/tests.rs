@@ -33,8 +33,11 @@ fn mirroring() -> Bed {
     assert_eq!(change(&mut bed, create.clone()).expect_err("old").0, ErrorCode::UnsupportedVersion);
     let mut request = registration(1, 1);
     mirror::announce(&mut request);
-    let names = request.features.iter().map(|it| it.name.to_string());
-    let features = names.map(|name| BrokerFeature { name, ..Default::default() }).collect();
+    let features = Vec::from_iter(request.features.iter().map(|it| BrokerFeature {
+        name: it.name.to_string(),
+        max_supported_version: it.max_supported_version,
+        ..Default::default()
+    }));
     let broker =
         RegisterBrokerRecord { broker_id: 1, features, fenced: false, ..Default::default() };
     bed.commit(&[MetadataRecord::RegisterBroker(broker)]);

@@ -3,6 +3,11 @@
 //! Each is a JSON value among the configs of [`crate::history`], which Kafka and earlier releases keep
 //! and ignore. No value has an address or a credential.
 
+mod change;
+pub(crate) mod configs;
+mod difference;
+mod groups;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
@@ -13,10 +18,14 @@ use kafka_protocol::messages::incremental_alter_configs_request::{
 };
 use kafka_protocol::messages::{BrokerRegistrationRequest, IncrementalAlterConfigsRequest};
 use kafka_protocol::protocol::StrBytes;
-use protocol_compat::ids::{PartitionIndex, TopicId};
+use protocol_compat::ids::{PartitionIndex, TopicId, Uuid};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+pub use self::change::{Change, NoteChange, SettingsChange, SourceAcl, SourceTopic};
+pub use self::difference::{Cause, Difference, Omissions, Severity};
+pub use self::groups::{GroupHome, followers, follows, group, groups_of, home};
+use crate::acl::AccessControlEntry;
 use crate::history;
 use crate::image::MetadataImage;
 use crate::image::configs::ConfigMap;
@@ -26,6 +35,8 @@ use crate::records::MetadataRecord;
 pub const RESOURCE_TYPE: i8 = 96;
 /// Marks the registration of a broker that keeps mirrored topics read-only.
 pub(crate) const FEATURE: &str = "kelda.mirror";
+/// The feature's level from which brokers know the keys and fields of format 6.
+const FORMAT_6: i16 = 2;
 
 const PREFIX: &str = "kelda.mirror.";
 pub(crate) const LINK: &str = "kelda.mirror.link.";
@@ -33,6 +44,12 @@ pub(crate) const TOPIC: &str = "kelda.mirror.topic.";
 pub(crate) const NOTE: &str = "kelda.mirror.partition.";
 pub(crate) const GROUP: &str = "kelda.mirror.group.";
 pub(crate) const ACL: &str = "kelda.mirror.acl.";
+pub(crate) const HOME: &str = "kelda.mirror.home.";
+pub(crate) const FOLLOWER: &str = "kelda.mirror.follower.";
+pub(crate) const OMISSIONS: &str = "kelda.mirror.omissions.";
+
+/// The most producers that a return uses for one partition: one for each open transaction.
+pub const PRODUCERS_MAX: usize = 200;
 
 /// A string of the protocol has at most 32,767 bytes.
 const CHUNK_BYTES: usize = 32_000;
@@ -191,6 +208,26 @@ pub struct MirroredTopic {
     pub cut: Option<(i32, i64)>,
     /// Batches of lower epochs may have other producer ids at the source, after a return.
     pub returned_epoch: i32,
+    /// A resync may have kept records from before `since_ms`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub has_old_records: bool,
+    /// The group offsets do not wait for this topic's records.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_unawaited: bool,
+    /// The offsets that the source has deleted before they were copied.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub skipped_offsets: u64,
+    /// The current return may continue at other offsets.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub translates: bool,
+}
+
+impl MirroredTopic {
+    /// Without the fields that earlier releases lack.
+    pub(crate) fn in_format_4(&self) -> Self {
+        let (has_old_records, is_unawaited, skipped_offsets, translates) = Default::default();
+        Self { has_old_records, is_unawaited, skipped_offsets, translates, ..self.clone() }
+    }
 }
 
 /// Why a partition is not copied until an operator decides.
@@ -225,6 +262,71 @@ pub struct PartitionNote {
     pub rewind: Option<Rewind>,
     /// The producers that a return uses at the source.
     pub producers: Vec<ReturnProducer>,
+    /// The time of the cut at `cut_epoch`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub cut_ms: Option<i64>,
+    /// The resync must copy the partition anew if the source's log starts earlier.
+    #[serde(skip_serializing_if = "is_default")]
+    pub needs_source_start: bool,
+    /// The return was cancelled, and the leader must end its transactions at the source.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_closing: bool,
+    /// The source has other offsets after the cut.
+    #[serde(skip_serializing_if = "is_default")]
+    pub needs_translation: bool,
+    /// How the return continues at those offsets.
+    #[serde(skip_serializing_if = "is_default")]
+    pub translation: Option<Translation>,
+}
+
+impl PartitionNote {
+    /// Whether consumers and group offsets must wait, because the records may be replaced.
+    #[must_use]
+    pub fn is_resyncing(&self) -> bool {
+        self.needs_resync && self.stopped.is_none()
+    }
+
+    /// The note that starts a resync of a topic with this cut.
+    pub(crate) fn of_resync(cut: Option<(i32, i64)>) -> Self {
+        let (cut_epoch, cut_ms) = cut.unzip();
+        Self { needs_resync: true, cut_epoch, cut_ms, ..Self::default() }
+    }
+
+    /// The first producer writes no transactions, and a translation starts by ending them all.
+    pub(crate) fn may_have_open_transactions(&self) -> bool {
+        self.producers.len() > 1 && self.translation.is_none()
+    }
+
+    /// Without the fields that earlier releases lack.
+    pub(crate) fn in_format_4(&self) -> Self {
+        let (cut_ms, needs_source_start, is_closing, needs_translation, translation) =
+            Default::default();
+        Self {
+            cut_ms,
+            needs_source_start,
+            is_closing,
+            needs_translation,
+            translation,
+            ..self.clone()
+        }
+    }
+}
+
+/// Where a return continues at other offsets. One producer appends the committed records that the
+/// source lacks, so its sequence there tells the next leader how many it has.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Translation {
+    /// Both sides have the same offsets below this one.
+    pub equal_end: i64,
+    /// The source has the committed records below this local offset, apart from `aborted`.
+    pub written_end: i64,
+    /// The first offsets of the transactions below `written_end` that the source has aborted.
+    pub aborted: Vec<i64>,
+    /// The source's end offset when the translation began.
+    pub source_start: i64,
+    /// The producer id and its epoch.
+    pub producer: (i64, i16),
 }
 
 /// A limit for the offsets of all groups in a partition, beyond which a resync replaces the records.
@@ -240,19 +342,6 @@ pub struct Rewind {
 /// A transactional id, a producer id and its epoch.
 pub type ReturnProducer = (Option<String>, i64, i16);
 
-/// The cluster in which a selected group consumes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-#[non_exhaustive]
-pub enum GroupHome {
-    /// Its offsets follow the source's, and its members wait.
-    Source,
-    /// Its offsets are being written back, and its members wait.
-    Leaving,
-    /// The mirror leaves it alone.
-    Here,
-}
-
 /// The links and topics whose metadata differs between two images.
 #[derive(Debug, Default)]
 #[non_exhaustive]
@@ -261,6 +350,10 @@ pub struct MirrorChanges {
     pub links: BTreeSet<String>,
     /// Those with a changed note too.
     pub topics: BTreeSet<TopicId>,
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 fn text(text: &str) -> StrBytes {
@@ -331,17 +424,30 @@ pub fn notes(image: &MetadataImage, id: TopicId) -> Vec<(PartitionIndex, Partiti
     notes.filter_map(|(index, it)| Some((PartitionIndex(index.parse().ok()?), it))).collect()
 }
 
-/// The link that has seen a group at its source, and the group's home.
+/// What the last comparison found missing.
 #[must_use]
-pub fn group(image: &MetadataImage, id: &str) -> Option<(String, GroupHome)> {
-    get(image, &format!("{GROUP}{id}"))
+pub fn omissions(image: &MetadataImage, link: &str) -> Omissions {
+    get(image, &format!("{OMISSIONS}{link}")).unwrap_or_default()
 }
 
-/// The groups of a link.
+/// The ids of the ACLs that a link has created.
 #[must_use]
-pub fn groups_of(image: &MetadataImage, link: &str) -> BTreeMap<String, GroupHome> {
-    let all = entries::<(String, GroupHome)>(image, GROUP);
-    all.filter(|(_, (of, _))| of == link).map(|(id, (_, home))| (id.to_owned(), home)).collect()
+pub fn copied_acls(image: &MetadataImage, link: &str) -> BTreeSet<Uuid> {
+    entries::<bool>(image, &format!("{ACL}{link}.")).filter_map(|(id, _)| id.parse().ok()).collect()
+}
+
+/// An ACL without its pattern type.
+#[must_use]
+pub fn literal_acl(entry: &AccessControlEntry) -> SourceAcl {
+    let it = entry.clone();
+    (it.resource_type, it.resource_name, it.principal, it.host, it.operation, it.permission_type)
+}
+
+/// Whether all brokers know format 6, without which waves, translations and the stored comparison
+/// are unavailable.
+#[must_use]
+pub fn is_upgraded(image: &MetadataImage) -> bool {
+    image.brokers().all(|it| it.features.get(FEATURE).is_some_and(|it| it.max >= FORMAT_6))
 }
 
 /// What differs between two images. The cost follows the difference.
@@ -359,7 +465,7 @@ pub fn changes(before: &MetadataImage, after: &MetadataImage) -> MirrorChanges {
     changes
 }
 
-/// The request for one change of a link. `decide/mirrors/` lists the changes.
+/// The request for one change of a link, given as the JSON of a [`Change`].
 #[must_use]
 pub fn request(link: &str, change: &serde_json::Value) -> IncrementalAlterConfigsRequest {
     let (json, mut chunks) = (change.to_string(), Vec::new());
@@ -381,7 +487,7 @@ pub fn request(link: &str, change: &serde_json::Value) -> IncrementalAlterConfig
 /// Announces that the broker supports mirrors.
 pub fn announce(request: &mut BrokerRegistrationRequest) {
     let feature = kafka_protocol::messages::broker_registration_request::Feature::default();
-    request.features.push(feature.with_name(text(FEATURE)).with_max_supported_version(1));
+    request.features.push(feature.with_name(text(FEATURE)).with_max_supported_version(FORMAT_6));
 }
 
 /// A mirror's record as a backup stores it, or `None` for other records. Links are paused, so that

@@ -1,0 +1,136 @@
+//! A return, and its cancellation.
+
+use std::time::Duration;
+
+use controller::mirror::{Cause, Change, Phase};
+
+use super::{Activity, Decided, Failure, Operation, SETTLING_TIME, SOURCE_TIME, Stage, Step};
+use crate::mirror::{CopyState, MirrorStatus, PartitionStatus, TopicStatus};
+
+/// A preparation ends near the end of the log, because producers are still writing.
+const PREPARED_LAG: u64 = 1_000;
+
+impl Operation {
+    fn start_return(&mut self, status: &MirrorStatus, translates: bool, now: Duration) -> Decided {
+        if self.topics.is_empty() {
+            self.select(status, |it| !it.phase.is_copying());
+        }
+        if self.topics.is_empty() && self.filter.is_some() {
+            return Err(Failure::NoMatch("promoted"));
+        }
+        let own = self.own(status);
+        let is_refused = own.is_empty() || own.iter().any(|it| it.phase == Phase::FailedOver);
+        if !is_refused && !self.is_compared(status, now) {
+            return self.comparing(status, SOURCE_TIME, now);
+        }
+        let is_promoted =
+            |name: &str| own.iter().any(|it| it.name == name && it.phase == Phase::Promoted);
+        let mut lasting =
+            self.differences(status, |it| matches!(it, Cause::NoWayBack | Cause::Recreated));
+        lasting.retain(|it| it.topic.as_deref().is_some_and(is_promoted));
+        if !is_refused && !lasting.is_empty() {
+            return Err(Failure::CannotReturn(lasting));
+        }
+        let mut unequal =
+            status.topics_with(|it| matches!(it, Cause::ExpiredAfterCut | Cause::UnequalOffsets));
+        unequal
+            .extend(own.iter().filter(|it| it.late_records.is_some()).map(|it| it.name.as_str()));
+        unequal.retain(|name| is_promoted(name));
+        if !is_refused && !translates && !unequal.is_empty() {
+            return Err(Failure::NeedsTranslation(
+                unequal.into_iter().map(str::to_owned).collect(),
+            ));
+        }
+        // An earlier command's return may have ended meanwhile.
+        if !own.is_empty() && own.iter().all(|it| it.phase.is_copying()) {
+            return Ok(Step::Done);
+        }
+        // The topics stay writable until the source has accepted most records.
+        let is_final = own.iter().any(|it| it.phase == Phase::Returning);
+        Ok(self.submit_return(status, (is_final, translates), now))
+    }
+
+    fn submit_return(
+        &mut self,
+        status: &MirrorStatus,
+        (is_final, translates): (bool, bool),
+        now: Duration,
+    ) -> Step {
+        let left = self.own(status).into_iter().filter(|it| !it.phase.is_copying());
+        let topics = self.filter.as_ref().map(|_| left.map(|it| it.name.clone()).collect());
+        let stage = if is_final { Stage::Running } else { Stage::Preparing };
+        self.submit(Change::Return { is_final, topics, translates }, stage, now)
+    }
+
+    pub(super) fn returning(
+        &mut self,
+        status: &MirrorStatus,
+        (is_final, translates): (bool, bool),
+        now: Duration,
+    ) -> Decided {
+        if self.stage == Stage::Start {
+            return self.start_return(status, translates, now);
+        }
+        let own = self.own(status);
+        if own.iter().any(|it| !it.phase.is_writing_back() && !it.phase.is_copying()) {
+            return Err(Failure::Cancelled);
+        }
+        let is_unequal =
+            |it: &PartitionStatus| it.needs_translation || it.state == CopyState::Resyncing;
+        let unequal = own.iter().filter(|topic| topic.partitions.iter().any(is_unequal));
+        self.translated.extend(unequal.map(|it| it.name.clone()));
+        let (stopped, running): (Vec<&TopicStatus>, Vec<_>) =
+            own.iter().filter(|it| it.phase.is_writing_back()).partition(|it| it.is_stopped());
+        let is_prepared = |it: &&PartitionStatus| {
+            self.stage == Stage::Preparing
+                && it.lag.is_some_and(|lag| lag <= PREPARED_LAG)
+                && it.problem.is_none()
+        };
+        let open = Vec::from_iter(
+            running.iter().flat_map(|it| &it.partitions).filter(|it| !is_prepared(it)),
+        );
+        if !open.is_empty() && (stopped.is_empty() || self.stage == Stage::Running) {
+            return self.wait_on(Activity::WritingBack, open, now);
+        }
+        let unequal = stopped.iter().filter(|it| self.translated.contains(&it.name) && !translates);
+        match Vec::from_iter(unequal.map(|it| it.name.clone())) {
+            names if !names.is_empty() => Err(Failure::NeedsTranslation(names)),
+            _ if !stopped.is_empty() => Err(Failure::Stopped),
+            _ if is_final && self.stage == Stage::Preparing => {
+                Ok(self.submit_return(status, (true, translates), now))
+            }
+            _ => Ok(Step::Done),
+        }
+    }
+
+    pub(super) fn cancelling(&mut self, status: &MirrorStatus, now: Duration) -> Decided {
+        if self.stage == Stage::Start {
+            self.select(status, |it| it.phase.is_writing_back());
+            if !self.topics.is_empty() {
+                return Ok(self.submit(
+                    Change::CancelReturn { topics: self.named() },
+                    Stage::Running,
+                    now,
+                ));
+            }
+            self.select(status, |topic| topic.partitions.iter().any(|it| it.is_closing));
+            if self.topics.is_empty() {
+                return Err(Failure::NoReturn);
+            }
+            self.enter(Stage::Running, now);
+        }
+        let own = self.own(status);
+        if own.iter().any(|it| it.phase != Phase::Promoted) {
+            return Err(Failure::Cancelled);
+        }
+        let open = own.iter().flat_map(|it| &it.partitions).filter(|it| it.is_closing).count();
+        self.patience = self.patience.min(SETTLING_TIME);
+        match open {
+            0 => Ok(Step::Done),
+            _ if status.settings.paused => Err(Failure::NotClosed),
+            _ => {
+                self.wait_for(Activity::Closing, (0, open as u64), now).or(Err(Failure::NotClosed))
+            }
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! Where each group consumes.
+//!
+//! A group has a home in each link that has seen it. One whose home is here may still follow the
+//! source in single topics, such as those of a later wave.
+
+use std::collections::BTreeMap;
+
+use protocol_compat::ids::TopicId;
+use serde::{Deserialize, Serialize};
+
+use super::{FOLLOWER, GROUP, HOME, entries, get};
+use crate::image::MetadataImage;
+
+/// The cluster in which a selected group consumes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum GroupHome {
+    /// Its offsets follow the source's, and its members wait.
+    Source,
+    /// Its offsets are being written back, and its members wait.
+    Leaving,
+    /// The mirror leaves it alone, except in the topics in which it [`follows`] the source.
+    Here,
+}
+
+/// The first link that has seen a group at its source, and the group's home there.
+#[must_use]
+pub fn group(image: &MetadataImage, id: &str) -> Option<(String, GroupHome)> {
+    get(image, &format!("{GROUP}{id}"))
+}
+
+/// A group's home in one link.
+#[must_use]
+pub fn home(image: &MetadataImage, link: &str, id: &str) -> Option<GroupHome> {
+    let first = group(image, id).filter(|(of, _)| of == link);
+    first.map(|(_, home)| home).or_else(|| get(image, &format!("{HOME}{link}.{id}")))
+}
+
+/// The groups of a link.
+#[must_use]
+pub fn groups_of(image: &MetadataImage, link: &str) -> BTreeMap<String, GroupHome> {
+    let (first, prefix) = (entries::<(String, GroupHome)>(image, GROUP), format!("{HOME}{link}."));
+    let first = first.filter(|(_, (of, _))| of == link).map(|(id, (_, home))| (id, home));
+    entries(image, &prefix).chain(first).map(|(id, home)| (id.to_owned(), home)).collect()
+}
+
+/// Whether a group's offsets in a topic follow the source although its home is here.
+#[must_use]
+pub fn follows(image: &MetadataImage, topic: TopicId, id: &str) -> bool {
+    get::<bool>(image, &format!("{FOLLOWER}{topic}.{id}")).is_some()
+}
+
+/// The groups that [`follows`] is true of. A flag says that the group leaves with all of its topics.
+#[must_use]
+pub fn followers(image: &MetadataImage, topic: TopicId) -> Vec<(String, bool)> {
+    let prefix = format!("{FOLLOWER}{topic}.");
+    entries(image, &prefix).map(|(id, is_whole)| (id.to_owned(), is_whole)).collect()
+}
