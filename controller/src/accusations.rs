@@ -5,9 +5,9 @@
 use bytes::{Buf, BufMut, BytesMut};
 use kafka_protocol::messages::BrokerHeartbeatRequest;
 use protocol_compat::ids::{BrokerEpoch, BrokerId};
+use protocol_compat::private_tags;
 
-/// Follows the tags of [`crate::log_report`].
-const TAG: i32 = 19_272;
+const TAG: i32 = private_tags::ACCUSATIONS.number;
 const ACCUSATION_BYTES: usize = 13;
 
 /// Why a broker should not lead.

@@ -9,6 +9,7 @@ use std::str::FromStr;
 use bytes::Bytes;
 use kafka_protocol::messages::BrokerRegistrationRequest;
 use protocol_compat::ids::{LeaderEpoch, Offset, PartitionIndex, ProducerId, TopicId, Uuid};
+use protocol_compat::private_tags;
 use storage::mutation::Protection;
 
 use crate::image::configs::ConfigResourceKind;
@@ -33,7 +34,7 @@ const SCHEMA_LOSS_SECONDS: &str = "kelda.schemas.loss.seconds";
 /// 2026-12-01 in seconds.
 const SCHEMA_CLOCK_ORIGIN: i64 = 1_796_083_200;
 /// The tagged field of BrokerRegistration that holds the broker's quorum id.
-const QUORUM_ID_TAG: i32 = 19_270;
+const QUORUM_ID_TAG: i32 = private_tags::QUORUM_ID.number;
 
 /// The least distance between two Raft epochs that marks a loss of metadata.
 pub(crate) const EPOCH_GAP: i32 = 64;

@@ -9,18 +9,19 @@ use bytes::{Buf, BufMut, BytesMut};
 use kafka_protocol::messages::broker_registration_request::Feature;
 use kafka_protocol::messages::{BrokerHeartbeatRequest, BrokerRegistrationRequest};
 use protocol_compat::ids::{DirectoryId, LeaderEpoch, Offset, PartitionIndex, TopicId, Uuid};
+use protocol_compat::private_tags;
 
 use crate::decide::text;
 use crate::image::BrokerRegistration;
 
 /// Marks the registration of a broker that sends reports.
 const FEATURE: &str = "kelda.log.reports";
-/// Far above the tags that Kafka assigns in sequence.
-const TAG: i32 = 19_269;
+const UNFLUSHED_TAG: i32 = private_tags::UNFLUSHED_TOPICS.number;
+const TAG: i32 = private_tags::LOG_REPORTS.number;
 const REPORT_BYTES: usize = 45;
-const EPOCHS_TAG: i32 = TAG + 1;
+const EPOCHS_TAG: i32 = private_tags::LOG_EPOCHS.number;
 const EPOCH_BYTES: usize = 24;
-const FULL_TAG: i32 = TAG + 2;
+const FULL_TAG: i32 = private_tags::FULL_DIRECTORIES.number;
 
 /// How far the controller can rely on a reported log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -57,12 +58,12 @@ pub fn announce(request: &mut BrokerRegistrationRequest, unflushed: &[TopicId]) 
     let feature = Feature::default().with_name(text(FEATURE)).with_max_supported_version(1);
     request.features.push(feature);
     let ids = unflushed.iter().flat_map(|id| id.0.into_bytes());
-    request.unknown_tagged_fields.insert(TAG, ids.collect());
+    request.unknown_tagged_fields.insert(UNFLUSHED_TAG, ids.collect());
 }
 
 /// The topics passed to [`announce`]; `None` if the broker makes no claim.
 pub(crate) fn unflushed_topics(request: &BrokerRegistrationRequest) -> Option<BTreeSet<TopicId>> {
-    let (ids, rest) = request.unknown_tagged_fields.get(&TAG)?.as_chunks::<16>();
+    let (ids, rest) = request.unknown_tagged_fields.get(&UNFLUSHED_TAG)?.as_chunks::<16>();
     rest.is_empty().then(|| ids.iter().map(|id| TopicId(Uuid::from_bytes(*id))).collect())
 }
 

@@ -10,6 +10,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use kafka_protocol::messages::ApiKey;
 use protocol_compat::api_table::TABLE;
+use protocol_compat::private_tags;
 
 use crate::differences::intended;
 use crate::harness::{Kind, repository, run};
@@ -230,6 +231,17 @@ fn missing() -> Result<String> {
     Ok(text)
 }
 
+/// The part of the page about Kelda's own tagged fields.
+fn tagged_fields() -> String {
+    format!(
+        "\n## Private tagged fields\n\n\
+         Kelda adds these tagged fields to Kafka's messages, and Kafka ignores them. If a request \
+         and its response hold different payloads, that of the request comes first. Access is what \
+         the sender of the request needs.\n\n{}",
+        private_tags::markdown()
+    )
+}
+
 /// The part of the page about the differential test.
 fn differences() -> Result<String> {
     let mut text =
@@ -334,6 +346,7 @@ pub fn page() -> Result<String> {
     }
     text.push_str(&tools()?);
     text.push_str(&missing()?);
+    text.push_str(&tagged_fields());
     text.push_str(&differences()?);
     Ok(text)
 }

@@ -12,6 +12,7 @@ pub mod hashing;
 pub mod hot;
 pub mod ids;
 pub mod mentions;
+pub mod private_tags;
 mod schema;
 pub mod system_topics;
 #[cfg(test)]

@@ -5,12 +5,13 @@
 
 use bytes::{Buf, BufMut, Bytes};
 use kafka_protocol::messages::{DescribeClusterRequest, DescribeClusterResponse};
+use protocol_compat::private_tags;
 use serde::{Deserialize, Serialize};
 
 /// A [`Series`] as JSON in the request. The response has the [`Point`]s.
-pub const SERIES_TAG: i32 = 10_004;
+pub const SERIES_TAG: i32 = private_tags::SERIES.number;
 /// Between brokers: a request for copies of their points. Needs CLUSTER_ACTION.
-pub const COPIES_TAG: i32 = 10_005;
+pub const COPIES_TAG: i32 = private_tags::COPIES.number;
 /// The most topics in a [`Series::Lag`].
 pub const TOPICS_MAX: usize = 256;
 /// The time between two points of a topic or a group. Their times are multiples of it.

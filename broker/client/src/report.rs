@@ -7,18 +7,19 @@ use std::collections::BTreeMap;
 
 use bytes::{Buf, BufMut, Bytes};
 use kafka_protocol::messages::DescribeClusterRequest;
+use protocol_compat::private_tags;
 
 use crate::client::{Client, ClientError};
 
 /// Empty in the request. The response has the [`Sample`]s. Needs DESCRIBE on the cluster.
-pub const ACTIVITY_TAG: i32 = 10_000;
+pub const ACTIVITY_TAG: i32 = private_tags::ACTIVITY.number;
 /// A group id in the request. The response has its timeline. Needs DESCRIBE on the group.
-pub const TIMELINE_TAG: i32 = 10_001;
+pub const TIMELINE_TAG: i32 = private_tags::TIMELINE.number;
 /// Empty in the request. The response has the broker's [`health`]. Needs DESCRIBE on the cluster.
-pub const HEALTH_TAG: i32 = 10_002;
+pub const HEALTH_TAG: i32 = private_tags::HEALTH.number;
 
 /// A query about mirrors in the request, and its result in the response: see [`mirror`].
-pub const MIRROR_TAG: i32 = 10_003;
+pub const MIRROR_TAG: i32 = private_tags::MIRROR.number;
 
 /// The time between two samples. A sample's time is a multiple of it, on every broker.
 pub const INTERVAL_MS: i64 = 5_000;

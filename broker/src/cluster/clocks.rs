@@ -11,6 +11,7 @@ use kelda_client::client::text;
 use kelda_client::clock::wall_clock;
 use protocol_compat::api_table::API_VERSIONS;
 use protocol_compat::ids::{BrokerId, Timestamp};
+use protocol_compat::private_tags;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
@@ -21,8 +22,7 @@ use crate::runtime::cluster_clock::Poll;
 use crate::runtime::log_limiter::Quiet;
 use crate::runtime::tasks::{self, Task};
 
-/// Far above the tags that Kafka assigns in sequence.
-const TAG: i32 = 19_269;
+const TAG: i32 = private_tags::CLOCK.number;
 /// The most brokers that one poll asks.
 const PEERS_MAX: usize = 4;
 const POLL_INTERVAL: Duration = Duration::from_secs(10);

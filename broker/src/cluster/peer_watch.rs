@@ -16,6 +16,7 @@ use kafka_protocol::messages::{MetadataRequest, MetadataResponse};
 use kafka_protocol::protocol::Request;
 use kelda_config::topic::is_self_healing;
 use protocol_compat::ids::BrokerId;
+use protocol_compat::private_tags;
 use storage::mutation::Protection;
 use tokio::time::timeout;
 
@@ -32,7 +33,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 const METADATA: (i16, i16) = (MetadataRequest::KEY, 12);
 /// In a Metadata request, this tagged field asks for the metadata offset that the response is based on.
-const OFFSET_TAG: i32 = 19_273;
+const OFFSET_TAG: i32 = private_tags::METADATA_OFFSET.number;
 
 type Tags = BTreeMap<i32, Bytes>;
 

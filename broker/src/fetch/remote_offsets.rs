@@ -14,6 +14,7 @@ use kafka_protocol::messages::{ListOffsetsRequest, ListOffsetsResponse, TopicNam
 use kelda_client::client::text;
 use protocol_compat::batch::{BATCH_OVERHEAD_BYTES, BatchHeader, TimestampType};
 use protocol_compat::ids::{BrokerId, Offset, PartitionIndex, TopicId};
+use protocol_compat::private_tags;
 use storage::log::LogSlice;
 
 use crate::core::Core;
@@ -28,8 +29,7 @@ pub(crate) type Position = (Arc<str>, PartitionIndex, Offset);
 
 /// The most positions that one request may look up.
 pub(crate) const POSITIONS_MAX: usize = 4096;
-/// Far above the tags that Kafka assigns, which start at 0.
-const TIMESTAMPS_TAG: i32 = 10_000;
+const TIMESTAMPS_TAG: i32 = private_tags::TIMESTAMPS.number;
 /// Positions looked up before other tasks of the core run.
 const POSITIONS_A_STEP: usize = 32;
 

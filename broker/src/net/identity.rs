@@ -7,14 +7,14 @@
 use bytes::{Buf, Bytes};
 use kafka_protocol::messages::ApiVersionsResponse;
 use protocol_compat::ids::BrokerId;
+use protocol_compat::private_tags;
 use protocol_compat::{ErrorCode, wire};
 
 use crate::runtime::reachability::Node;
 
 /// The first version of ApiVersions that names the expected node.
 pub(crate) const VERSION: i16 = 5;
-/// Far above the tags that Kafka assigns in sequence.
-const TAG: i32 = 19_270;
+const TAG: i32 = private_tags::IDENTITY.number;
 
 /// What a response says about the peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

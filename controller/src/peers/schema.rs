@@ -1,11 +1,14 @@
 //! The fields of the Raft messages in the versions of [`super::wire::VERSIONS`]. Defaults are the
-//! values that this node sends in fields it does not use. Tag 19269 is Kelda's own, and Kafka skips it.
+//! values that this node sends in fields it does not use. [`LINEAGE_TAG`] is Kelda's own, and Kafka skips it.
 
 use bytes::Bytes;
 use protocol_compat::ids::{BrokerId, DirectoryId, LeaderEpoch, Offset, Uuid};
+use protocol_compat::private_tags;
 use protocol_compat::wire::{layout, null_as_default, present, structures};
 
 use super::{LogEnd, Replica, Standing};
+
+const LINEAGE_TAG: u32 = private_tags::LINEAGE.number.cast_unsigned();
 
 /// Topics, by name or by id, each with its partitions.
 pub(super) type Topics<Partition, Topic = String> = Vec<(Topic, Vec<Partition>)>;
@@ -34,7 +37,7 @@ structures! {
         cluster_id: Option<String>,
         voter_id: BrokerId,
         topics: Topics<VotePartition>,
-        @19269 lineage: Bytes,
+        @LINEAGE_TAG lineage: Bytes,
     }
     pub(super) struct VotePartition {
         index: i32,
@@ -51,7 +54,7 @@ structures! {
         voter_id: BrokerId,
         topics: Topics<BeginEpochPartition>,
         listeners: Listeners,
-        @19269 lineage: Bytes,
+        @LINEAGE_TAG lineage: Bytes,
     }
     pub(super) struct BeginEpochPartition {
         index: i32,
@@ -63,7 +66,7 @@ structures! {
         cluster_id: Option<String>,
         topics: Topics<EndEpochPartition>,
         listeners: Listeners,
-        @19269 lineage: Bytes,
+        @LINEAGE_TAG lineage: Bytes,
     }
     pub(super) struct EndEpochPartition {
         index: i32,
@@ -76,7 +79,7 @@ structures! {
         error_code: i16,
         topics: Topics<ElectionResult>,
         @0 nodes: Nodes,
-        @19269 lineage: Bytes,
+        @LINEAGE_TAG lineage: Bytes,
     }
     pub(super) struct ElectionResult {
         index: i32,
@@ -97,7 +100,7 @@ structures! {
         rack_id: String,
         @0 cluster_id: Option<String>,
         @1 replica_id_and_epoch: Option<(BrokerId, i64)> as present,
-        @19269 lineage: Bytes,
+        @LINEAGE_TAG lineage: Bytes,
     }
     pub(super) struct FetchPartition {
         index: i32,
@@ -115,7 +118,7 @@ structures! {
         session_id: i32,
         topics: Topics<FetchResult, Uuid>,
         @0 nodes: Vec<FetchNode>,
-        @19269 lineage: Bytes,
+        @LINEAGE_TAG lineage: Bytes,
     }
     pub(super) struct FetchResult {
         index: i32,
@@ -141,7 +144,7 @@ structures! {
         max_bytes: i32 = i32::MAX,
         topics: Topics<SnapshotPartition>,
         @0 cluster_id: Option<String>,
-        @19269 lineage: Bytes,
+        @LINEAGE_TAG lineage: Bytes,
     }
     pub(super) struct SnapshotPartition {
         index: i32,
@@ -155,7 +158,7 @@ structures! {
         error_code: i16,
         topics: Topics<SnapshotResult>,
         @0 nodes: Nodes,
-        @19269 lineage: Bytes,
+        @LINEAGE_TAG lineage: Bytes,
     }
     pub(super) struct SnapshotResult {
         index: i32,

@@ -4,7 +4,11 @@ use bytes::Bytes;
 use kafka_protocol::protocol::StrBytes;
 
 use super::fields::messages;
+use crate::private_tags;
 use crate::wire::structures;
+
+const TRANSACTION_TAG: u32 = private_tags::TRANSACTION.number.cast_unsigned();
+const CUT_TAG: u32 = private_tags::CUT.number.cast_unsigned();
 
 structures! {
     /// A request of key 27.
@@ -50,15 +54,15 @@ structures! {
     pub struct TaggedMarkersRequest {
         markers: Vec<WritableTxnMarker>,
         /// The id of the coordinator's core, and that core's number for the transaction.
-        @19_274 transaction: (i64, i64),
+        @TRANSACTION_TAG transaction: (i64, i64),
         /// A step of a cut of the backup.
-        @19_275 cut: Bytes,
+        @CUT_TAG cut: Bytes,
     }
     /// The response to a [`TaggedMarkersRequest`].
     #[non_exhaustive]
     pub struct TaggedMarkersResponse {
         markers: Vec<WritableTxnMarkerResult>,
-        @19_275 cut: Bytes,
+        @CUT_TAG cut: Bytes,
     }
 }
 

@@ -5,7 +5,7 @@
 ///
 /// - `versions` is the range of versions that have the field.
 /// - `@tag` makes it a tagged field, which is omitted when it equals its default.
-///   `@tag(always)` is never omitted.
+///   `@tag(always)` is never omitted. The tag is a literal or the name of a `u32` constant.
 /// - `adapter` is a module whose `read` and `write` functions replace those of
 ///   [`Field`](crate::wire::Field).
 /// - `default` is the value of an absent field, and the field's value in [`Default`].
@@ -22,7 +22,7 @@
 #[macro_export]
 macro_rules! structures {
     ($($(#[$meta:meta])* $vis:vis struct $name:ident {$(
-        $(#[$doc:meta])* $([$versions:expr])? $(@$tag:literal $(($always:ident))?)?
+        $(#[$doc:meta])* $([$versions:expr])? $(@$tag:tt $(($always:ident))?)?
         $field:ident: $type:ty $(as $adapter:ident)? $(= $default:expr)?,
     )*})*) => {$(
         $(#[$meta])*
@@ -55,7 +55,7 @@ macro_rules! structures {
 #[macro_export]
 macro_rules! layout {
     ($($name:ident {$(
-        $([$versions:expr])? $(@$tag:literal $(($always:ident))?)?
+        $([$versions:expr])? $(@$tag:tt $(($always:ident))?)?
         $field:ident: $type:ty $(as $adapter:ident)? $(= $default:expr)?,
     )*})*) => {$(
         #[allow(unused_mut, unused_variables, reason = "only tagged fields need them")]

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use kafka_protocol::messages::describe_log_dirs_request::DescribableLogDirTopic;
 use kafka_protocol::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse};
+use protocol_compat::private_tags;
 
 use super::{Place, by_topic};
 
@@ -21,7 +22,7 @@ pub struct Sizes {
 impl Sizes {
     /// Kelda's tagged field of DescribeLogDirs, which other brokers ignore. It is empty in the
     /// request. Each tiered partition of the response then has its remote bytes as an INT64.
-    pub const REMOTE_TAG: i32 = 10_000;
+    pub const REMOTE_TAG: i32 = private_tags::REMOTE_SIZE.number;
 
     pub(super) fn request_all() -> DescribeLogDirsRequest {
         let request = DescribeLogDirsRequest::default().with_topics(None);
