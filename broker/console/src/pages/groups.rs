@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 use kafka_protocol::messages::ListGroupsRequest;
 use kafka_protocol::messages::list_groups_response::ListedGroup;
 use kelda_client::admin::{ConfigOwner, Group, Lag, Member, Place, SHARE};
-use kelda_client::{escape, report};
+use kelda_client::{CliError, escape, report};
+use kelda_coordinator::group::timeline::{Happening, Told};
 use maud::{Markup, html};
-use serde_json::Value;
 
 use super::{Rendered, Visit, activity, configs, page};
 use crate::format::{self, UNKNOWN, count, plural};
@@ -282,11 +282,16 @@ fn members(query: &Query, members: &[Member]) -> Markup {
 fn timeline(visit: &mut Visit, query: &Query, group: &Group) -> Markup {
     let client = visit.cluster.connection(&group.coordinator);
     let json = match client.and_then(|client| report::timeline(client, &group.id)) {
-        Ok(json) => json.unwrap_or_default(),
+        Ok(json) => json,
         Err(error) => return html::problem(&error.into()),
     };
-    let timeline: Value = serde_json::from_slice(&json).unwrap_or_default();
-    let events: Vec<_> = timeline["events"].as_array().into_iter().flatten().rev().collect();
+    let events = match json.map(|json| serde_json::from_slice::<Told>(&json)) {
+        None => Vec::new(),
+        Some(Ok(timeline)) => timeline.events.into_iter().rev().collect(),
+        Some(Err(error)) => {
+            return html::problem(&CliError::Failed(format!("invalid timeline: {error}")).into());
+        }
+    };
     if events.is_empty() {
         let hint = "A Kelda broker records events from the time that it becomes the coordinator.";
         return html::empty("No events", hint);
@@ -294,17 +299,16 @@ fn timeline(visit: &mut Visit, query: &Query, group: &Group) -> Markup {
     let (shown, pager) = html::paginate(query, "events", &events);
     let rows = html! {
         @for event in shown {
-            @let kind = event["event"].as_str().unwrap_or_default();
-            @let tone = match kind {
-                "stable" => "good",
-                "rebalancing" => "warn",
-                "timed_out" | "lost" => "bad",
+            @let tone = match event.what {
+                Happening::Stable { .. } => "good",
+                Happening::Rebalancing { .. } => "warn",
+                Happening::TimedOut { .. } | Happening::Lost { .. } => "bad",
                 _ => "",
             };
             tr {
-                td.nowrap.muted { (format::time(event["at_ms"].as_i64().unwrap_or(-1))) }
-                td { (badge(tone, &kind.replace('_', " "))) }
-                td.wrap { (escape::line(event["text"].as_str().unwrap_or_default())) }
+                td.nowrap.muted { (format::time(event.at_ms)) }
+                td { (badge(tone, &event.what.kind().replace('_', " "))) }
+                td.wrap { (escape::line(&event.text)) }
             }
         }
     };

@@ -25,6 +25,7 @@ pub mod share;
 pub mod streams;
 mod subscription;
 pub mod timeline;
+mod timeline_message;
 mod timers;
 pub mod topics;
 mod views;

@@ -9,8 +9,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use protocol_compat::ids::Timestamp;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
+use super::timeline_message::{Protocol, protocol};
 use crate::shard::Now;
 
 /// Events of one group.
@@ -25,7 +26,7 @@ const ONE_BY_ONE_MAX: u32 = 20;
 const WORDS_MAX: usize = 200;
 
 /// Why a member is there no longer.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Silence {
     /// No heartbeat in its session time-out.
@@ -39,14 +40,17 @@ pub enum Silence {
 }
 
 /// Something that happened.
-#[derive(Clone, PartialEq, Debug, Serialize)]
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
 #[allow(missing_docs, reason = "the fields say what they are, here and in JSON")]
 pub enum Happening {
     /// This broker has read the group from its log.
     Loaded { members: usize },
     /// The group follows another protocol from now on.
-    Became { protocol: &'static str },
+    Became {
+        #[serde(deserialize_with = "protocol")]
+        protocol: Protocol,
+    },
     /// A member joined for the first time.
     Joined { member: Arc<str>, client: Arc<str>, host: Arc<str>, instance: Option<Arc<str>> },
     /// A static member came back under another id.
@@ -148,7 +152,7 @@ impl fmt::Display for Happening {
 }
 
 /// An event with its time.
-#[derive(Clone, PartialEq, Debug, Serialize)]
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Event {
     /// When, in milliseconds since 1970.
     pub at_ms: i64,
@@ -160,7 +164,7 @@ pub struct Event {
 }
 
 /// One group's, as it is told.
-#[derive(Clone, PartialEq, Debug, Serialize)]
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Told {
     /// The group.
     pub group: Arc<str>,

@@ -6,8 +6,8 @@ use controller::acl::ResourceType::{Group, Topic};
 use kafka_protocol::messages::{DescribeClusterRequest, DescribeClusterResponse};
 use kelda_client::history::{COPIES_TAG, SERIES_TAG, Series, TOPICS_MAX};
 use kelda_client::report::{ACTIVITY_TAG, HEALTH_TAG, MIRROR_TAG, TIMELINE_TAG};
+use kelda_coordinator::group::timeline::Told;
 use protocol_compat::ErrorCode;
-use serde_json::Value;
 
 use crate::authorization::Caller;
 use crate::mirror::MirrorQuery;
@@ -62,10 +62,6 @@ pub(super) fn remove_denied(caller: &Caller<'_>, request: &mut DescribeClusterRe
 pub(super) fn hide_topics(caller: &Caller<'_>, response: &mut DescribeClusterResponse) {
     let tags = &mut response.unknown_tagged_fields;
     let Some(json) = tags.remove(&TIMELINE_TAG) else { return };
-    let Ok(mut timeline) = serde_json::from_slice::<Value>(&json) else { return };
-    let Some(events) = timeline.get_mut("events").and_then(Value::as_array_mut) else { return };
-    let count = events.len();
-    events.retain(|it| it["topic"].as_str().is_none_or(|topic| caller.may(Describe, Topic, topic)));
-    let json = if events.len() == count { json } else { timeline.to_string().into() };
-    tags.insert(TIMELINE_TAG, json);
+    let json = Told::filter_json(json, |topic| caller.may(Describe, Topic, topic));
+    tags.extend(json.map(|json| (TIMELINE_TAG, json)));
 }

@@ -7,7 +7,7 @@ use kelda_client::connect::ConnectArgs;
 use kelda_client::error::CliError;
 use kelda_client::properties::Properties;
 use kelda_client::{escape, report};
-use serde_json::Value;
+use kelda_coordinator::group::timeline::Told;
 
 use crate::{admin, say, time};
 
@@ -82,14 +82,13 @@ impl Timeline {
             say!("{}", body.trim());
             return Ok(());
         }
-        let answer: Value = serde_json::from_str(&body)
+        let timeline: Told = serde_json::from_str(&body)
             .map_err(|error| CliError::Failed(format!("invalid timeline: {error}")))?;
-        if let Some(dropped) = answer["dropped"].as_u64().filter(|dropped| *dropped > 0) {
-            say!("{dropped} older events were dropped");
+        if timeline.dropped > 0 {
+            say!("{} older events were dropped", timeline.dropped);
         }
-        for event in answer["events"].as_array().into_iter().flatten() {
-            let at = time::format(event["at_ms"].as_i64().unwrap_or(0));
-            say!("{at}  {}", event["text"].as_str().unwrap_or_default());
+        for event in &timeline.events {
+            say!("{}  {}", time::format(event.at_ms), event.text);
         }
         Ok(())
     }
