@@ -22,7 +22,7 @@ use protocol_compat::mentions::distinct;
 use super::groups::{expected, request};
 use crate::coordination::host::Pending;
 use crate::core::Core;
-use crate::mirror::groups::ask;
+use crate::mirror::groups::{ask, awaits_offsets};
 use crate::net::context::Context;
 use crate::runtime::concurrent;
 
@@ -226,8 +226,14 @@ async fn fetch_group(
         error: ErrorCode::UnknownServerError,
         topics: Vec::new(),
     };
+    let named = fetch.topics.as_deref().unwrap_or_default();
+    let waits = Box::pin(awaits_offsets(core, &group.group_id, named)).await;
     let asked = request(context, GroupRequestBody::OffsetFetch(fetch));
-    let fetched = expected!(ask(core, &group.group_id, asked).await, OffsetFetch, undone);
+    let response = match waits {
+        true => kelda_coordinator::group::api::refuse(asked, ErrorCode::CoordinatorLoadInProgress),
+        false => ask(core, &group.group_id, asked).await,
+    };
+    let fetched = expected!(response, OffsetFetch, undone);
     if fetched.error != ErrorCode::None {
         let topics = to_blame.into_iter().flatten().map(|topic| failed(topic, fetched.error));
         return o::OffsetFetchResponseGroup {

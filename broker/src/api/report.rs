@@ -9,9 +9,8 @@ use kelda_client::report::{ACTIVITY_TAG, HEALTH_TAG, MIRROR_TAG, TIMELINE_TAG};
 use super::describe_cluster;
 use crate::authorization::rules::report::refuse_oversized;
 use crate::core::Core;
-use crate::health;
-use crate::mirror::{MirrorQuery, check, report};
 use crate::net::context::Context;
+use crate::{health, mirror};
 
 /// Responds to DescribeCluster, with the reports that the request asks for.
 pub(super) async fn describe(
@@ -38,18 +37,8 @@ pub(super) async fn describe(
         tags.insert(HEALTH_TAG, health::report::of(&core.shared).report().encode().into());
     }
     if let Some(Ok(query)) = wanted.get(&MIRROR_TAG).map(|it| serde_json::from_slice(it)) {
-        let json = match query {
-            MirrorQuery::Status { name, refresh } => {
-                serde_json::to_vec(&report::status(core, name.as_deref(), refresh).await)
-            }
-            MirrorQuery::Report { name } => {
-                serde_json::to_vec(&report::of_broker(core, &name).await)
-            }
-            MirrorQuery::Check { name, settings } => {
-                serde_json::to_vec(&Box::pin(check::run(core, &name, &settings)).await)
-            }
-        };
-        tags.extend(json.ok().map(|json| (MIRROR_TAG, json.into())));
+        let json = Box::pin(mirror::respond(core, query)).await;
+        tags.extend(json.map(|json| (MIRROR_TAG, json.into())));
     }
     if let Some(Ok(group)) = wanted.get(&TIMELINE_TAG).map(|it| std::str::from_utf8(it)) {
         for owner in core.shared.placement.cores() {

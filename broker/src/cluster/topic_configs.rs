@@ -78,7 +78,7 @@ impl<'a> TopicConfigs<'a> {
         }
         let notes = mirrored.iter().flat_map(|_| mirror::notes(self.image, topic.id));
         let resyncing =
-            notes.filter(|(_, note)| note.needs_resync).map(|(index, _)| index).collect();
+            notes.filter(|(_, note)| note.is_resyncing()).map(|(index, _)| index).collect();
         topic.set_mirrored(mirrored, resyncing);
         let before = topic.config();
         topic.set_config(Rc::clone(&config));

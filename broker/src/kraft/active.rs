@@ -218,6 +218,12 @@ const COMES_WITHIN: Duration = Duration::from_secs(1);
 
 /// Waits until the cores have applied all that the controller has decided.
 pub async fn applied(core: &Core) {
+    catch_up(core).await;
+}
+
+/// As [`applied`]. Returns the controller's metadata offset, or -1 if it does not respond.
+pub(crate) async fn catch_up(core: &Core) -> i64 {
     let decided = core.shared.controller.decided().await;
     let _ = timeout(COMES_WITHIN, core.shared.wait_applied(decided)).await;
+    decided
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use controller::mirror::{Cause, Difference, Severity};
 use kelda_exposition::text::{Kind, Labels, Text};
 
 use super::view::ask_cores;
@@ -39,7 +40,17 @@ pub(super) fn write(text: &mut Text, MirrorReports(links, now_ms): &MirrorReport
         "kelda_mirror_problems",
         gauge,
         "Problems that `kelda mirror status` lists for this broker.",
-        &|it| Some(it.health.problems.len() as f64),
+        &|it| {
+            // Late records have a series of their own.
+            let is_problem = |it: &&Difference| {
+                it.cause.severity() >= Severity::Problem
+                    && !matches!(it.cause, Cause::LateRecords { .. })
+            };
+            Some(
+                (it.health.problems.len() + it.health.differences().filter(is_problem).count())
+                    as f64,
+            )
+        },
     );
     of_links(
         "kelda_mirror_contact_age_seconds",
@@ -93,7 +104,7 @@ pub(super) fn write(text: &mut Text, MirrorReports(links, now_ms): &MirrorReport
         "Records that the other side lacks, in the partitions that this broker leads.",
     );
     for (labels, partitions) in topics() {
-        let lag = partitions.iter().try_fold(0, |sum: i64, it| Some(sum.saturating_add(it.lag()?)));
+        let lag = partitions.iter().try_fold(0, |sum: u64, it| Some(sum.saturating_add(it.lag?)));
         lag.into_iter().for_each(|lag| family.sample(&labels, lag));
     }
     let mut family = text.family(
@@ -102,8 +113,8 @@ pub(super) fn write(text: &mut Text, MirrorReports(links, now_ms): &MirrorReport
         "The copy has all that the source had this long ago.",
     );
     for (labels, partitions) in topics() {
-        let lag = partitions.iter().try_fold(0, |most: i64, it| Some(most.max(it.lag_ms?)));
-        lag.into_iter().for_each(|lag| family.sample(&labels, seconds(lag)));
+        let lag = partitions.iter().try_fold(0, |most: u64, it| Some(most.max(it.lag_ms?)));
+        lag.into_iter().for_each(|lag| family.sample(&labels, lag as f64 / 1e3));
     }
     let mut family = text.family(
         "kelda_mirror_partitions",
@@ -114,7 +125,7 @@ pub(super) fn write(text: &mut Text, MirrorReports(links, now_ms): &MirrorReport
         let mut counts = BTreeMap::<_, usize>::new();
         report.topics.values().flatten().for_each(|it| *counts.entry(it.state).or_default() += 1);
         for (state, count) in counts {
-            let state = format!("{state:?}").to_lowercase();
+            let state = state.to_string();
             family.sample(&Labels::new(&[("mirror", link), ("state", &state)]), count);
         }
     }

@@ -1,190 +1,182 @@
 //! Tries what a link would do from this broker, and changes nothing.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use controller::config_defs::is_topic_config;
-use controller::mirror::{self, LinkSettings};
-use futures_util::future::join_all;
+use controller::mirror::{self, Cause, Difference, LinkSettings, Severity};
+use kelda_client::mirror::Findings;
 use protocol_compat::ids::Offset;
-use protocol_compat::system_topics::SCHEMAS;
-use serde::Serialize;
 
+use super::halt::{Failure, Subject};
+use super::rules::acls::Resources;
+use super::rules::comparison;
+use super::rules::homes::Topics;
 use super::rules::marks::{Marks, Named};
 use super::rules::selection::Selection;
-use super::source::{Address, Source, SourceClient, SourceView, explain};
+use super::source::{Address, Listed, Source, SourceClient, SourceView};
+use super::survey::facts::{self, Sides};
 use crate::core::Core;
 use crate::net::peer::requests::{EARLIEST, FOREIGN_FETCH_VERSION, ForeignFetch};
-
-#[derive(Debug, Default, Serialize)]
-pub(crate) struct Findings {
-    cluster_id: Option<String>,
-    brokers: usize,
-    topics: usize,
-    partitions: usize,
-    /// The offsets between the log start and the high watermark.
-    records: i64,
-    groups: BTreeSet<String>,
-    /// The principals of the source's ACLs. No client can read their credentials.
-    principals: BTreeSet<String>,
-    /// A link would not work.
-    errors: BTreeSet<String>,
-    warnings: BTreeSet<String>,
-}
+use crate::runtime::concurrent;
 
 pub(crate) async fn run(core: &Rc<Core>, name: &str, settings: &LinkSettings) -> Findings {
     let mut findings = Findings::default();
-    if let Err(error) = findings.check(core, name, settings).await {
-        findings.errors.insert(error);
+    findings.errors.extend(mirror::name_error(name).map(str::to_owned));
+    if findings.errors.is_empty() {
+        check_settings(core, settings, &mut findings);
+        let outcome = check_source(core, (name, settings), &mut findings).await;
+        findings.errors.extend(outcome.err().map(|it| it.to_string()));
     }
+    let serious = findings.differences.iter().filter(|it| it.cause.severity() >= Severity::Problem);
+    findings.warnings.extend(Difference::lines(serious));
     findings
 }
 
-impl Findings {
-    async fn check(
-        &mut self,
-        core: &Core,
-        name: &str,
-        settings: &LinkSettings,
-    ) -> Result<(), String> {
-        mirror::name_error(name).map_or(Ok(()), Err)?;
-        let selection = Selection::new(&settings.topics, &settings.groups, settings.schemas)?;
-        self.check_settings(core, settings);
-        let source = Arc::new(Source::new(name));
-        source.reload(&core.shared).await?;
-        self.warnings.extend(source.warnings());
-        let client = SourceClient::new(core, &source);
-        let mut view = client.view_of(&client.bootstrap()).await?;
-        view.topics.retain(|name, _| selection.has_topic(name));
-        (self.cluster_id, self.brokers, self.topics) =
-            (view.cluster_id.clone(), view.brokers.len(), view.topics.len());
-        for groups in join_all(view.brokers.values().map(|it| client.groups(it))).await {
-            self.groups.extend(groups?.into_keys().filter(|id| selection.has_group(id)));
-        }
-        let via = view.brokers.values().next().ok_or("the source lists no broker")?;
-        if view.topics.is_empty() {
-            self.warnings
-                .insert("no topic that the login may describe matches --topics".to_owned());
-        }
-        if settings.schemas && !view.topics.contains_key(SCHEMAS.name) {
-            self.warnings.insert(format!(
-                "the source has no topic {} that the login may describe",
-                SCHEMAS.name
-            ));
-        }
-        if selection.has_groups() && self.groups.is_empty() {
-            self.warnings
-                .insert("no group that the login may describe matches --groups".to_owned());
-        }
-        let image = core.image();
-        for topic in view.topics.keys().filter_map(|it| image.topics().by_name(it)) {
-            if mirror::topic(&image, topic.id()).is_none_or(|it| it.link != name) {
-                self.warnings.insert(format!(
-                    "topic {} exists here, and is copied only after a resync",
-                    topic.name()
-                ));
-            }
-        }
-        let partitions = view.topics.iter().flat_map(|(name, it)| {
-            (0..).zip(&it.partitions).map(|(index, _)| (Arc::clone(name), index))
-        });
-        let partitions = Vec::from_iter(partitions);
-        let starts = client.offsets_at(&view, partitions.clone(), EARLIEST).await?;
-        let ends = client.marks(&view, partitions).await?;
-        self.partitions = ends.len();
-        self.records = ends
-            .values()
-            .zip(starts.values())
-            .map(|(end, start)| end.offset - start.offset)
-            .fold(0, i64::saturating_add);
-        self.check_reads(&client, &view, &ends).await?;
-        self.check_configs(&client, via, &view).await?;
-        match client.acls(via).await {
-            Ok(resources) => {
-                self.principals = resources
-                    .iter()
-                    .flat_map(|it| &it.acls)
-                    .map(|it| it.principal.to_string())
-                    .collect()
-            }
-            Err(problem) if settings.acls => {
-                return Err(format!("the ACLs cannot be copied: {problem}"));
-            }
-            Err(_) => {}
-        }
-        Ok(())
+/// Finds what the controller would refuse.
+fn check_settings(core: &Core, settings: &LinkSettings, findings: &mut Findings) {
+    let invalid = settings.configs.iter().filter(|(name, value)| !is_topic_config(name, value));
+    findings
+        .errors
+        .extend(invalid.map(|(name, value)| format!("{name}={value} is not a valid topic config")));
+    let brokers = core.image().brokers().count();
+    if settings.replication_factor.is_some_and(|it| usize::from(it.unsigned_abs()) > brokers) {
+        findings.errors.insert("the replication factor exceeds the number of brokers".to_owned());
     }
+    if settings.acls && core.config().authorizer().is_none() {
+        findings.errors.insert("--acls needs an authorizer on this cluster".to_owned());
+    }
+}
 
-    /// Finds what the controller would refuse.
-    fn check_settings(&mut self, core: &Core, settings: &LinkSettings) {
-        let invalid = settings.configs.iter().filter(|(name, value)| !is_topic_config(name, value));
-        self.errors.extend(
-            invalid.map(|(name, value)| format!("{name}={value} is not a valid topic config")),
-        );
-        let brokers = core.image().brokers().count();
-        if settings.replication_factor.is_some_and(|it| usize::from(it.unsigned_abs()) > brokers) {
-            self.errors.insert("the replication factor exceeds the number of brokers".to_owned());
-        }
-        if settings.acls && core.config().authorizer().is_none() {
-            self.errors.insert("--acls needs an authorizer on this cluster".to_owned());
-        }
+async fn check_source(
+    core: &Core,
+    (name, settings): (&str, &LinkSettings),
+    findings: &mut Findings,
+) -> Result<(), Failure> {
+    let selection = Selection::new(&settings.topics, &settings.groups, settings.schemas)?;
+    let source = Arc::new(Source::new(name));
+    source.reload(&core.shared).await?;
+    findings.warnings.extend(source.warnings());
+    let client = SourceClient::new(core, &source);
+    let view = client.view_of(&client.bootstrap()).await?;
+    let selected = Vec::from_iter(view.topics.keys().filter(|it| selection.has_topic(it)));
+    (findings.cluster_id, findings.brokers, findings.topics) =
+        (view.cluster_id.clone(), view.brokers.len(), selected.len());
+    let mut link = mirror::MirrorLink::default();
+    link.settings = settings.clone();
+    let sides = Sides { core, link: (name, &link), selection: &selection, view: &view };
+    check_groups(&client, &sides, findings).await?;
+    if selected.is_empty() {
+        findings
+            .warnings
+            .insert("no topic that the login may describe matches --topics".to_owned());
     }
+    let (via, partitions) = (
+        view.brokers.values().next().ok_or(Failure::Unreachable)?,
+        view.partitions(|it| selection.has_topic(it)),
+    );
+    let (starts, failure) = client.offsets_at(&view, partitions.clone(), EARLIEST).await;
+    let ends = failure.map_or(Ok(()), Err).and(client.marks(&view, partitions).await)?;
+    let counts = ends
+        .values()
+        .zip(starts.values())
+        .map(|(end, start)| end.offset.saturating_sub(start.offset));
+    (findings.partitions, findings.records) = (ends.len(), counts.fold(0, i64::saturating_add));
+    check_reads(&client, &view, &ends, findings).await?;
+    findings
+        .differences
+        .extend(sides.predict(&facts::describe(&client, via, selected.iter().copied()).await?));
+    let topics = selected.iter().map(ToString::to_string).collect();
+    let resources = Resources { topics, groups: findings.groups.clone(), ..Resources::default() };
+    check_acls(&client, (via, &sides), &resources, findings).await
+}
 
-    /// Fetches at the end of each topic's first partition.
-    async fn check_reads(
-        &mut self,
-        client: &SourceClient,
-        view: &SourceView,
-        ends: &Marks,
-    ) -> Result<(), String> {
-        let mut by_leader = BTreeMap::<_, Vec<(Named, i32, Offset)>>::new();
-        for (name, mark) in ends.iter().filter(|(name, _)| name.1 == 0) {
-            by_leader.entry(view.leader(name)?.0).or_default().push((
-                name.clone(),
-                mark.epoch,
-                Offset(mark.offset),
-            ));
-        }
-        for (leader, wanted) in by_leader {
-            let fetch = ForeignFetch::once(wanted, 1);
-            for topic in client
-                .call(leader, FOREIGN_FETCH_VERSION, |version| fetch.request(version))
-                .await?
-                .responses
-            {
-                let failed = topic.partitions.iter().filter(|it| it.error_code != 0);
-                self.errors.extend(failed.map(|it| {
-                    format!("topic {}: {}", topic.topic.as_str(), explain(it.error_code, "READ"))
-                }));
-            }
-        }
-        Ok(())
+async fn check_groups(
+    client: &SourceClient,
+    sides: &Sides<'_>,
+    findings: &mut Findings,
+) -> Result<(), Failure> {
+    if !sides.selection.has_groups() {
+        return Ok(());
     }
+    for (broker, list) in client.group_lists(sides.view.brokers.values()).await {
+        let compare = async |(id, listed): (&String, &Listed)| {
+            let is_selected = sides.selection.has_group(id);
+            if *listed == Listed::Share {
+                return Vec::from_iter(is_selected.then(|| Cause::ShareGroup.of_group(id)));
+            }
+            // A group may move to another coordinator meanwhile. A link's status has its offsets' errors.
+            let offsets = client.group_offsets(&broker, id, false).await.unwrap_or_default();
+            let topics = Topics::from_iter(offsets.into_keys().map(|(name, _)| name));
+            let causes = comparison::of_group(is_selected, (&topics, &Topics::new()), |it| {
+                sides.coverage(it)
+            });
+            causes.into_iter().map(|it| it.of_group(id)).collect()
+        };
+        let list = list?;
+        findings.differences.extend(concurrent::map(&list, compare).await.into_iter().flatten());
+        let selected = list
+            .into_iter()
+            .filter(|(id, listed)| *listed != Listed::Share && sides.selection.has_group(id));
+        findings.groups.extend(selected.map(|(id, _)| id));
+    }
+    if findings.groups.is_empty() {
+        findings
+            .warnings
+            .insert("no group that the login may describe matches --groups".to_owned());
+    }
+    Ok(())
+}
 
-    async fn check_configs(
-        &mut self,
-        client: &SourceClient,
-        via: &Address,
-        view: &SourceView,
-    ) -> Result<(), String> {
-        for names in Vec::from_iter(view.topics.keys()).chunks(200) {
-            for (topic, configs) in client.configs(via, names).await? {
-                match configs {
-                    Ok(configs) => {
-                        let invalid =
-                            configs.iter().filter(|(name, value)| !is_topic_config(name, value));
-                        self.warnings.extend(invalid.map(|(name, value)| format!("topic {topic}: {name}={value} is not valid here, so the default applies")));
-                    }
-                    Err(code) => {
-                        let why = explain(code, "DESCRIBE_CONFIGS");
-                        self.warnings.insert(format!(
-                            "topic {topic} gets retention.ms=-1 and none of its configs: {why}"
-                        ));
-                    }
-                }
-            }
-        }
-        Ok(())
+/// Fetches at the end of each topic's first partition.
+async fn check_reads(
+    client: &SourceClient,
+    view: &SourceView,
+    ends: &Marks,
+    findings: &mut Findings,
+) -> Result<(), Failure> {
+    let mut by_leader = BTreeMap::<_, Vec<(Named, i32, Offset)>>::new();
+    for (name, mark) in ends.iter().filter(|(name, _)| name.1 == 0) {
+        by_leader.entry(view.leader(name)?.0).or_default().push((
+            name.clone(),
+            mark.epoch,
+            Offset(mark.offset),
+        ));
     }
+    for (leader, wanted) in by_leader {
+        let fetch = ForeignFetch::once(wanted, 1);
+        for topic in client
+            .call(leader, FOREIGN_FETCH_VERSION, |version| fetch.request(version))
+            .await?
+            .responses
+        {
+            let failed = topic.partitions.iter().filter(|it| it.error_code != 0);
+            let subject = || Subject::Topic(topic.topic.as_str().into());
+            findings.errors.extend(
+                failed.map(|it| Failure::Source(it.error_code, "READ").of(subject()).to_string()),
+            );
+        }
+    }
+    Ok(())
+}
+
+async fn check_acls(
+    client: &SourceClient,
+    (via, sides): (&Address, &Sides<'_>),
+    resources: &Resources,
+    findings: &mut Findings,
+) -> Result<(), Failure> {
+    let is_selected = sides.link.1.settings.acls;
+    let theirs = match client.acls(via).await {
+        Err(failure) if is_selected => return Err(failure.of(Subject::Acls)),
+        acls => acls.unwrap_or_default(),
+    };
+    findings.principals = theirs.iter().map(|it| it.principal.clone()).collect();
+    let plan =
+        facts::compare_acls(&sides.core.image(), sides.link.0, (resources, is_selected), &theirs);
+    findings
+        .differences
+        .extend(plan.differences.into_iter().filter(|it| it.cause.severity() != Severity::Pending));
+    Ok(())
 }

@@ -6,15 +6,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use controller::mirror::StopCause;
 use protocol_compat::hot::replication::Place as Key;
 use protocol_compat::ids::Offset;
-use serde_json::json;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
-use super::copier::{Copier, Halt};
+use super::copier::Copier;
 use super::feed::{self, Feed};
+use super::halt::{Halt, Stop, Wait};
 use super::link::{LocalLink, Work};
 use super::rules::cursor::Purpose;
 use super::source::{Address, SourceView};
@@ -116,23 +115,25 @@ impl Dispatcher {
     }
 
     pub(super) fn halt(&self, link: &LocalLink, copier: &Rc<Copier>, halt: Halt) {
-        match halt {
-            Halt::Done => self.remove(copier),
-            Halt::Retry(problem) => {
-                let pause = (copier.route.borrow().backoff * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
-                copier.route.borrow_mut().backoff = pause;
-                copier.problem.replace(Some(problem));
-                self.restart_after(copier, pause);
-            }
-            Halt::Stop(cause, reason) => {
+        let (problem, awaited) = match copier.escalate(halt) {
+            Halt::Done => return self.remove(copier),
+            Halt::Waiting(wait) => (None, Some(wait.to_string())),
+            Halt::Retriable(failure) => (Some(failure.to_string()), None),
+            Halt::NeedsOperator(stop) => {
                 let partition = format!("{}-{}", copier.name.0, copier.name.1);
-                tracing::warn!(mirror = %link.name, %partition, "stopped copying, and kept the copy: {reason}");
-                link.note(copier.key, copier.leader_epoch.0, json!({"stopped": (cause, &reason)}));
-                copier.problem.replace(Some(reason));
+                tracing::warn!(mirror = %link.name, %partition, "stopped copying, and kept the copy: {stop}");
+                link.note(copier.key, copier.leader_epoch, |it| {
+                    it.stopped = Some((stop.cause(), stop.to_string()))
+                });
                 copier.is_stopped.set(true);
-                self.restart(copier);
+                (Some(stop.to_string()), None)
             }
-        }
+        };
+        copier.problem.replace(problem);
+        copier.awaited.replace(awaited);
+        let pause = (copier.route.borrow().backoff * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
+        copier.route.borrow_mut().backoff = pause;
+        self.restart_after(copier, pause);
     }
 
     pub(super) fn bulk_lane(&self) -> Lane {
@@ -183,7 +184,7 @@ impl Dispatcher {
         copier: &Rc<Copier>,
     ) -> Result<(), Halt> {
         check_identity(view, copier)?;
-        copier.check_capacity()?;
+        copier.check_capacity(core)?;
         let (address, epoch) = view.leader(&copier.name).inspect_err(|_| {
             // A deleted topic must not cause requests for ever.
             if copier.route.borrow().backoff < BACKOFF_MAX {
@@ -209,7 +210,7 @@ impl Dispatcher {
                     epoch > *known || epoch == *known && feed.address != *address
                 }
                 Route { due, .. } => {
-                    due.is_some() && before.leader(&copier.name) != Ok((address, epoch))
+                    due.is_some() && before.leader(&copier.name).ok() != Some((address, epoch))
                 }
             };
             if has_moved || check_identity(view, copier).is_err() {
@@ -220,15 +221,17 @@ impl Dispatcher {
 }
 
 fn check_identity(view: &SourceView, copier: &Copier) -> Result<(), Halt> {
-    let known = copier.leader()?.topic.mirrored().and_then(|it| it.source_id.clone());
-    let found = view.topics.get(&copier.name.0).and_then(|it| it.id.as_ref());
-    match known.zip(found) {
-        Some((known, found)) if known != *found => Err(Halt::Stop(
-            StopCause::Recreated,
-            "the source has deleted the topic and created it again".to_owned(),
-        )),
-        _ => Ok(()),
+    let topic = copier.leader()?.topic.mirrored();
+    let known = topic.as_ref().and_then(|it| it.source_id.as_deref());
+    if view.is_recreated(&copier.name.0, known) {
+        return Err(Stop::Recreated.into());
     }
+    // The configs come with the id. They decide what a resync may keep.
+    let has_id = view.topics.get(&copier.name.0).is_some_and(|it| it.id.is_some());
+    if copier.purpose == Purpose::Resync && known.is_none() && has_id {
+        return Err(Wait::Configs.into());
+    }
+    Ok(())
 }
 
 pub(super) async fn run(core: Rc<Core>, link: Rc<LocalLink>) {

@@ -15,11 +15,12 @@ use protocol_compat::ids::Offset;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-use super::copier::{Copier, Halt};
+use super::copier::Copier;
 use super::dispatcher::Lane;
+use super::halt::{Failure, Halt, Wait};
 use super::link::LocalLink;
 use super::rules::marks::Named;
-use super::source::{Address, describe, explain, offsets_of};
+use super::source::{Address, offsets_of};
 use crate::core::Core;
 use crate::net::peer::foreign::ForeignConnection;
 use crate::net::peer::requests::{self, EARLIEST, FOREIGN_FETCH_VERSION, ForeignFetch, LATEST};
@@ -101,7 +102,7 @@ pub(super) async fn run(core: Rc<Core>, link: Rc<LocalLink>, feed: Rc<Feed>) {
             let uncommitted = VecDeque::new();
             let mut fetcher =
                 Fetcher { core, link, feed, connection, uncommitted, looked: now, swept: now };
-            fetcher.run().await.map_err(|error| describe(&feed.address, &error))
+            fetcher.run().await.map_err(|error| Failure::connection(&feed.address, error))
         }
         Err(problem) => Err(problem),
     };
@@ -109,7 +110,7 @@ pub(super) async fn run(core: Rc<Core>, link: Rc<LocalLink>, feed: Rc<Feed>) {
     if let Err(problem) = outcome {
         link.source.outdated.notify_one();
         for copier in feed.members.take().into_values() {
-            link.dispatcher.halt(&link, &copier, Halt::Retry(problem.clone()));
+            link.dispatcher.halt(&link, &copier, problem.clone().into());
         }
     }
 }
@@ -156,11 +157,11 @@ impl Fetcher<'_> {
         }
     }
 
-    fn rejected(&self, code: i16, operation: &str) -> Halt {
+    fn rejected(&self, code: i16, operation: &'static str) -> Halt {
         if ErrorCode::from_code(code).is_some_and(ErrorCode::is_retriable) {
             self.link.source.outdated.notify_one();
         }
-        Halt::Retry(explain(code, operation))
+        Failure::Source(code, operation).into()
     }
 
     /// Adds the new members to the session, once they know the source's offset range.
@@ -225,7 +226,7 @@ impl Fetcher<'_> {
             self.feed.session.borrow_mut().reset();
             // Only an incremental request can be refused for its session.
             if request.session_id == 0 {
-                return Err(io::Error::other(explain(response.error_code, "READ")));
+                return Err(io::Error::other(Failure::Source(response.error_code, "READ")));
             }
             return Ok(());
         }
@@ -314,9 +315,7 @@ impl Fetcher<'_> {
         }
         let start = Offset(data.log_start_offset.max(0));
         if start > copier.position() {
-            return Err(
-                format!("the source's log starts at offset {start}, beyond the copy").into()
-            );
+            return Err(Failure::StartsBeyond(start).into());
         }
         copier.heard(self.core, self.link, start, end);
         copier.route.borrow_mut().backoff = Duration::ZERO;
@@ -394,11 +393,7 @@ async fn await_commit(
         if is_written && start.elapsed() >= COMMIT_TIME_MAX {
             for (copier, _) in appended.drain(..).filter(|(it, _)| it.route.borrow().feed.is_some())
             {
-                link.dispatcher.halt(
-                    &link,
-                    &copier,
-                    "the ISR has not committed the last records yet".into(),
-                );
+                link.dispatcher.halt(&link, &copier, Wait::Commit.into());
             }
         }
     }

@@ -3,21 +3,27 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
-use controller::mirror::{self, GroupHome};
+use controller::mirror::{self, Change, GroupHome};
 use kelda_coordinator::group::api::{
-    CommitPartition, CommitTopic, ListGroups, OffsetCommit, OffsetFetch, refuse,
+    CommitPartition, CommitTopic, FetchTopic, ListGroups, OffsetCommit, OffsetFetch, refuse,
 };
 use kelda_coordinator::group::consumer::TopicFilter;
 use kelda_coordinator::group::{GroupRequest, GroupRequestBody, GroupResponse, RequestContext};
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::{Offset, PartitionIndex};
 
+use super::halt::Failure;
+use super::link::LocalLink;
+use super::rules::homes::{LocalGroup, Topics};
 use super::rules::marks::Named;
 use super::source::GroupOffsets;
 use crate::coordination::host;
 use crate::core::Core;
 use crate::runtime::lock;
+
+const CHANGES_PER_REQUEST: usize = 1_000;
 
 /// As [`host::ask`], for a client and at once. A group that consumes at a source can neither join nor commit.
 pub(crate) fn ask(core: &Rc<Core>, group: &str, request: GroupRequest) -> host::Pending {
@@ -56,21 +62,204 @@ fn must_wait(core: &Core, group: &str, topic: &CommitTopic) -> bool {
     let is_ahead = |it: &CommitPartition| {
         rewinds.lowered(&(Arc::clone(&topic.name), it.partition.0), it.offset.0).is_some()
     };
-    is_held(core, group) || topic.partitions.iter().any(is_ahead)
+    let follows = topic.topic_id.is_some_and(|id| mirror::follows(&core.image(), id, group));
+    is_held(core, group)
+        || follows && want(core, link, group)
+        || topic.partitions.iter().any(is_ahead)
 }
 
-/// Also notes that a client waits for the group.
-fn is_held(core: &Core, group: &str) -> bool {
-    let image = core.image();
-    let held = mirror::group(&image, group).filter(|(_, home)| *home != GroupHome::Here);
-    let Some(link) = held.and_then(|(link, _)| core.mirrors.link(&link)) else { return false };
-    if host::coordinator(&image, group) != Some(core.shared.node_id()) {
-        return false;
-    }
-    if lock(&link.source.wanted_groups).insert(group.to_owned()) {
+/// Notes that a client waits for the group, if this broker coordinates it.
+fn want(core: &Core, link: &LocalLink, group: &str) -> bool {
+    let is_own = is_own(core, group);
+    if is_own && lock(&link.source.wanted_groups).insert(group.to_owned()) {
         link.source.group_wanted.notify_one();
     }
-    true
+    is_own
+}
+
+/// Every link that holds the group learns that a client waits for it.
+fn is_held(core: &Core, group: &str) -> bool {
+    let (image, links) = (core.image(), core.mirrors.0.borrow());
+    let holds = |link: &&Rc<LocalLink>| {
+        mirror::home(&image, &link.name, group).is_some_and(|it| it != GroupHome::Here)
+    };
+    links.values().filter(holds).filter(|link| want(core, link, group)).count() > 0
+}
+
+/// Whether a member must wait for its group's offsets, because the source still has them in one of
+/// these topics, or may have them in a topic that is new here. Other readers of offsets never wait.
+pub(crate) async fn awaits_offsets(core: &Rc<Core>, group: &str, topics: &[FetchTopic]) -> bool {
+    let (image, links) = (core.image(), Vec::from_iter(core.mirrors.0.borrow().values().cloned()));
+    let is_here =
+        || links.iter().any(|it| mirror::home(&image, &it.name, group) == Some(GroupHome::Here));
+    let mut awaited = Vec::new();
+    for link in &links {
+        let (own, definition) = (link.topics(core), link.definition());
+        let can_look = || {
+            !(definition.settings.paused || link.source.is_lost())
+                && link.selection().is_ok_and(|it| it.has_group(group))
+        };
+        for (id, topic) in topics.iter().filter_map(|it| own.get(&it.name)) {
+            let is_new = topic.phase.is_copying()
+                && topic.since_ms > link.source.examined_ms.load(Ordering::Relaxed);
+            let follows = mirror::follows(&image, *id, group);
+            awaited
+                .extend((follows || is_new && can_look() && is_here()).then_some((link, follows)));
+        }
+    }
+    let Some(shard) =
+        host::shard_of(core, group).filter(|_| !awaited.is_empty() && is_own(core, group))
+    else {
+        return false;
+    };
+    let has_members = list(core, shard, false).await.is_ok_and(|it| it.get(group) == Some(&true));
+    for (link, _) in awaited.into_iter().filter(|(_, follows)| has_members && *follows) {
+        want(core, link, group);
+    }
+    has_members
+}
+
+pub(super) fn is_own(core: &Core, group: &str) -> bool {
+    host::coordinator(&core.image(), group) == Some(core.shared.node_id())
+}
+
+/// Sends a list of changes in requests of a bounded size.
+pub(super) async fn submit<T: Clone>(
+    core: &Core,
+    link: &LocalLink,
+    items: &[T],
+    change: impl Fn(Vec<T>) -> Change,
+) -> Result<(), Failure> {
+    for items in items.chunks(CHANGES_PER_REQUEST) {
+        link.submit(core, &change(items.to_vec())).await?;
+    }
+    Ok(())
+}
+
+/// Lets the groups go that the link holds although it selects none any more.
+pub(super) async fn release_all(core: &Rc<Core>, link: &LocalLink) -> Result<(), Failure> {
+    let (local, selection) = (LocalGroups::new(core, link), link.selection()?);
+    submit(core, link, &local.releases(|id| !selection.has_group(id)), |groups| Change::Groups {
+        groups,
+    })
+    .await
+}
+
+/// The groups that this broker coordinates, as one link sees them at one time.
+pub(super) struct LocalGroups<'a> {
+    core: &'a Rc<Core>,
+    link: &'a LocalLink,
+    homes: BTreeMap<String, GroupHome>,
+    following: BTreeMap<String, Topics>,
+    /// The partitions of the offsets topic that were listed.
+    listed: BTreeMap<PartitionIndex, BTreeMap<String, bool>>,
+}
+
+impl<'a> LocalGroups<'a> {
+    pub(super) fn new(core: &'a Rc<Core>, link: &'a LocalLink) -> Self {
+        let (homes, following, listed) = Default::default();
+        let mut groups = Self { core, link, homes, following, listed };
+        groups.reload();
+        groups
+    }
+
+    /// Reads the metadata again.
+    pub(super) fn reload(&mut self) {
+        let image = self.core.image();
+        (self.homes, self.following) =
+            (mirror::groups_of(&image, &self.link.name), BTreeMap::new());
+        self.homes.retain(|id, _| is_own(self.core, id));
+        for (name, (id, _)) in self.link.topics(self.core).iter() {
+            for (group, _) in mirror::followers(&image, *id)
+                .into_iter()
+                .filter(|it| it.1.is_none() && is_own(self.core, &it.0))
+            {
+                self.following.entry(group).or_default().insert(Arc::clone(name));
+            }
+        }
+    }
+
+    pub(super) fn home(&self, id: &str) -> Option<GroupHome> {
+        self.homes.get(id).copied()
+    }
+
+    pub(super) fn following(&self, id: &str) -> Topics {
+        self.following.get(id).cloned().unwrap_or_default()
+    }
+
+    /// Whether the group follows the source in some topic.
+    pub(super) fn is_held(&self, id: &str) -> bool {
+        self.home(id) == Some(GroupHome::Source)
+            || self.following.contains_key(id) && self.home(id) != Some(GroupHome::Leaving)
+    }
+
+    pub(super) fn held(&self) -> impl Iterator<Item = &String> {
+        self.homes.keys().chain(self.following.keys()).filter(|id| self.is_held(id))
+    }
+
+    /// The changes after which some groups no longer follow the source.
+    pub(super) fn releases(
+        &self,
+        is_meant: impl Fn(&str) -> bool,
+    ) -> Vec<(String, Option<GroupHome>)> {
+        let home = |id: &str| (self.home(id) != Some(GroupHome::Source)).then_some(GroupHome::Here);
+        self.held().filter(|id| is_meant(id)).map(|id| (id.clone(), home(id))).collect()
+    }
+
+    /// The groups that are here with all of their topics.
+    pub(super) fn moved(&self) -> Vec<String> {
+        self.homes
+            .iter()
+            .filter(|(id, home)| **home == GroupHome::Here && !self.is_held(id))
+            .map(|it| it.0.clone())
+            .collect()
+    }
+
+    async fn of_shard(
+        &mut self,
+        shard: PartitionIndex,
+    ) -> Result<&BTreeMap<String, bool>, Failure> {
+        if !self.listed.contains_key(&shard) {
+            self.listed.insert(shard, list(self.core, shard, false).await?);
+        }
+        Ok(&self.listed[&shard])
+    }
+
+    pub(super) async fn all(&mut self) -> Result<Vec<String>, Failure> {
+        let mut all = Vec::new();
+        for shard in host::shards(self.core) {
+            all.extend(self.of_shard(shard).await?.keys().cloned());
+        }
+        Ok(all)
+    }
+
+    /// `None` for a group that does not exist here.
+    pub(super) async fn has_members(&mut self, id: &str) -> Result<Option<bool>, Failure> {
+        let shard = host::shard_of(self.core, id).ok_or(Failure::NoOffsetsTopic)?;
+        Ok(self.of_shard(shard).await?.get(id).copied())
+    }
+
+    pub(super) async fn describe(&mut self, id: &str) -> Result<LocalGroup, Failure> {
+        let (members, image) = (self.has_members(id).await?, self.core.image());
+        let own = if members.is_some() {
+            offsets(self.core, id, false, |_| true).await?
+        } else {
+            GroupOffsets::new()
+        };
+        let topics = Topics::from_iter(own.into_keys().map(|(name, _)| name));
+        let mut mirrored =
+            topics.iter().filter_map(|it| mirror::topic(&image, image.topics().by_name(it)?.id()));
+        let mut others = mirror::links(&image).filter(|(name, _)| *name != self.link.name);
+        let is_settled = mirrored.any(|it| it.cut.is_some())
+            || others.any(|(name, _)| mirror::home(&image, name, id) == Some(GroupHome::Here));
+        Ok(LocalGroup {
+            home: self.home(id),
+            following: self.following(id),
+            has_members: members == Some(true),
+            topics,
+            is_settled,
+        })
+    }
 }
 
 pub(super) fn own(body: GroupRequestBody) -> GroupRequest {
@@ -79,54 +268,45 @@ pub(super) fn own(body: GroupRequestBody) -> GroupRequest {
     GroupRequest { context, body }
 }
 
-pub(super) fn failed(code: ErrorCode) -> String {
-    format!("the local coordinator responded with {}", code.name())
-}
-
-/// The groups with offsets in a partition of the offsets topic, and whether each has members.
+/// The groups with offsets in a partition of the offsets topic, or the share groups in their place,
+/// and whether each has members.
 pub(super) async fn list(
     core: &Rc<Core>,
     shard: PartitionIndex,
-) -> Result<BTreeMap<String, bool>, String> {
-    list_kind(core, shard, false).await
-}
-
-/// As [`list`], or the share groups in their place.
-pub(super) async fn list_kind(
-    core: &Rc<Core>,
-    shard: PartitionIndex,
     is_share: bool,
-) -> Result<BTreeMap<String, bool>, String> {
+) -> Result<BTreeMap<String, bool>, Failure> {
     let request = own(GroupRequestBody::ListGroups(ListGroups::default()));
     let GroupResponse::ListGroups(groups) = host::ask_shard(core, shard, request).await else {
-        return Err(failed(ErrorCode::UnknownServerError));
+        return Err(Failure::Coordinator(ErrorCode::UnknownServerError));
     };
     let groups = groups
-        .map_err(failed)?
+        .map_err(Failure::Coordinator)?
         .into_iter()
         .filter(|it| (&*it.protocol_type == "share") == is_share);
     Ok(groups.map(|it| (it.group_id.to_string(), !["Empty", "Dead"].contains(&it.state))).collect())
 }
 
-/// A group's offsets in the selected partitions. Fails while a transaction has one of them.
+/// A group's offsets in the selected partitions. With `require_stable`, it fails while a
+/// transaction has one of them.
 pub(super) async fn offsets(
     core: &Rc<Core>,
     group: &str,
+    require_stable: bool,
     is_selected: impl Fn(&Named) -> bool,
-) -> Result<GroupOffsets, String> {
+) -> Result<GroupOffsets, Failure> {
     let fetch = OffsetFetch {
         group_id: group.into(),
         member_epoch: -1,
-        require_stable: true,
+        require_stable,
         ..OffsetFetch::default()
     };
     let GroupResponse::OffsetFetch(fetched) =
         host::ask(core, group, own(GroupRequestBody::OffsetFetch(fetch))).await
     else {
-        return Err(failed(ErrorCode::UnknownServerError));
+        return Err(Failure::Coordinator(ErrorCode::UnknownServerError));
     };
     if fetched.error != ErrorCode::None {
-        return Err(failed(fetched.error));
+        return Err(Failure::Coordinator(fetched.error));
     }
     let mut offsets = GroupOffsets::new();
     for topic in &fetched.topics {
@@ -138,7 +318,7 @@ pub(super) async fn offsets(
                 (ErrorCode::None, Some(offset)) => {
                     offsets.insert(name, (offset.0, Arc::clone(&it.metadata)));
                 }
-                (code, _) => return Err(failed(code)),
+                (code, _) => return Err(Failure::Coordinator(code)),
             }
         }
     }
@@ -146,11 +326,13 @@ pub(super) async fn offsets(
 }
 
 /// Commits without a leader epoch: a consumer would compare the source's with this cluster's.
+/// Only with `despite_members` may the group have members.
 pub(super) async fn commit(
     core: &Rc<Core>,
     group: &str,
     offsets: &GroupOffsets,
-) -> Result<(), String> {
+    despite_members: bool,
+) -> Result<(), Failure> {
     let (image, mut topics) = (core.image(), BTreeMap::<_, Vec<_>>::new());
     for ((name, index), (offset, metadata)) in offsets {
         let (partition, offset, metadata) =
@@ -172,11 +354,15 @@ pub(super) async fn commit(
         topics: topics.collect(),
         ..OffsetCommit::default()
     };
-    let GroupResponse::OffsetCommit(topics) =
-        host::ask(core, group, own(GroupRequestBody::OffsetCommit(commit))).await
-    else {
-        return Err(failed(ErrorCode::UnknownServerError));
+    let mut request = own(GroupRequestBody::OffsetCommit(commit));
+    if despite_members {
+        request.context.api_version = RequestContext::OWN_VERSION;
+    }
+    let GroupResponse::OffsetCommit(topics) = host::ask(core, group, request).await else {
+        return Err(Failure::Coordinator(ErrorCode::UnknownServerError));
     };
     let mut codes = topics.iter().flat_map(|it| &it.partitions).map(|(_, code)| *code);
-    codes.find(|code| *code != ErrorCode::None).map_or(Ok(()), |code| Err(failed(code)))
+    codes
+        .find(|code| *code != ErrorCode::None)
+        .map_or(Ok(()), |code| Err(Failure::Coordinator(code)))
 }

@@ -6,23 +6,25 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use controller::mirror::{self, MirrorLink, MirroredTopic};
+use controller::mirror::{self, Change, MirrorLink, MirroredTopic, NoteChange};
 use kelda_client::client::refusal;
+use protocol_compat::ErrorCode;
 use protocol_compat::hot::replication::Place as Key;
-use protocol_compat::ids::TopicId;
-use serde_json::{Value, json};
+use protocol_compat::ids::{LeaderEpoch, TopicId};
 use tokio::sync::{Notify, watch};
 use tokio::task::AbortHandle;
 use tokio::time::sleep;
 
 use super::copier::Copier;
 use super::dispatcher::{self, Dispatcher};
+use super::halt::Failure;
 use super::rules::cursor::Purpose;
 use super::rules::rewinds::Rewinds;
 use super::rules::selection::Selection;
 use super::source::{Source, SourceClient, refresh};
-use super::write_back::WriteBack;
-use super::{manager, rounds, topics};
+use super::survey::{self, Surveyor};
+use super::write_back::{ReadMemory, WriteBack};
+use super::{manager, rounds};
 use crate::core::Core;
 use crate::kraft::active::applied;
 use crate::partition::Partition;
@@ -49,13 +51,16 @@ pub(super) struct LocalLink {
     pub(super) client: SourceClient,
     pub(super) dispatcher: Dispatcher,
     pub(super) work: RefCell<BTreeMap<Key, Work>>,
+    pub(super) read_memory: ReadMemory,
+    /// The manager's jobs take turns with it.
+    pub(super) surveyor: tokio::sync::Mutex<Surveyor>,
     /// Rises with every change of the link or of its topics.
     pub(super) generation: Cell<u64>,
     definition: watch::Sender<Rc<MirrorLink>>,
-    selection: RefCell<Result<Rc<Selection>, String>>,
+    selection: RefCell<Result<Rc<Selection>, Failure>>,
     topics: RefCell<Option<Rc<LinkTopics>>>,
     rewinds: RefCell<Option<Rc<Rewinds>>>,
-    notes: RefCell<Vec<Value>>,
+    notes: RefCell<Vec<NoteChange>>,
     has_notes: Notify,
     tasks: RefCell<Vec<AbortHandle>>,
 }
@@ -70,9 +75,11 @@ impl LocalLink {
             source,
             dispatcher: Dispatcher::default(),
             work: RefCell::default(),
+            read_memory: ReadMemory::new(core),
+            surveyor: tokio::sync::Mutex::default(),
             generation: Cell::new(0),
             definition: watch::Sender::default(),
-            selection: RefCell::new(Err(String::new())),
+            selection: RefCell::new(Err(Failure::NotLoaded)),
             topics: RefCell::default(),
             rewinds: RefCell::default(),
             notes: RefCell::default(),
@@ -85,7 +92,7 @@ impl LocalLink {
         if core.id == CoreId(0) {
             link.spawn(core, Task::MirrorRefresh, refresh::run);
             link.spawn(core, Task::MirrorOffsets, rounds::run);
-            link.spawn(core, Task::MirrorTopics, topics::run);
+            link.spawn(core, Task::MirrorTopics, survey::run);
             link.spawn(core, Task::MirrorManager, manager::run);
         }
         link
@@ -112,7 +119,7 @@ impl LocalLink {
         let settings = &definition.settings;
         let selection = Selection::new(&settings.topics, &settings.groups, settings.schemas);
         *self.selection.borrow_mut() = selection.map(Rc::new);
-        let pinned = self.client.pinned_cluster.replace(settings.cluster_id.clone());
+        let pinned = self.client.pin(settings.cluster_id.clone());
         let is_interrupted = settings.paused || pinned.is_some() && pinned != settings.cluster_id;
         let verification = definition.verification;
         let before = self.definition.send_replace(Rc::new(definition));
@@ -148,7 +155,7 @@ impl LocalLink {
             .await;
     }
 
-    pub(super) fn selection(&self) -> Result<Rc<Selection>, String> {
+    pub(super) fn selection(&self) -> Result<Rc<Selection>, Failure> {
         self.selection.borrow().clone()
     }
 
@@ -161,7 +168,7 @@ impl LocalLink {
         let read = || {
             let (image, topics) = (core.image(), self.topics(core));
             let all = topics.iter().flat_map(|(name, (id, _))| {
-                let notes = mirror::notes(&image, *id).into_iter().filter(|it| it.1.needs_resync);
+                let notes = mirror::notes(&image, *id).into_iter().filter(|it| it.1.is_resyncing());
                 notes.filter_map(|(index, note)| Some(((Arc::clone(name), index.0), note.rewind?)))
             });
             Rc::new(Rewinds(all.collect()))
@@ -185,9 +192,10 @@ impl LocalLink {
         let (key, epoch) =
             ((partition.topic.id, partition.index), partition.replica.borrow().leader_epoch());
         let note = mirror::note(&core.image(), key.0, key.1);
+        let writes_back = topic.phase.is_writing_back() || note.is_closing;
         match self.work.borrow().get(&key) {
             Some(Work::Copy(it, _)) if it.leader_epoch == epoch && it.note == note => return,
-            Some(Work::WriteBack(it)) if it.leader_epoch == epoch => return,
+            Some(Work::WriteBack(it)) if writes_back && it.continues_in(epoch) => return,
             _ => {}
         }
         self.release(key);
@@ -198,7 +206,7 @@ impl LocalLink {
             let verifier =
                 self.definition().verification.and_then(|_| self.start_verifier(&copier));
             Work::Copy(copier, verifier)
-        } else if topic.phase.is_writing_back() {
+        } else if writes_back {
             Work::WriteBack(WriteBack::start(core, self, partition, note))
         } else {
             return;
@@ -206,9 +214,14 @@ impl LocalLink {
         self.work.borrow_mut().insert(key, work);
     }
 
+    /// Whether this is the copier that its partition has now.
+    pub(super) fn is_assigned(&self, copier: &Rc<Copier>) -> bool {
+        matches!(self.work.borrow().get(&copier.key), Some(Work::Copy(it, _)) if Rc::ptr_eq(it, copier))
+    }
+
     fn start_verifier(&self, copier: &Copier) -> Option<Rc<Copier>> {
-        let verifier =
-            Copier::new(&copier.partition.upgrade()?, copier.note.clone(), Purpose::Verify);
+        let partition = copier.partition.upgrade().filter(|_| copier.purpose == Purpose::Copy)?;
+        let verifier = Copier::new(&partition, copier.note.clone(), Purpose::Verify);
         self.dispatcher.restart(&verifier);
         Some(verifier)
     }
@@ -219,20 +232,31 @@ impl LocalLink {
         }
     }
 
-    /// Asks the controller to change a partition's note. `change` has the fields that differ.
-    pub(super) fn note(&self, (topic, index): Key, leader_epoch: i32, mut change: Value) {
-        change["topic"] = topic.to_string().into();
-        (change["partition"], change["leader_epoch"]) = (index.0.into(), leader_epoch.into());
+    /// Asks the controller to change a partition's note. `fill` sets the fields that differ.
+    pub(super) fn note(
+        &self,
+        (topic, index): Key,
+        leader_epoch: LeaderEpoch,
+        fill: impl FnOnce(&mut NoteChange),
+    ) {
+        let mut change = NoteChange::default();
+        (change.topic, change.partition, change.leader_epoch) =
+            (topic.to_string(), index.0, leader_epoch.0);
+        fill(&mut change);
         self.notes.borrow_mut().push(change);
         self.has_notes.notify_one();
     }
 
     /// Sends a change to the controller, and waits until this broker has applied it.
-    pub(super) async fn submit(&self, core: &Core, change: &Value) -> Result<(), String> {
-        let response = core.shared.controller.ask(mirror::request(&self.name, change)).await;
-        let row = response.responses.first().ok_or("the controller did not respond")?;
-        if row.error_code != 0 {
-            return Err(refusal(row.error_code, row.error_message.as_deref()));
+    pub(super) async fn submit(&self, core: &Core, change: &Change) -> Result<(), Failure> {
+        let response = core.shared.controller.ask(change.request(&self.name)).await;
+        let row = response.responses.first();
+        let code = row.map_or(ErrorCode::RequestTimedOut.code(), |it| it.error_code);
+        if code != 0 {
+            return Err(Failure::Controller(
+                code,
+                refusal(code, row.and_then(|it| it.error_message.as_deref())),
+            ));
         }
         applied(core).await;
         Ok(())
@@ -243,7 +267,8 @@ async fn send_notes(core: Rc<Core>, link: Rc<LocalLink>) {
     loop {
         tasks::idle(link.has_notes.notified()).await;
         for notes in link.notes.take().chunks(NOTES_MAX) {
-            while link.submit(&core, &json!({"op": "notes", "notes": notes})).await.is_err() {
+            let change = Change::Notes { notes: notes.to_vec() };
+            while link.submit(&core, &change).await.is_err() {
                 sleep(NOTE_RETRY).await;
             }
         }

@@ -5,27 +5,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-use controller::mirror::{self, Phase, Promotion};
-use protocol_compat::ids::PartitionIndex;
+use controller::mirror::{Cause, Change, Difference, Outage, Phase, Promotion, Severity};
+use kelda_client::mirror::CopyState;
 use protocol_compat::system_topics::OFFSETS;
-use serde_json::json;
 use storage::mutation::Protection;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::halt::{Failure, Halt, Subject, Wait};
 use super::link::LocalLink;
 use super::report::{self, ClusterReport};
 use super::rewind;
-use super::rules::marks::{self, CopyState, Marks};
-use super::source::refresh;
-use super::topics::source_partitions;
+use super::rules::marks::{self, Marks};
+use super::survey::{self, Depth};
 use crate::core::Core;
-use crate::runtime::lock;
-use crate::runtime::tasks;
+use crate::runtime::{lock, tasks};
 
 const INTERVAL: Duration = Duration::from_millis(500);
-/// How often the source is checked for writes after the cut, and the time that a partition adds.
-const LATE_INTERVAL: Duration = Duration::from_secs(5);
-const TIME_PER_PARTITION: Duration = Duration::from_millis(2);
 /// The silence of the source after which the metadata records it.
 const OUTAGE_MS: i64 = 10_000;
 
@@ -35,220 +30,237 @@ pub(super) fn is_manager(core: &Core) -> bool {
 }
 
 pub(super) async fn run(core: Rc<Core>, link: Rc<LocalLink>) {
-    let mut next_late_check = Instant::now();
     loop {
         link.pause(INTERVAL).await;
         let definition = link.definition();
-        if !is_manager(&core) {
-            let mut health = lock(&link.source.health);
-            (health.awaited, health.late_records) = (None, BTreeMap::new());
+        if !is_manager(&core) || definition.settings.paused {
+            lock(&link.source.health).awaited = None;
             continue;
         }
         rewind::end(&core, &link).await;
         if let Some(promotion) = definition.promotion {
             promote(&core, &link, promotion).await;
         }
-        let awaited =
-            if definition.settings.paused { None } else { end_return(&core, &link).await.err() };
-        lock(&link.source.health).awaited = awaited;
-        if definition.settings.paused {
-            continue;
-        }
+        let awaited = end_returns(&core, &link).await.err();
+        lock(&link.source.health).awaited = awaited.map(|it| it.to_string());
         if let Some(id) = definition.verification {
             end_verification(&core, &link, id).await;
         }
         note_outage(&core, &link).await;
-        let topics = link.topics(&core);
-        let is_cut = |name: &str| topics.get(name).is_some_and(|(_, it)| it.cut.is_some());
-        lock(&link.source.health).late_records.retain(|name, _| is_cut(name));
-        if next_late_check <= Instant::now() {
-            let _ = count_late_records(&core, &link).await;
-            next_late_check = Instant::now()
-                + LATE_INTERVAL
-                + TIME_PER_PARTITION * link.source.view().partition_count();
+    }
+}
+
+/// The time that a promotion has left. It counts from when the copy last came closer than ever.
+struct Patience {
+    limit: Duration,
+    deadline: Instant,
+    least: i64,
+}
+
+impl Patience {
+    fn note(&mut self, remaining: i64) {
+        if remaining < self.least {
+            (self.least, self.deadline) = (remaining, Instant::now() + self.limit);
         }
     }
 }
 
 async fn promote(core: &Rc<Core>, link: &LocalLink, promotion: Promotion) {
-    // The timeout counts from the last time that the copy came closer than ever.
     let limit =
         Duration::from_millis(promotion.timeout_ms.saturating_add(promotion.quiet_ms).min(1 << 40));
-    let (mut least, mut deadline) = (i64::MAX, Instant::now() + limit);
-    let mut obstacle = "the source does not respond".to_owned();
-    let first_id = promotion.first_id;
+    let mut patience = Patience { limit, deadline: Instant::now() + limit, least: i64::MAX };
+    let (first_id, mut obstacle) = (promotion.first_id, Halt::from(Failure::Unreachable));
     while let Some(promotion) = link.definition().promotion.filter(|it| it.first_id == first_id)
         && is_manager(core)
     {
         rewind::end(core, link).await;
-        let mut remaining = i64::MAX;
-        let change = match timeout_at(
-            deadline,
-            find_obstacle(core, link, promotion, &mut remaining),
+        let outcome = match timeout_at(
+            patience.deadline,
+            await_records(core, link, promotion, &mut patience),
         )
         .await
         {
-            Ok(Ok(())) => json!({"op": "promoted", "id": promotion.id}),
-            Err(_) => json!({"op": "not_promoted", "id": first_id, "reason": obstacle}),
-            Ok(Err(found)) => {
-                if remaining < least {
-                    (least, deadline) = (remaining, Instant::now() + limit);
-                }
-                lock(&link.source.health).awaited = Some(found.clone());
-                obstacle = found;
+            // The time of a survey follows the source's size, and its requests have their own timeouts.
+            Ok(Ok((marks, cluster))) => {
+                find_losses(core, link, promotion, (&marks, &cluster)).await
+            }
+            Ok(Err(halt)) => Err(halt),
+            Err(_) => Err(obstacle),
+        };
+        let failure = match outcome {
+            Ok(losses) if losses.is_empty() => None,
+            Ok(losses) => Some(Difference::lines(&losses).join("; ")),
+            Err(ref found) => {
+                lock(&link.source.health).awaited = Some(found.to_string());
+                obstacle = found.clone();
                 sleep(INTERVAL / 2).await;
-                if Instant::now() < deadline {
+                if Instant::now() < patience.deadline {
                     continue;
                 }
-                json!({"op": "not_promoted", "id": first_id, "reason": obstacle})
+                Some(found.to_string())
             }
         };
+        obstacle =
+            failure.clone().map_or(Failure::Unreachable.into(), |it| Wait::Reported(it).into());
+        let outcome = if failure.is_some() { "not_promoted" } else { "promoted" };
+        let change = failure.map_or(Change::Promoted { id: promotion.id }, |reason| {
+            Change::NotPromoted { id: first_id, reason }
+        });
         if link.submit(core, &change).await.is_ok() {
-            tracing::info!(mirror = %link.name, outcome = change["op"].as_str(), "promotion ended");
+            tracing::info!(mirror = %link.name, outcome, "promotion ended");
         }
         sleep(INTERVAL).await;
     }
 }
 
-/// Succeeds if the copies have all records, and the source has got none for the quiet time.
-async fn find_obstacle(
+/// Succeeds if the copies have all records and offsets, and the source has got none for the quiet time.
+async fn await_records(
     core: &Rc<Core>,
     link: &LocalLink,
     promotion: Promotion,
-    remaining: &mut i64,
-) -> Result<(), String> {
-    if link.definition().settings.paused {
-        return Err("the mirror is paused".to_owned());
-    }
+    patience: &mut Patience,
+) -> Result<(Marks, ClusterReport), Halt> {
     let first = promoted_marks(core, link, promotion).await?;
     if Protection::PromotionWait.is_disabled() {
-        return Ok(());
+        return Ok((first, report::collect(core, link).await));
     }
     tasks::pause(Duration::from_millis(promotion.quiet_ms.min(1 << 40))).await;
     let cluster = report::collect(core, link).await;
-    let reports = cluster.partitions();
-    *remaining = marks::remaining(&first, &reports);
+    patience.note(marks::remaining(&first, &cluster.partitions));
     let second = promoted_marks(core, link, promotion).await?;
-    marks::promotion_obstacle(&first, &reports, &second).map_or(Ok(()), Err)?;
+    marks::check_quiet(&first, &second)?;
+    marks::check_reached(&second, &cluster.partitions)?;
     // Each group must be known, or its members could start here without its offsets.
-    let behind = cluster.brokers.iter().find_map(|(id, report)| match report {
-        Some(it) if it.health.round_promotion == Some(promotion.id) => None,
-        Some(it) => Some(
-            it.health
-                .problems
-                .values()
-                .next()
-                .cloned()
-                .unwrap_or_else(|| format!("broker {id} has not copied the group offsets yet")),
-        ),
-        None => Some(format!("broker {id} does not respond")),
-    });
-    behind.map_or(Ok(()), Err)
+    for (id, report) in &cluster.brokers {
+        let health = &report.as_ref().ok_or(Failure::SilentBroker(*id))?.health;
+        if health.round_promotion != Some(promotion.id) {
+            let reported = health.problems.values().chain(health.waits.values()).next();
+            return Err(reported
+                .map_or(Wait::Offsets(*id), |it| Wait::Reported(it.clone()))
+                .into());
+        }
+    }
+    Ok((second, cluster))
+}
+
+/// Compares everything but the records once more, which the source must not have changed meanwhile.
+async fn find_losses(
+    core: &Rc<Core>,
+    link: &LocalLink,
+    promotion: Promotion,
+    (marks, cluster): (&Marks, &ClusterReport),
+) -> Result<Vec<Difference>, Halt> {
+    if Protection::PromotionWait.is_disabled() {
+        return Ok(Vec::new());
+    }
+    let mut differences = survey::survey(core, link, Depth::Asked).await?;
+    differences.extend(
+        cluster.responses().flat_map(|it| &it.health.groups).flat_map(|it| it.differences.clone()),
+    );
+    let topics = link.topics(core);
+    let is_promoted = |name: &str| {
+        topics.get(name).map_or(promotion.is_whole, |(_, it)| it.phase == Phase::Promoting)
+    };
+    differences.retain(|it| it.concerns(is_promoted));
+    let of = |severity| {
+        Vec::from_iter(differences.iter().filter(|it| it.cause.severity() == severity).cloned())
+    };
+    if let Some(line) = Difference::lines(&of(Severity::Pending)).pop() {
+        return Err(Wait::Reported(line).into());
+    }
+    marks::check_quiet(marks, &promoted_marks(core, link, promotion).await?)?;
+    Ok(of(Severity::Loss))
 }
 
 async fn promoted_marks(
     core: &Core,
     link: &LocalLink,
     promotion: Promotion,
-) -> Result<Marks, String> {
-    let (view, topics) =
-        (link.client.view_of(link.source.view().brokers.values()).await?, link.topics(core));
-    let is_promoting = |phase| phase == Phase::Promoting;
-    for (name, (_, topic)) in topics.iter() {
-        if is_promoting(topic.phase) {
-            view.leader(&(name.clone(), 0))
-                .map_err(|problem| format!("topic {name}: {problem}"))?;
+) -> Result<Marks, Halt> {
+    let view = link.client.view_of(link.source.view().brokers.values()).await?;
+    let (topics, selection, image) = (link.topics(core), link.selection()?, core.image());
+    let is_promoting =
+        |name: &str| topics.get(name).is_some_and(|(_, it)| it.phase == Phase::Promoting);
+    if let Some(name) = topics.keys().find(|it| is_promoting(it) && !view.topics.contains_key(*it))
+    {
+        return Err(Failure::NoTopic.of(Subject::Topic(name.clone())).into());
+    }
+    let is_open = promotion.is_whole && !link.definition().is_closed;
+    for (name, source) in &view.topics {
+        let is_missing = match image.topics().by_name(name) {
+            Some(local) => is_promoting(name) && local.partition_count() < source.partitions.len(),
+            None => is_open && selection.has_topic(name),
+        };
+        if is_missing {
+            link.source.outdated.notify_one();
+            return Err(Wait::NewPartitions(name.clone()).into());
         }
     }
-    let partitions =
-        source_partitions(core, link, &view, &topics, is_promoting, promotion.is_whole)?;
-    link.client.marks(&view, partitions).await
+    Ok(link.client.marks(&view, view.partitions(is_promoting)).await?)
 }
 
-/// The error is what the return waits for.
-async fn end_return(core: &Rc<Core>, link: &LocalLink) -> Result<(), String> {
+/// Ends the return of each topic whose records and groups are back. The error is what the others wait for.
+async fn end_returns(core: &Rc<Core>, link: &LocalLink) -> Result<(), Halt> {
     let topics = link.topics(core);
     if topics.values().all(|(_, it)| it.phase != Phase::Returning) {
         return Ok(());
     }
     let cluster = report::collect(core, link).await;
-    let epoch = cluster.returned_epoch(core, &topics)?;
-    let returned = cluster.responses().filter_map(|it| it.health.returned_shards.as_ref());
-    let shards = BTreeSet::from_iter(returned.filter(|it| it.0 == epoch).flat_map(|it| &it.1));
-    if shards.len()
-        < core.image().topics().by_name(OFFSETS.name).map_or(0, |it| it.partition_count())
-    {
-        let problem =
-            cluster.responses().find_map(|it| it.health.problems.values().next().cloned());
-        return Err(
-            problem.unwrap_or_else(|| "the group offsets are being written back".to_owned())
-        );
+    let ((mut ready, mut wait), mut shards) =
+        (cluster.returned(core, link, &topics), BTreeMap::<_, BTreeSet<_>>::new());
+    for (own, done) in cluster.responses().filter_map(|it| it.health.handed_back.as_ref()) {
+        done.iter().for_each(|(name, epoch)| {
+            shards.entry((name.as_str(), *epoch)).or_default().extend(own)
+        });
     }
-    link.submit(core, &json!({"op": "returned", "epoch": epoch})).await
+    let count = core.image().topics().by_name(OFFSETS.name).map_or(0, |it| it.partition_count());
+    ready.retain(|name, epoch| {
+        let is_done = shards.get(&(&**name, *epoch)).map_or(0, BTreeSet::<&i32>::len) >= count;
+        if !is_done {
+            let problem = cluster.responses().find_map(|it| it.health.problems.values().next());
+            wait = Some(problem.map_or(Wait::HandBack, |it| Wait::Reported(it.clone())));
+        }
+        is_done
+    });
+    if !ready.is_empty() {
+        let topics = ready.into_iter().map(|(name, epoch)| (name.to_string(), epoch)).collect();
+        link.submit(core, &Change::TopicsReturned { topics }).await?;
+    }
+    wait.map_or(Ok(()), |it| Err(it.into()))
 }
 
+/// A partition that the source lacks cannot be verified. The comparison names it.
 async fn end_verification(core: &Rc<Core>, link: &LocalLink, id: i64) {
     let (cluster, topics) = (report::collect(core, link).await, link.topics(core));
     let has_begun = cluster
         .brokers
         .values()
         .all(|it| it.as_ref().is_some_and(|it| it.verification == Some(id)));
-    let is_done = cluster.each(core, &topics, Phase::is_copying).all(|(_, report)| {
-        report.is_some_and(|it| {
-            it.unverified.is_none() && (it.state != CopyState::Stopped || it.problem.is_some())
-        })
-    });
-    if has_begun && is_done {
-        let _ = link.submit(core, &json!({"op": "verified", "id": id})).await;
+    let absent = cluster.responses().flat_map(|it| it.health.differences());
+    let absent = absent.filter(|it| matches!(it.cause, Cause::Deleted | Cause::ExtraPartitions));
+    let absent = BTreeSet::from_iter(absent.filter_map(|it| it.topic.as_deref()));
+    let copied =
+        topics.iter().filter(|(name, (_, it))| it.phase.is_copying() && !absent.contains(&***name));
+    let mut partitions =
+        copied.flat_map(|(name, (id, _))| cluster.of_topic(core, link, (name, *id)));
+    if has_begun && partitions.all(|it| it.state != CopyState::Offline && it.unverified.is_none()) {
+        let _ = link.submit(core, &Change::Verified { id }).await;
     }
 }
 
 /// The leaders know the source's end offsets only until they restart.
 async fn note_outage(core: &Rc<Core>, link: &LocalLink) {
-    let (definition, health) = (link.definition(), lock(&link.source.health).clone());
-    let Some(since_ms) = health.contact_ms else { return };
-    let is_lost = health.problems.contains_key(refresh::TASK);
+    let (definition, is_lost) = (link.definition(), link.source.is_lost());
+    let Some(since_ms) = lock(&link.source.health).contact_ms else { return };
     let outage = match definition.outage {
         Some(_) if !is_lost => None,
         None if is_lost && core.wall_clock().0 - since_ms >= OUTAGE_MS && !definition.is_closed => {
-            let reports = report::collect(core, link).await.partitions();
-            let lag = reports.values().filter_map(|it| it.lag()).fold(0, i64::saturating_add);
-            Some(json!({"since_ms": since_ms, "lag_records": lag}))
+            let reports = report::collect(core, link).await.partitions;
+            let lag =
+                reports.values().filter_map(|it| it.lag).fold(0, i64::saturating_add_unsigned);
+            Some(Outage::new(since_ms, lag))
         }
         _ => return,
     };
-    let _ = link.submit(core, &json!({"op": "outage", "outage": outage})).await;
-}
-
-/// Only an ACL at the source could rule out a producer that is still writing there.
-async fn count_late_records(core: &Rc<Core>, link: &LocalLink) -> Result<(), String> {
-    let (view, topics) = (link.source.view(), link.topics(core));
-    let is_cut = |phase| matches!(phase, Phase::Promoted | Phase::FailedOver);
-    let mut late = BTreeMap::<String, i64>::new();
-    if topics.values().any(|(_, it)| is_cut(it.phase)) {
-        if lock(&link.source.health).problems.contains_key(refresh::TASK) {
-            return Ok(());
-        }
-        let cluster: ClusterReport = report::collect(core, link).await;
-        let cuts =
-            cluster.each(core, &topics, is_cut).filter(|(name, _)| view.leader(name).is_ok());
-        let image = core.image();
-        let cuts = BTreeMap::from_iter(cuts.filter_map(|(name, report)| {
-            // A cancelled return has written records beyond the cut.
-            let note = mirror::note(&image, topics[&name.0].0, PartitionIndex(name.1));
-            Some((name, if note.producers.is_empty() { report?.cut? } else { report?.log_end }))
-        }));
-        for (name, mark) in link.client.marks(&view, cuts.keys().cloned()).await? {
-            if mark.offset > cuts[&name] {
-                let count = late.entry(name.0.to_string()).or_default();
-                *count = count.saturating_add(mark.offset - cuts[&name]);
-            }
-        }
-    }
-    let mut health = lock(&link.source.health);
-    if let Some(topic) = late.keys().find(|it| !health.late_records.contains_key(*it)) {
-        tracing::warn!(mirror = %link.name, %topic, "the source has records beyond the cut, which this cluster lacks");
-    }
-    health.late_records = late;
-    Ok(())
+    let _ = link.submit(core, &Change::Outage { outage }).await;
 }

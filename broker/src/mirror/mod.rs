@@ -5,68 +5,77 @@
 //!
 //! ```text
 //! controller::mirror   what an operator wants, and what must outlast a leader
-//! every core           link ─ copier   one for each partition that it leads
+//! every core           link ─ copier   one for each partition that it leads; resync sets records aside
 //!                      dispatcher ─ feed   connections that fetch for the copiers
-//!                      write_back      a return, one task for each partition
+//!                      write_back/     a return, one task for each partition
 //! every broker         source/refresh  the source's metadata, for all cores
-//!                      rounds, rewind  the offsets of the groups that it coordinates
-//! the first broker     topics, manager new topics, configs and ACLs; the end of each operation
-//! on request           report, check
-//! rules/               the decisions, without I/O
+//!                      census ─ rounds, rewind, hand_back   the groups that it coordinates
+//! the first broker     survey/         topics, configs and ACLs, and their comparison
+//!                      manager         the end of each operation
+//! on request           report ─ status, check
+//! rules/               the decisions, without I/O; `halt` has the reasons against a step
+//! kelda_client::mirror the course of each command
 //! ```
 //!
 //! - A copier appends only after it has compared its last records with the source's.
 //! - Records are removed only below the source's log start offset, or by a resync. A leader starts
 //!   a resync unasked only if the source has deleted all of the copy's offsets.
 //! - A resync replaces records only after every group has moved back before them.
-//! - A group's offsets are committed only after all records that the source had when they were read.
+//! - A group's offsets are committed only after all records that the source had when they were read,
+//!   except in topics that the metadata names as passed over.
 //! - No operation has state outside the metadata and the logs, so each continues after a crash.
 
-pub(crate) mod check;
+mod census;
+mod check;
 mod copier;
 mod dispatcher;
 mod feed;
 pub(crate) mod groups;
+mod halt;
+mod hand_back;
 mod link;
+mod local;
 mod manager;
 pub(crate) mod report;
+mod resync;
 mod rewind;
 mod rounds;
 pub(crate) mod rules;
 mod source;
-mod topics;
+mod status;
+mod survey;
 mod write_back;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use controller::mirror::{self, LinkSettings, MirrorChanges};
+use controller::mirror::{self, MirrorChanges};
+use kelda_client::mirror::Query;
 
 use self::link::LocalLink;
 pub(crate) use self::source::Sources;
 use crate::core::Core;
 use crate::partition::{self, Partition};
 
-/// What a client or another broker asks in [`kelda_client::report::MIRROR_TAG`].
-#[derive(serde::Deserialize)]
-#[serde(tag = "op", rename_all = "snake_case")]
-pub(crate) enum MirrorQuery {
-    /// Of the whole cluster, for one link or for all.
-    Status {
-        name: Option<String>,
-        /// The broker reads the source's metadata again without waiting for its interval.
-        #[serde(default)]
-        refresh: bool,
-    },
-    /// Of this broker.
-    Report {
-        name: String,
-    },
-    Check {
-        name: String,
-        settings: LinkSettings,
-    },
+/// The result of a query, as JSON.
+pub(crate) async fn respond(core: &Rc<Core>, query: Query) -> Option<Vec<u8>> {
+    let json = match query {
+        Query::Status { name, refresh } => {
+            serde_json::to_vec(&status::of_links(core, name.as_deref(), refresh).await)
+        }
+        Query::Report { name, refresh_at } => {
+            serde_json::to_vec(&report::of_broker(core, &name, refresh_at).await)
+        }
+        Query::Translate { name, offsets } => {
+            serde_json::to_vec(&hand_back::translated_here(core, &name, offsets).await)
+        }
+        Query::Check { name, settings } => {
+            serde_json::to_vec(&Box::pin(check::run(core, &name, &settings)).await)
+        }
+        _ => return None,
+    };
+    json.ok()
 }
 
 /// The links, as one core runs them.

@@ -15,7 +15,8 @@ use crate::core::Core;
 use crate::net::pending_produce::ProduceError;
 
 /// How long after a cut compaction waits for a return, which needs every offset.
-const RETURN_WINDOW_MS: i64 = 7 * 24 * 3_600_000;
+pub(crate) const RETURN_WINDOW_MS: i64 = 7 * 24 * 3_600_000;
+const DRILL_MS_MAX: i64 = 3_600_000;
 
 /// Why a client's batch or a marker must not reach the log.
 #[inline]
@@ -114,6 +115,24 @@ pub(crate) fn awaits_return(core: &Core, partition: &Partition) -> bool {
         topic.phase.is_writing_back()
             || topic.phase == Phase::Promoted && is_recent && !topic.link.is_empty()
     })
+}
+
+/// How long after a failover compaction waits for a resync, which can then keep the older records.
+pub(crate) fn drill_ms(partition: &Partition) -> i64 {
+    partition.topic.config().log.delete_retention_ms.min(DRILL_MS_MAX)
+}
+
+/// Whether compaction must wait, because a resync may remove the records that replace older ones.
+pub(crate) fn awaits_resync(core: &Core, partition: &Partition) -> bool {
+    let cut =
+        partition.topic.mirrored().and_then(|it| it.cut.filter(|_| it.phase == Phase::FailedOver));
+    cut.is_some_and(|(_, ms)| core.wall_clock().0 - ms < drill_ms(partition))
+        || partition.topic.is_resyncing(partition.index)
+}
+
+/// The time of the newest local record.
+pub(crate) fn newest_ms(log: &Log) -> Option<i64> {
+    log.local_segments().filter(|it| it.1 > 0).last().map(|it| it.2.0)
 }
 
 /// The offset from which DeleteRecords must leave the records, for the same reason.

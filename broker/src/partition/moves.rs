@@ -59,6 +59,7 @@ impl Partition {
     pub(crate) fn is_being_copied(&self, core: &Core) -> bool {
         self.moving.borrow().as_ref().is_some_and(|moving| moving.is_started.get())
             || super::mirrored::awaits_return(core, self)
+            || super::mirrored::awaits_resync(core, self)
     }
 }
 

@@ -27,6 +27,8 @@ pub(crate) enum AppendOrigin {
     Marker,
     /// A feature that keeps its own state in a system topic.
     Internal,
+    /// A mirror, whose source has validated the records.
+    Mirror,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -51,6 +53,7 @@ impl AppendOrigin {
             may_be_conditional: is_client && topic.owner == Some(Owner::SchemaRegistry),
             need: match topic.low_space {
                 LowSpace::RefusesAll | LowSpace::RefusesProduce if is_client => Need::Data,
+                _ if self == Self::Mirror => Need::Data,
                 _ => Need::Essential,
             },
         }
@@ -139,23 +142,53 @@ pub(crate) fn append_for_coordinator(
     Ok(appended.last_offset)
 }
 
-/// Appends a batch of a mirror's source at its own offset, in this leader's epoch. Only its CRC has
-/// been checked, because the source has accepted it.
-pub(crate) fn append_mirrored(
-    core: &Rc<Core>,
-    partition: &Rc<Partition>,
-    mut batch: CheckedBatch,
-) -> Result<(), AppendError> {
-    let (size, count) = (batch.bytes.len() as u64, batch.header.records_count);
-    let mut replica = partition.replica.borrow_mut();
-    batch.header.partition_leader_epoch = replica.leader_epoch();
-    replica.append_replicated(batch, core.wall_clock())?;
-    drop(replica);
-    super::scan_bound::note(core, size);
-    core.count(&partition.topic, Flow::MessagesIn, u64::try_from(count).unwrap_or(0));
-    core.count(&partition.topic, Flow::BytesIn, size);
-    core.partitions.mark_dirty(core, partition);
-    Ok(())
+#[derive(Debug)]
+pub(crate) enum MirrorRefusal {
+    SmallIsr,
+    LowSpace,
+    Log(AppendError),
+}
+
+/// Whether a mirror should fetch for a partition. With `grows`, the log directory must have space.
+pub(crate) fn admit_mirrored(
+    core: &Core,
+    partition: &Partition,
+    grows: bool,
+) -> Result<(), MirrorRefusal> {
+    admit(core, partition, AppendOrigin::Mirror, Acks::All).or(Err(MirrorRefusal::SmallIsr))?;
+    if grows && partition.space.is_low() { Err(MirrorRefusal::LowSpace) } else { Ok(()) }
+}
+
+/// Admits batches of a mirror's source, and takes their space.
+pub(crate) fn reserve_mirrored<'a>(
+    core: &'a Rc<Core>,
+    partition: &'a Rc<Partition>,
+    bytes: usize,
+) -> Result<Mirrored<'a>, MirrorRefusal> {
+    admit_mirrored(core, partition, false)?;
+    let has_space =
+        take_space(partition, AppendOrigin::Mirror.checks(partition.topic.rules).need, bytes);
+    has_space.then_some(Mirrored(core, partition)).ok_or(MirrorRefusal::LowSpace)
+}
+
+/// A partition that has admitted a mirror's batches.
+pub(crate) struct Mirrored<'a>(&'a Rc<Core>, &'a Rc<Partition>);
+
+impl Mirrored<'_> {
+    /// Appends a batch at its own offset, in this leader's epoch. Only its CRC has been checked.
+    pub(crate) fn append(&self, mut batch: CheckedBatch) -> Result<(), MirrorRefusal> {
+        let Self(core, partition) = self;
+        let (size, count) = (batch.bytes.len() as u64, batch.header.records_count);
+        let mut replica = partition.replica.borrow_mut();
+        batch.header.partition_leader_epoch = replica.leader_epoch();
+        replica.append_replicated(batch, core.wall_clock()).map_err(MirrorRefusal::Log)?;
+        drop(replica);
+        super::scan_bound::note(core, size);
+        core.count(&partition.topic, Flow::MessagesIn, u64::try_from(count).unwrap_or(0));
+        core.count(&partition.topic, Flow::BytesIn, size);
+        core.partitions.mark_dirty(core, partition);
+        Ok(())
+    }
 }
 
 #[cfg(test)]
@@ -171,6 +204,7 @@ mod tests {
             (Client, &SCHEMAS, "request isr condition mark"),
             (Client, &REMOTE_LOG_METADATA, "request isr"),
             (Coordinator, &ORDINARY, "request"),
+            (Mirror, &ORDINARY, "isr mark"),
             (Marker, &ORDINARY, "isr"),
             (Marker, &SCHEMAS, "isr"),
             (Internal, &REMOTE_LOG_METADATA, "isr"),

@@ -263,12 +263,27 @@ pub(crate) fn truncate_as_leader(
     partition: &Rc<Partition>,
     to: Result<Offset, Offset>,
 ) {
-    let mut released = Vec::new();
-    partition.replica.borrow_mut().resign_and_truncate(to, &mut released);
+    resign(core, partition, |replica| replica.truncate_or_restart(to));
+    lead_again(core, partition);
+}
+
+/// Stops leading until [`lead_again`] or the next change of the metadata, and changes the log.
+pub(crate) fn resign(
+    core: &Rc<Core>,
+    partition: &Rc<Partition>,
+    change: impl FnOnce(&mut Replica<(super::outcome::AppendTarget, storage::log::Appended)>),
+) {
+    let (mut released, mut replica) = (Vec::new(), partition.replica.borrow_mut());
+    replica.resign(&mut released);
+    change(&mut replica);
+    drop(replica);
     partition.topic.set_place(partition.index, Place::Following(Rc::clone(partition)));
     partition::deliver(core, released);
     core.partition_event(partition, PartitionEvent::BecameFollower);
     core.partitions.mark_dirty(core, partition);
+}
+
+pub(crate) fn lead_again(core: &Rc<Core>, partition: &Rc<Partition>) {
     tasks::spawn(Task::Step, lead_later(Rc::clone(core), Rc::clone(partition)));
 }
 

@@ -3,13 +3,15 @@
 //! The follower takes the epochs and the producers from a remote segment that the leader confirms.
 //! After an unclean election, only the beginning of the last segments may belong to the leader's log.
 //! Their snapshots are then useless, so the follower starts earlier and copies those batches itself.
-//! It does the same for a segment without a snapshot.
+//! It does the same for a segment without a snapshot. A leader truncates its own log to an offset
+//! that only remote segments have in the same way.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use kelda_tiered::Segment;
+use protocol_compat::ErrorCode;
 use protocol_compat::ids::{BrokerId, LeaderEpoch, Offset};
 use storage::log::RemotePart;
 
@@ -23,7 +25,7 @@ use crate::core::Core;
 use crate::net::nodes;
 use crate::net::peer::requests::{EARLIEST, EARLIEST_LOCAL};
 use crate::net::peer::{PeerClient, PeerPartition};
-use crate::partition::{self, Partition};
+use crate::partition::{self, Partition, place};
 
 /// The segments that are considered for one offset.
 const CANDIDATES_MAX: usize = 4_096;
@@ -39,7 +41,8 @@ pub(crate) fn after_remote_segments(
     let replica = partition.replica.borrow();
     let mut rebuild = Rebuild {
         handle: handle.clone(),
-        leader: nodes::peer(core, leader),
+        leader: Some(nodes::peer(core, leader)),
+        leads: false,
         partition: partition.for_peer(),
         end: replica.log().staged(),
         ends: BTreeMap::new(),
@@ -62,9 +65,41 @@ pub(crate) fn after_remote_segments(
     })
 }
 
+/// As [`place::truncate_as_leader`], for an offset below the local log. The remote segments beyond it
+/// are then no longer on the log's history, as after an unclean election.
+pub(crate) fn truncate_as_leader(
+    core: &Rc<Core>,
+    partition: &Rc<Partition>,
+    end: Offset,
+) -> impl Future<Output = Result<(), ErrorCode>> + use<> {
+    let replica = partition.replica.borrow();
+    let (epochs, log_start) = (replica.log().leader_epochs(), replica.log().log_start_offset());
+    let ends = epochs.iter().skip(1).map(|it| it.start_offset.min(end)).chain([end]);
+    let ends = BTreeMap::from_iter(epochs.iter().map(|it| it.epoch).zip(ends.map(Some)));
+    let rebuild = Handle::of(core, partition).map(|handle| Rebuild {
+        handle,
+        leader: None,
+        leads: true,
+        partition: partition.for_peer(),
+        end: replica.log().staged(),
+        ends,
+    });
+    async move {
+        let mut rebuild = rebuild.ok_or(ErrorCode::KafkaStorageError)?;
+        let outcome = rebuild.restart_at(end, log_start).await;
+        if let Some(partition) = rebuild.handle.partition.upgrade().filter(|_| !rebuild.leads) {
+            place::lead_again(&rebuild.handle.core, &partition);
+        }
+        outcome.map_err(|error| error.code())
+    }
+}
+
 struct Rebuild {
     handle: Handle,
-    leader: Arc<PeerClient>,
+    /// `None` for the leader itself, whose `ends` are complete.
+    leader: Option<Arc<PeerClient>>,
+    /// The leader resigns only once it has read what its new log starts with.
+    leads: bool,
     partition: PeerPartition,
     /// The follower's log end.
     end: Offset,
@@ -79,7 +114,7 @@ impl Rebuild {
         let replica = partition.replica.borrow();
         let state = (replica.leads(), replica.leader_epoch(), replica.log().staged());
         drop(replica);
-        if state == (false, self.partition.leader_epoch, self.end) {
+        if state == (self.leads, self.partition.leader_epoch, self.end) {
             Ok(partition)
         } else {
             Err(Error::Cancelled)
@@ -94,6 +129,11 @@ impl Rebuild {
         if self.end >= local_start || log_start >= local_start {
             return Ok(());
         }
+        self.restart_at(local_start, log_start).await
+    }
+
+    /// Makes the log end at `local_start`, or after the segment that has the offset before it.
+    async fn restart_at(&mut self, local_start: Offset, log_start: Offset) -> Result<(), Error> {
         self.handle.sync().await?;
         let is_empty = self.handle.with_log(|log| log.size_bytes() == 0)?;
         let mut skips_tiered = is_empty && self.handle.storage.config().follower_skips_tiered;
@@ -150,12 +190,12 @@ impl Rebuild {
     async fn leader_has(&mut self, segment: &Segment, offset: Offset) -> Result<bool, Error> {
         let entry = segment.epochs.iter().rfind(|entry| entry.start_offset <= offset);
         let Some(epoch) = entry.map(|entry| entry.epoch) else { return Ok(false) };
-        if !self.ends.contains_key(&epoch) {
+        if let Some(leader) = self.leader.as_ref().filter(|_| !self.ends.contains_key(&epoch)) {
             let own = self.handle.core.shared.node_id();
-            let end = self.leader.end_of_epoch(own, &self.partition, epoch).await;
+            let end = leader.end_of_epoch(own, &self.partition, epoch).await;
             self.ends.insert(epoch, end.map_err(Error::Leader)?);
         }
-        Ok(self.ends[&epoch] > Some(offset))
+        Ok(self.ends.get(&epoch).copied().flatten() > Some(offset))
     }
 
     /// `None` if the segment was uploaded without its producer snapshot.
@@ -178,7 +218,10 @@ impl Rebuild {
 
     async fn restart(&mut self, part: RemotePart, start: Offset) -> Result<(), Error> {
         let (partition, core) = (self.follower()?, Rc::clone(&self.handle.core));
-        partition.replica.borrow_mut().restart_after_remote(part, start);
+        match std::mem::take(&mut self.leads) {
+            true => place::resign(&core, &partition, |it| it.restart_after_remote(part, start)),
+            false => partition.replica.borrow_mut().restart_after_remote(part, start),
+        }
         self.handle = Handle::of(&core, &partition).ok_or(Error::Cancelled)?;
         self.end = start;
         self.settle(partition).await
@@ -214,6 +257,11 @@ impl Rebuild {
 
     async fn list_offset(&self, timestamp: i64) -> Result<Offset, Error> {
         let own = self.handle.core.shared.node_id();
-        self.leader.list_offset(own, &self.partition, timestamp).await.map_err(Error::Leader)
+        self.leader
+            .as_ref()
+            .ok_or(Error::Cancelled)?
+            .list_offset(own, &self.partition, timestamp)
+            .await
+            .map_err(Error::Leader)
     }
 }

@@ -203,14 +203,14 @@ impl<T> Replica<T> {
         self.announce();
     }
 
-    /// Stops leading until [`Self::lead`], and truncates to `Ok(offset)` or starts anew at `Err(offset)`.
-    pub(crate) fn resign_and_truncate(
-        &mut self,
-        to: Result<Offset, Offset>,
-        released: &mut Vec<Released<T>>,
-    ) {
+    /// Stops leading until [`Self::lead`].
+    pub(crate) fn resign(&mut self, released: &mut Vec<Released<T>>) {
         self.former = self.leadership().map(Box::new);
         self.follow(self.leader_epoch, released);
+    }
+
+    /// Truncates to `Ok(offset)`, or starts anew at `Err(offset)`.
+    pub(crate) fn truncate_or_restart(&mut self, to: Result<Offset, Offset>) {
         match to {
             Ok(offset) => self.cut_at(offset),
             Err(offset) => self.start_at(offset),

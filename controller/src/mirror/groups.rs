@@ -48,12 +48,13 @@ pub fn groups_of(image: &MetadataImage, link: &str) -> BTreeMap<String, GroupHom
 /// Whether a group's offsets in a topic follow the source although its home is here.
 #[must_use]
 pub fn follows(image: &MetadataImage, topic: TopicId, id: &str) -> bool {
-    get::<bool>(image, &format!("{FOLLOWER}{topic}.{id}")).is_some()
+    get::<Option<bool>>(image, &format!("{FOLLOWER}{topic}.{id}")).is_some()
 }
 
-/// The groups that [`follows`] is true of. A flag says that the group leaves with all of its topics.
+/// The groups that [`follows`] is true of. A group whose offsets are returning has a flag, which
+/// says whether it leaves with all of its topics.
 #[must_use]
-pub fn followers(image: &MetadataImage, topic: TopicId) -> Vec<(String, bool)> {
+pub fn followers(image: &MetadataImage, topic: TopicId) -> Vec<(String, Option<bool>)> {
     let prefix = format!("{FOLLOWER}{topic}.");
-    entries(image, &prefix).map(|(id, is_whole)| (id.to_owned(), is_whole)).collect()
+    entries(image, &prefix).map(|(id, leaves)| (id.to_owned(), leaves)).collect()
 }

@@ -149,6 +149,14 @@ pub struct Outage {
     pub lag_records: i64,
 }
 
+impl Outage {
+    /// An outage since this last contact, with this lag.
+    #[must_use]
+    pub fn new(since_ms: i64, lag_records: i64) -> Self {
+        Self { since_ms, lag_records }
+    }
+}
+
 /// Which side writes to a mirrored topic.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

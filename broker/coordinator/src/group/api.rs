@@ -32,6 +32,11 @@ pub struct RequestContext {
     pub client_host: Arc<str>,
 }
 
+impl RequestContext {
+    /// No client can send this version. With it, the broker commits offsets of a group that has members.
+    pub const OWN_VERSION: i16 = i16::MAX;
+}
+
 /// Why a request is refused, in protocols whose answers have a text for it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refused {

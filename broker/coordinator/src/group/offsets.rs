@@ -121,6 +121,9 @@ impl GroupShard {
         let knows_epochs = context.api_version >= if request.transaction.is_some() { 6 } else { 9 };
         let count = self.groups.len();
         if let Some(group) = self.groups.get_mut(id) {
+            if context.api_version == RequestContext::OWN_VERSION {
+                return Ok(());
+            }
             let checked = group.check_commit(now, context, request).or_else(|_| {
                 // A partition whose metadata is too large fails alone, whoever owns it.
                 let (mut valid, limit) = (request.clone(), self.config.offset_metadata_max);

@@ -5,12 +5,12 @@ use controller::acl::AclOperation::{Alter, Describe};
 use controller::acl::ResourceType::{Group, Topic};
 use kafka_protocol::messages::{DescribeClusterRequest, DescribeClusterResponse};
 use kelda_client::history::{COPIES_TAG, SERIES_TAG, Series, TOPICS_MAX};
+use kelda_client::mirror::Query;
 use kelda_client::report::{ACTIVITY_TAG, HEALTH_TAG, MIRROR_TAG, TIMELINE_TAG};
 use kelda_coordinator::group::timeline::Told;
 use protocol_compat::ErrorCode;
 
 use crate::authorization::Caller;
-use crate::mirror::MirrorQuery;
 use crate::net::cost::JSON_FIELD_BYTES_MAX;
 
 const TAGS: [i32; 6] = [ACTIVITY_TAG, TIMELINE_TAG, HEALTH_TAG, MIRROR_TAG, SERIES_TAG, COPIES_TAG];
@@ -50,8 +50,8 @@ pub(super) fn remove_denied(caller: &Caller<'_>, request: &mut DescribeClusterRe
         MIRROR_TAG => {
             caller.allows_cluster(Describe)
                 && match serde_json::from_slice(value) {
-                    Ok(MirrorQuery::Check { .. }) => caller.allows_cluster(Alter),
-                    query => query.is_ok(),
+                    Ok(Query::Check { .. }) => caller.allows_cluster(Alter),
+                    query => matches!(query, Ok(Query::Status { .. } | Query::Report { .. })),
                 }
         }
         _ => false,

@@ -1,5 +1,6 @@
 //! The batches of a source's Fetch response: their checks, their conversion and their comparison.
 
+use std::cmp::Ordering;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
@@ -115,15 +116,41 @@ pub(crate) fn take_converted(
     for record in batch::records(&batch.bytes, limit_bytes)? {
         let record = record?;
         if record.offset >= position {
-            let headers =
-                Vec::from_iter(record.headers.iter().map(|it| (&*it.key, it.value.as_deref())));
-            let (key, value) = (record.key.as_deref(), record.value.as_deref());
-            let new = NewRecord { timestamp: record.timestamp, key, value, headers: &headers };
-            builder.push_at(record.offset, new)?;
+            push(&mut builder, record.offset, &record)?;
         }
     }
     builder.set_last_offset(header.last_offset());
     Ok((first_batch(&builder.build()?)?, records))
+}
+
+/// A batch whose records have consecutive offsets, as a producer's must. Decompresses.
+pub(crate) fn without_gaps(
+    batch: &CheckedBatch,
+    limit_bytes: usize,
+) -> Result<CheckedBatch, BatchError> {
+    let compression = batch.header.attributes.codec().unwrap_or(Codec::None).into();
+    let mut builder = BatchBuilder::new(BatchOptions { compression, ..BatchOptions::default() });
+    for (offset, record) in (0..).zip(batch::records(&batch.bytes, limit_bytes)?) {
+        push(&mut builder, Offset(offset), &record?)?;
+    }
+    first_batch(&builder.build()?)?.ok_or_else(|| corrupt("a new batch is incomplete".to_owned()))
+}
+
+fn push(builder: &mut BatchBuilder, offset: Offset, record: &Record) -> Result<(), BatchError> {
+    let headers = Vec::from_iter(record.headers.iter().map(|it| (&*it.key, it.value.as_deref())));
+    let (key, value) = (record.key.as_deref(), record.value.as_deref());
+    builder
+        .push_at(offset, NewRecord { timestamp: record.timestamp, key, value, headers: &headers })
+        .map(drop)
+}
+
+/// The whole batches of the current format in a response, or in a part of the local log.
+pub(crate) fn all_plain(mut records: Bytes) -> Result<Vec<CheckedBatch>, BatchError> {
+    let mut all = Vec::new();
+    while let Plain::Batches(batches) = take_plain(&mut records, Offset(0))? {
+        all.extend(batches);
+    }
+    Ok(all)
 }
 
 /// No CRC covers a base offset, so a gap must end below the source's high watermark. Batches without
@@ -165,6 +192,8 @@ pub(crate) struct Compared {
     /// The end of our last batch with a record that both sides have, before any mismatch.
     pub(crate) matched: Option<Offset>,
     pub(crate) mismatch: Option<Offset>,
+    /// Our first record that the source lacks, before any mismatch.
+    pub(crate) unmatched: Option<Offset>,
 }
 
 /// Compares the records in `range` that both sides have. Only compaction leaves a gap in a log, so
@@ -199,10 +228,14 @@ pub(crate) fn compare(
         different.flat_map(|batch| records_of(&batch, limit_bytes))
     });
     let (mut their, mut our) = (theirs.next().transpose()?, ours.next().transpose()?);
-    let (mut matched, mut mismatch) = (None, None);
-    while let (Some(x), Some(y)) = (&their, &our) {
-        let (at, order) = (x.1.offset, x.1.offset.cmp(&y.1.offset));
-        if order.is_eq() && range.contains(&at) {
+    let (mut matched, mut mismatch, mut unmatched) = (None, None, None);
+    while let Some(y) = &our {
+        let (at, order) =
+            (y.1.offset, their.as_ref().map_or(Ordering::Greater, |x| x.1.offset.cmp(&y.1.offset)));
+        if order.is_gt() && range.contains(&at) {
+            unmatched = unmatched.or(Some(at));
+        }
+        if let Some(x) = their.as_ref().filter(|_| order.is_eq() && range.contains(&at)) {
             if !is_same(x, y, y.0.partition_leader_epoch.0 < returned_epoch) {
                 mismatch = Some(at);
                 break;
@@ -217,7 +250,7 @@ pub(crate) fn compare(
         }
     }
     let last_equal = equal.iter().map(|it| it.0).rfind(|end| mismatch.is_none_or(|at| *end <= at));
-    Ok(Compared { end: range.end, matched: matched.max(last_equal), mismatch })
+    Ok(Compared { end: range.end, matched: matched.max(last_equal), mismatch, unmatched })
 }
 
 type Entry = (BatchHeader, Record);
@@ -272,19 +305,20 @@ mod tests {
     #[test]
     fn only_a_record_that_both_sides_have_can_differ() {
         let ours = log(&[&[(0, "a"), (1, "b")], &[(2, "c")], &[(4, "e")]]);
-        for (theirs, end, matched, mismatch) in [
-            (ours.clone(), 5, Some(5), None),
-            (log(&[&[(0, "a")], &[(1, "b"), (2, "c"), (3, "d")]]), 4, Some(3), None),
-            (log(&[&[(3, "d")], &[(9, "z")]]), 5, None, None),
-            (log(&[&[(0, "a"), (1, "b")], &[(2, "x")]]), 3, Some(2), Some(2)),
-            (log(&[&[(0, "x"), (1, "b")], &[(2, "c")]]), 3, None, Some(0)),
-            (ours.slice(..30), 0, None, None),
+        for (theirs, end, matched, mismatch, unmatched) in [
+            (ours.clone(), 5, Some(5), None, None),
+            (log(&[&[(0, "a")], &[(1, "b"), (2, "c"), (3, "d")]]), 4, Some(3), None, None),
+            (log(&[&[(3, "d")], &[(9, "z")]]), 5, None, None, Some(0)),
+            (log(&[&[(0, "a"), (1, "b")], &[(2, "x")]]), 3, Some(2), Some(2), None),
+            (log(&[&[(0, "x"), (1, "b")], &[(2, "c")]]), 3, None, Some(0), None),
+            (ours.slice(..30), 0, None, None, None),
         ] {
             let compared = compare((theirs, ours.clone()), Offset(0)..Offset(5), -1, LIMIT);
             let expected = Compared {
                 end: Offset(end),
                 matched: matched.map(Offset),
                 mismatch: mismatch.map(Offset),
+                unmatched: unmatched.map(Offset),
             };
             assert_eq!(compared.expect("valid"), expected);
         }

@@ -7,7 +7,7 @@ use protocol_compat::ids::Offset;
 use super::batches::Compared;
 
 /// The offsets that a comparison starts with, and the factor by which it reaches further back.
-const WINDOW: i64 = 16;
+pub(super) const WINDOW: i64 = 16;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Purpose {
@@ -38,6 +38,8 @@ struct Comparison {
     common_end: Offset,
     /// The logs are equal below this offset.
     matched: Option<Offset>,
+    /// In a forward comparison, where the log ends unless the records that follow are equal.
+    cut: Option<Offset>,
 }
 
 /// What the copier must do.
@@ -62,11 +64,14 @@ pub(crate) struct Cursor {
     mode: Mode,
     position: Offset,
     local_end: Offset,
+    /// A forward comparison has found equal records up to here.
+    proven: Offset,
 }
 
 impl Cursor {
     pub(crate) fn new(purpose: Purpose) -> Self {
-        Self { purpose, mode: Mode::Locating, position: Offset(0), local_end: Offset(0) }
+        let (position, local_end, proven) = Default::default();
+        Self { purpose, mode: Mode::Locating, position, local_end, proven }
     }
 
     /// Whatever answers next may have another log.
@@ -107,11 +112,50 @@ impl Cursor {
         if from >= to {
             return self.confirm();
         }
-        self.compare(Comparison { floor, from, to, common_end: to, matched: None })
+        self.compare(Comparison { floor, from, to, common_end: to, matched: None, cut: None })
+    }
+
+    /// In place of [`Self::located`], keeps of the records from `from` on only those that the source
+    /// has too, up to the first that it lacks. A comparison continues after a reconnection.
+    pub(crate) fn forward(
+        &mut self,
+        (from, cut): (Offset, Offset),
+        ends: (Offset, Offset),
+    ) -> Verdict {
+        let to = ends.0.min(ends.1);
+        let from = from.max(Offset(self.proven.0.min(to.0) - WINDOW));
+        self.local_end = ends.0;
+        self.compare(Comparison {
+            floor: from,
+            from,
+            to,
+            common_end: to,
+            matched: None,
+            cut: Some(cut),
+        })
+    }
+
+    fn compared_forward(&mut self, mut it: Comparison, cut: Offset, compared: Compared) -> Verdict {
+        let differs = compared.mismatch.into_iter().chain(compared.unmatched).min();
+        it.matched = it
+            .matched
+            .max(compared.matched.filter(|_| differs.is_none_or(|at| at > self.position)));
+        if differs.is_none() && compared.end < it.to {
+            (self.mode, self.position) = (Mode::Comparing(it), compared.end);
+            self.proven = it.matched.unwrap_or(self.proven);
+            return Verdict::Fetch;
+        }
+        match it.matched.map_or(cut, |_| differs.unwrap_or(it.to)) {
+            end if end == self.local_end => self.confirm(),
+            end => Verdict::Truncate(end),
+        }
     }
 
     pub(crate) fn compared(&mut self, compared: Compared) -> Verdict {
         let Mode::Comparing(mut it) = self.mode else { return Verdict::Fetch };
+        if let Some(cut) = it.cut {
+            return self.compared_forward(it, cut, compared);
+        }
         it.matched = it.matched.max(compared.matched);
         match compared.mismatch {
             Some(offset) if self.purpose != Purpose::Resync => return Verdict::Diverged(offset),
@@ -175,7 +219,8 @@ mod tests {
             let present = || (range.start.0..end).filter(|it| !gap.contains(it));
             let mismatch = present().find(|it| *it >= split).map(Offset);
             let matched = present().rfind(|it| *it < split).map(|it| Offset(it + 1));
-            verdict = cursor.compared(Compared { end: Offset(end), matched, mismatch });
+            verdict =
+                cursor.compared(Compared { end: Offset(end), matched, mismatch, unmatched: None });
         }
         verdict
     }
@@ -198,6 +243,26 @@ mod tests {
             let (gap, end) = (split + 1..split + 1 + compacted, split + 1 + compacted);
             let verdict = run(Purpose::Copy, 0..end, 0..end + 1, split, gap);
             prop_assert_eq!(verdict, Verdict::Diverged(Offset(split)));
+        }
+    }
+
+    #[test]
+    fn a_forward_comparison_ends_at_the_first_record_that_the_source_lacks() {
+        for (source_end, matched, unmatched, expected) in [
+            (30, Some(20), None, Verdict::Confirmed),
+            (15, Some(15), None, Verdict::Truncate(Offset(15))),
+            (30, Some(20), Some(14), Verdict::Truncate(Offset(14))),
+            (30, Some(20), Some(12), Verdict::Truncate(Offset(10))),
+            (30, None, None, Verdict::Truncate(Offset(10))),
+        ] {
+            let mut cursor = Cursor::new(Purpose::Resync);
+            cursor.forward((Offset(12), Offset(10)), (Offset(20), Offset(source_end)));
+            let (end, matched, unmatched) =
+                (Offset(20), matched.map(Offset), unmatched.map(Offset));
+            assert_eq!(
+                cursor.compared(Compared { end, matched, mismatch: None, unmatched }),
+                expected
+            );
         }
     }
 

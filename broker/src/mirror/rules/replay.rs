@@ -45,6 +45,11 @@ impl Replay {
         self.position
     }
 
+    /// Whether no transaction is open at the position.
+    pub(crate) fn is_between_transactions(&self) -> bool {
+        self.slots[1..].iter().all(|slot| slot.owner.is_none())
+    }
+
     /// `None` if compaction has left a gap, which no producer can write.
     pub(crate) fn plan(&self, header: &BatchHeader) -> Option<Step> {
         if header.base_offset != self.position || has_gap(self.position, header) {
@@ -73,11 +78,16 @@ impl Replay {
 }
 
 /// A stored batch as this producer would have sent it.
-pub(crate) fn as_produced(batch: &CheckedBatch, (id, epoch): (i64, i16), sequence: i32) -> Bytes {
+pub(crate) fn as_produced(
+    batch: &CheckedBatch,
+    (id, epoch): (i64, i16),
+    (sequence, is_transactional): (i32, bool),
+) -> Bytes {
+    let attributes = batch.header.attributes.with_transactional(is_transactional);
     let header = BatchHeader {
         base_offset: Offset(0),
         partition_leader_epoch: LeaderEpoch(-1),
-        attributes: batch.header.attributes.with_timestamp_type(TimestampType::CreateTime),
+        attributes: attributes.with_timestamp_type(TimestampType::CreateTime),
         producer_id: ProducerId(id),
         producer_epoch: ProducerEpoch(epoch),
         base_sequence: sequence,

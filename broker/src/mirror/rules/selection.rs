@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use controller::acl::{PatternType, WILDCARD};
 use protocol_compat::system_topics::{self, SCHEMAS};
 
+use crate::mirror::halt::Failure;
+
 /// Longer ids would bloat the metadata, which has an entry for each copied group.
 const GROUP_BYTES_MAX: usize = 1_000;
 
@@ -17,12 +19,12 @@ pub(crate) struct Selection {
 }
 
 impl Selection {
-    pub(crate) fn new(topics: &str, groups: &str, has_schemas: bool) -> Result<Self, String> {
+    pub(crate) fn new(topics: &str, groups: &str, has_schemas: bool) -> Result<Self, Failure> {
         let compile = |pattern: &str| match kelda_pattern::compile_whole(pattern) {
             Ok(regex) => {
                 Ok(Box::new(move |name: &str| regex.is_match(name).unwrap_or(false)) as Matcher)
             }
-            Err(error) => Err(format!("invalid regular expression {pattern}: {error}")),
+            Err(error) => Err(Failure::Pattern(pattern.to_owned(), error.to_string())),
         };
         let groups = (!groups.is_empty()).then(|| compile(groups)).transpose()?;
         Ok(Self { topics: compile(topics)?, groups, has_schemas })

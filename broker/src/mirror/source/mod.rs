@@ -3,20 +3,24 @@
 mod access;
 mod admin;
 mod client;
+mod health;
+mod pool;
 pub(super) mod refresh;
 mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::AtomicI64;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 
 use self::access::Access;
-pub(super) use self::admin::{GroupLists, GroupOffsets, offsets_of};
-pub(super) use self::client::{SourceClient, describe, explain};
+pub(super) use self::admin::{GroupLists, GroupOffsets, Listed, offsets_of};
+pub(super) use self::client::SourceClient;
+pub(super) use self::health::{Compared, Job, LinkHealth};
 pub(super) use self::view::{Address, SourceView};
+use super::halt::Halt;
 use crate::quota::bucket::Bucket;
 use crate::runtime::lock;
 
@@ -52,33 +56,6 @@ impl Sources {
     }
 }
 
-/// What a broker's tasks say about a link, apart from its partitions.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct LinkHealth {
-    /// When the broker asked for the source's metadata that it has.
-    pub(crate) contact_ms: Option<i64>,
-    /// When the last complete round of group offsets began.
-    pub(crate) round_ms: Option<i64>,
-    /// The promotion that was in progress at that time.
-    pub(crate) round_promotion: Option<i64>,
-    /// The epoch of a return, and the partitions of the offsets topic whose groups have returned.
-    pub(crate) returned_shards: Option<(i32, Vec<i32>)>,
-    /// The id of a rewind, and the partitions of the offsets topic whose groups have moved back.
-    pub(crate) rewound_shards: Option<(i64, Vec<i32>)>,
-    /// By the task that has them.
-    pub(crate) problems: BTreeMap<String, String>,
-    /// What the current promotion or return waits for.
-    pub(crate) awaited: Option<String>,
-    /// Selected topics of the source that exist here as topics of their own.
-    pub(crate) conflicts: Vec<String>,
-    /// The records that the source has beyond the cut, by topic.
-    pub(crate) late_records: BTreeMap<String, i64>,
-    pub(crate) copied_bytes: u64,
-    pub(crate) skipped_offsets: u64,
-    pub(crate) throttled_ms: u64,
-}
-
 pub(super) struct Source {
     name: String,
     users: Mutex<usize>,
@@ -91,6 +68,10 @@ pub(super) struct Source {
     /// The held groups for which clients have asked.
     pub(super) wanted_groups: Mutex<BTreeSet<String>>,
     pub(super) group_wanted: Notify,
+    /// The groups were compared with the topics that had begun to be copied by this time.
+    pub(super) examined_ms: AtomicI64,
+    /// Rises whenever a command asks for a new comparison.
+    pub(super) refreshes: watch::Sender<u64>,
     rate: Mutex<Option<Bucket>>,
 }
 
@@ -105,6 +86,8 @@ impl Source {
             health: Mutex::default(),
             wanted_groups: Mutex::default(),
             group_wanted: Notify::new(),
+            examined_ms: AtomicI64::new(i64::MIN),
+            refreshes: watch::Sender::default(),
             rate: Mutex::default(),
         }
     }
@@ -117,17 +100,25 @@ impl Source {
         Arc::clone(&self.view.borrow())
     }
 
-    /// Sets or clears the problem of one task, and logs a new one.
-    pub(super) fn report(&self, task: &str, outcome: Result<(), String>) {
-        let problems = &mut lock(&self.health).problems;
+    /// Whether the last request for the source's metadata has failed.
+    pub(super) fn is_lost(&self) -> bool {
+        lock(&self.health).problems.contains_key(&Job::Source)
+    }
+
+    /// Sets or clears what one job waits for, or its problem. Logs a new problem.
+    pub(super) fn report(&self, job: Job, outcome: Result<(), Halt>) {
+        let mut health = lock(&self.health);
+        let (had_problem, _) = (health.problems.remove(&job).is_some(), health.waits.remove(&job));
         match outcome {
-            Ok(()) => drop(problems.remove(task)),
+            Ok(()) | Err(Halt::Done) => {}
+            Err(Halt::Waiting(wait)) => drop(health.waits.insert(job, wait.to_string())),
             Err(problem) => {
-                if !problems.contains_key(task) {
-                    let problem = kelda_client::escape::line(&problem);
+                let problem = problem.to_string();
+                if !had_problem {
+                    let (problem, task) = (kelda_client::escape::line(&problem), job.name());
                     tracing::info!(mirror = %self.name, task, "mirror is waiting: {problem}");
                 }
-                problems.insert(task.to_owned(), problem);
+                health.problems.insert(job, problem);
             }
         }
     }

@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use super::Address;
+use super::{Address, Job};
 use crate::core::Core;
+use crate::mirror::halt::{Failure, Halt};
 use crate::mirror::link::LocalLink;
 use crate::runtime::lock;
 use crate::runtime::tasks;
@@ -19,16 +20,11 @@ const TIME_PER_PARTITION: Duration = Duration::from_micros(100);
 /// The brokers that are asked together, in case one has outdated metadata.
 const BROKERS_ASKED: usize = 3;
 
-/// The key of this task's problem.
-pub(crate) const TASK: &str = "source";
-
 pub(in crate::mirror) async fn run(core: Rc<Core>, link: Rc<LocalLink>) {
     let (source, mut pause) = (&link.source, INTERVAL_MIN);
     for turn in 0_usize.. {
         link.resumed().await;
-        let outcome = refresh(&core, &link, turn).await;
-        let has_failed = outcome.is_err();
-        source.report(TASK, outcome);
+        let has_failed = refresh(&core, &link, turn).await.is_err();
         pause = if has_failed { (pause * 2).min(INTERVAL) } else { INTERVAL_MIN };
         let size = TIME_PER_PARTITION * source.view().partition_count();
         tasks::pause(pause + size).await;
@@ -38,12 +34,23 @@ pub(in crate::mirror) async fn run(core: Rc<Core>, link: Rc<LocalLink>) {
     }
 }
 
-async fn refresh(core: &Core, link: &LocalLink, turn: usize) -> Result<(), String> {
+/// Reads the source's metadata now. `turn` selects the brokers that are asked.
+pub(in crate::mirror) async fn refresh(
+    core: &Core,
+    link: &LocalLink,
+    turn: usize,
+) -> Result<(), Failure> {
+    let outcome = read(core, link, turn).await;
+    link.source.report(Job::Source, outcome.clone().map_err(Halt::from));
+    outcome
+}
+
+async fn read(core: &Core, link: &LocalLink, turn: usize) -> Result<(), Failure> {
     let (source, client) = (&link.source, &link.client);
     let reloaded = source.reload(&core.shared).await;
     let (known, bootstrap) = (source.view(), client.bootstrap());
     let mut brokers = Vec::from_iter(known.brokers.values());
-    if reloaded == Ok(true) {
+    if matches!(reloaded, Ok(true)) {
         // The file may name another cluster, or another login.
         brokers.clear();
         client.close(|_| false);
@@ -52,16 +59,20 @@ async fn refresh(core: &Core, link: &LocalLink, turn: usize) -> Result<(), Strin
         let (first, count) = (turn % all.len().max(1), all.len().min(BROKERS_ASKED));
         Vec::from_iter(all.into_iter().cycle().skip(first).take(count).cloned())
     };
-    let asked_ms = core.wall_clock().0;
+    let (asked_ms, contact_ms) = (core.wall_clock().0, lock(&source.health).contact_ms);
     let view = match client.view_of(&some(brokers)).await {
         Ok(view) => Ok(view),
         Err(_) => client.view_of(&some(bootstrap.iter().collect())).await,
     };
     let view = view.map_err(|error| reloaded.clone().err().unwrap_or(error))?;
     client.close(|address| view.brokers.values().any(|it| it == address));
-    if view != *known {
-        source.view.send_replace(Arc::new(view));
+    // A survey reads the metadata too, and may have asked later.
+    let mut health = lock(&source.health);
+    if health.contact_ms == contact_ms || health.contact_ms <= Some(asked_ms) {
+        if view != *source.view() {
+            source.view.send_replace(Arc::new(view));
+        }
+        health.contact_ms = Some(asked_ms);
     }
-    lock(&source.health).contact_ms = Some(asked_ms);
     reloaded.map(drop)
 }

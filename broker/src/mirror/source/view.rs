@@ -7,6 +7,7 @@ use std::sync::Arc;
 use kafka_protocol::messages::MetadataResponse;
 use protocol_compat::ids::TopicId;
 
+use crate::mirror::halt::Failure;
 use crate::mirror::rules::marks::Named;
 use crate::net::transport;
 
@@ -34,6 +35,8 @@ pub(crate) struct SourceTopic {
     pub(crate) id: Option<String>,
     /// The leader and its epoch; either may be -1.
     pub(crate) partitions: Vec<(i32, i32)>,
+    /// The fewest that a partition has.
+    pub(crate) replicas: usize,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -56,14 +59,18 @@ impl SourceView {
                         (it.leader_id.0, it.leader_epoch);
                 }
                 let id = (!topic.topic_id.is_nil()).then(|| TopicId(topic.topic_id).to_string());
-                Some((topic.name.as_ref()?.as_str().into(), SourceTopic { id, partitions }))
+                let replicas = topic.partitions.iter().map(|it| it.replica_nodes.len()).min()?;
+                Some((
+                    topic.name.as_ref()?.as_str().into(),
+                    SourceTopic { id, partitions, replicas },
+                ))
             });
         let cluster_id = response.cluster_id.as_deref().map(str::to_owned);
         Self { cluster_id, brokers: brokers.collect(), topics: topics.collect() }
     }
 
     /// Adds what another broker knows. One of the two may be cut off from its controller.
-    pub(super) fn merge(&mut self, other: Self) {
+    pub(crate) fn merge(&mut self, other: Self) {
         self.brokers.extend(other.brokers);
         for (name, theirs) in other.topics {
             let own = self.topics.entry(name).or_insert_with(|| theirs.clone());
@@ -77,18 +84,31 @@ impl SourceView {
         }
     }
 
+    /// The partitions of the selected topics.
+    pub(crate) fn partitions(&self, is_selected: impl Fn(&str) -> bool) -> Vec<Named> {
+        let selected = self.topics.iter().filter(|(name, _)| is_selected(name));
+        let all = selected.flat_map(|(name, it)| {
+            (0..).take(it.partitions.len()).map(|at| (Arc::clone(name), at))
+        });
+        all.collect()
+    }
+
+    /// Whether a topic has another id than the one that a copy has recorded.
+    pub(crate) fn is_recreated(&self, name: &str, known: Option<&str>) -> bool {
+        let found = self.topics.get(name).and_then(|it| it.id.as_deref());
+        known.zip(found).is_some_and(|(known, found)| known != found)
+    }
+
     pub(crate) fn partition_count(&self) -> u32 {
         let count: usize = self.topics.values().map(|it| it.partitions.len()).sum();
         count.try_into().unwrap_or(u32::MAX)
     }
 
     /// The address and the epoch of a partition's leader.
-    pub(crate) fn leader(&self, (name, index): &Named) -> Result<(&Address, i32), &'static str> {
-        let topic = self.topics.get(name);
-        let topic =
-            topic.ok_or("the source has deleted the topic, or the login lacks DESCRIBE on it")?;
+    pub(crate) fn leader(&self, (name, index): &Named) -> Result<(&Address, i32), Failure> {
+        let topic = self.topics.get(name).ok_or(Failure::NoTopic)?;
         let partition = usize::try_from(*index).ok().and_then(|at| topic.partitions.get(at));
-        let (leader, epoch) = partition.ok_or("the source's topic has fewer partitions")?;
-        Ok((self.brokers.get(leader).ok_or("the partition has no leader at the source")?, *epoch))
+        let (leader, epoch) = partition.ok_or(Failure::NoPartition)?;
+        Ok((self.brokers.get(leader).ok_or(Failure::NoLeader)?, *epoch))
     }
 }

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Buf;
+use bytes::{Buf, Bytes};
 use kafka_protocol::protocol::Request;
 use protocol_compat::{api_table, codec};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -13,6 +13,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use crate::net::dial::{self, Destination};
 use crate::net::link::{frame, header_of, open_answer, transfer_time};
 use crate::net::outbound::Outbound;
+use crate::net::versions::Versions;
 use crate::runtime::budget::{Account, Kind, LocalCharge, Owner};
 use crate::security::dialer::Dialer;
 
@@ -25,7 +26,42 @@ const RESPONSE_BYTES_MAX: usize = 104 << 20;
 /// A smaller response does not wait for memory, so that records delay no metadata.
 const SMALL_BYTES: usize = 64 << 10;
 
-/// Carries one request at a time. After an error it must be dropped.
+/// A request without its header.
+pub(crate) struct Encoded {
+    key: i16,
+    version: i16,
+    body: Bytes,
+}
+
+impl Encoded {
+    pub(crate) fn of<Q: Request>(version: i16, request: &Q) -> io::Result<Self> {
+        let body = codec::encode_request(version, request).map_err(io::Error::other)?;
+        Ok(Self { key: Q::KEY, version, body: body.into() })
+    }
+
+    /// With room for the header.
+    pub(crate) fn size(&self) -> usize {
+        self.body.len() + 32
+    }
+}
+
+/// A request whose response is still to be read.
+pub(crate) struct Sent {
+    correlation_id: i32,
+    is_flexible: bool,
+    limit: Duration,
+}
+
+fn invalid(what: String) -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, what)
+}
+
+pub(crate) fn decode<Q: Request>(version: i16, body: Bytes) -> io::Result<Q::Response> {
+    codec::decode_answer(Q::KEY, version, body)
+        .map_err(|error| invalid(format!("invalid response: {error}")))
+}
+
+/// After an error it must be dropped.
 pub(crate) struct ForeignConnection {
     stream: Outbound,
     memory: Rc<Account>,
@@ -44,6 +80,10 @@ impl ForeignConnection {
         Ok(Self { stream, memory: Rc::clone(memory), owner, correlation_id: 0 })
     }
 
+    pub(crate) fn versions(&self) -> &Versions {
+        self.stream.versions()
+    }
+
     /// The newest version up to `newest` that both sides know.
     pub(crate) fn version<Q: Request>(&self, newest: i16) -> io::Result<i16> {
         self.stream.versions().negotiate(Q::KEY, Q::VERSIONS.min..=newest)
@@ -55,14 +95,27 @@ impl ForeignConnection {
         version: i16,
         request: &Q,
     ) -> io::Result<(Q::Response, LocalCharge)> {
-        let invalid = |what: String| io::Error::new(ErrorKind::InvalidData, what);
-        let is_flexible = api_table::find(Q::KEY).is_some_and(|row| row.is_flexible(version));
+        let sent = self.send(&Encoded::of(version, request)?).await?;
+        let (body, charge) = self.receive(sent).await?;
+        Ok((decode::<Q>(version, body)?, charge))
+    }
+
+    pub(crate) async fn send(
+        &mut self,
+        Encoded { key, version, body }: &Encoded,
+    ) -> io::Result<Sent> {
+        let is_flexible = api_table::find(*key).is_some_and(|row| row.is_flexible(*version));
         self.correlation_id = self.correlation_id.wrapping_add(1) & i32::MAX;
-        let header = header_of(CLIENT_ID, Q::KEY, version, self.correlation_id);
-        let body = codec::encode_request(version, request).map_err(io::Error::other)?;
-        let request = frame(&header[..header.len() - usize::from(!is_flexible)], &body);
+        let header = header_of(CLIENT_ID, *key, *version, self.correlation_id);
+        let request = frame(&header[..header.len() - usize::from(!is_flexible)], body);
         let limit = SILENCE_MAX + transfer_time(request.len());
         timeout(limit, self.stream.write(&request, RESPONSE_BYTES_MAX)).await??;
+        Ok(Sent { correlation_id: self.correlation_id, is_flexible, limit })
+    }
+
+    /// Reads the body of the next response. Responses come in the order of their requests.
+    pub(crate) async fn receive(&mut self, sent: Sent) -> io::Result<(Bytes, LocalCharge)> {
+        let Sent { correlation_id, is_flexible, limit } = sent;
         let size = timeout(limit, self.stream.frame_size()).await??;
         if !(4..=RESPONSE_BYTES_MAX).contains(&size) {
             let hint = "is this a Kafka listener, with this security.protocol?";
@@ -83,11 +136,9 @@ impl ForeignConnection {
         };
         let (id, body) =
             if is_flexible { open_answer(response)? } else { (response.get_i32(), response) };
-        if id != self.correlation_id {
+        if id != correlation_id {
             return Err(invalid(format!("a response has the correlation id {id}")));
         }
-        let response = codec::decode_answer(Q::KEY, version, body)
-            .map_err(|error| invalid(format!("invalid response: {error}")))?;
-        Ok((response, charge))
+        Ok((body, charge))
     }
 }

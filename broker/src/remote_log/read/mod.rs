@@ -18,18 +18,23 @@ pub(crate) mod windows;
 
 use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use controller::history::accepted_gap;
 use kelda_tiered::Found;
+use protocol_compat::ErrorCode;
 use protocol_compat::ids::{Offset, PartitionIndex, TopicId};
+use storage::log::AbortedTransaction;
 use tokio::sync::Semaphore;
 
-use self::segment::Objects;
+use self::segment::{Cursor, Objects};
 use self::windows::Window;
 use super::error::Error;
 use super::handle::Handle;
+use crate::core::Core;
+use crate::partition::Partition;
 
 /// The manifests that a core keeps.
 const OPENED_MAX: usize = 256;
@@ -96,6 +101,44 @@ async fn locate(handle: &Handle, offset: Offset) -> Result<Located, Error> {
     }
     handle.sync().await?;
     find()?.ok_or(Error::NoSegment(offset))
+}
+
+/// About `max_bytes` of batches from the one with `offset` on, for the broker's own work. With
+/// `is_stable`, they end at the last stable offset, and come with their aborted transactions. `None`
+/// if the local log has the offset.
+pub(crate) async fn batches(
+    core: &Rc<Core>,
+    partition: &Weak<Partition>,
+    (offset, max_bytes): (Offset, u32),
+    is_stable: bool,
+) -> Result<Option<(Bytes, Vec<AbortedTransaction>)>, ErrorCode> {
+    let is_remote = |it: &Rc<Partition>| {
+        let replica = it.replica.borrow();
+        (replica.log().log_start_offset()..replica.log().local_log_start_offset()).contains(&offset)
+    };
+    let Some(handle) = partition.upgrade().filter(is_remote).and_then(|it| Handle::of(core, &it))
+    else {
+        return Ok(None);
+    };
+    let read = async {
+        let Located::Remote(found) = locate(&handle, offset).await? else { return Ok(None) };
+        let mut cursor = Cursor::open(&handle, found.segment, Offset(found.last.0 + 1)).await?;
+        cursor.seek(&handle, offset).await?;
+        let batches = cursor.next(&handle, max_bytes).await?.ok_or(Error::NoSegment(offset))?;
+        if !is_stable || !batches.is_transactional {
+            return Ok(Some((batches.bytes, Vec::new())));
+        }
+        let aborted = aborted::find(&handle, &cursor).await?;
+        let size =
+            batches.start_of(batches.ends.partition_point(|(last, _)| *last < aborted.until));
+        let list = aborted.list.iter().filter(|it| it.last_offset >= offset);
+        let list = list.map(|it| AbortedTransaction {
+            producer_id: it.producer_id,
+            first_offset: it.first_offset,
+        });
+        Ok(Some((batches.bytes.slice(..size as usize), list.collect())))
+    };
+    Box::pin(read).await.map_err(|error: Error| error.code())
 }
 
 /// Whether retention or DeleteRecords explain a failed read at `offset`. The next request then gets

@@ -11,11 +11,12 @@ use kelda_client::admin::{
 use kelda_client::clock::wall_clock;
 use kelda_client::connect::Connect;
 use kelda_client::error::CliError;
+use kelda_client::mirror::{MirrorStatus, Query};
 
 use super::{Check, Finding};
 use crate::admin::Listener;
+use crate::counted;
 use crate::diagnosis;
-use crate::{counted, mirror};
 
 const CONNECTION: Check = Check("connection");
 const REPLICATION: Check = Check("replication");
@@ -34,8 +35,9 @@ pub(super) fn check(connect: &Connect, within: Duration, admin: Option<&Listener
     let after_ms = wall_clock().0.max(before_ms);
     let inspected = connected.and_then(|(mut cluster, status)| {
         let keys = [MIN_ISR, UNCLEAN, DURABILITY, PLAN_CONFIG, MIN_INSYNC_RACKS, LEADER_RACK];
-        let mirrors = cluster.reconnecting(|it| mirror::status::fetch(it.bootstrap()?, None));
-        let mirrors = mirror::status::parse(mirrors.unwrap_or_default()).unwrap_or_default();
+        let query = Query::Status { name: None, refresh: false };
+        let mirrors = cluster.reconnecting(|it| query.ask::<Vec<MirrorStatus>>(it.bootstrap()?));
+        let mirrors = mirrors.unwrap_or_default().unwrap_or_default();
         let live = status.brokers.iter().find(|it| !it.broker.is_fenced && it.error.is_none());
         let settings = live.and_then(|it| cluster.configs(Resource::Broker(it.broker.id)).ok());
         let repair = settings.and_then(|it| repair(&status, &it));

@@ -2,20 +2,18 @@
 
 mod operations;
 mod print;
-pub(crate) mod status;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use controller::mirror::{Change, GroupHome, LinkSettings, SettingsChange};
 use kelda_client::admin::Cluster;
 use kelda_client::connect::ConnectArgs;
 use kelda_client::error::CliError;
+use kelda_client::mirror::{Filter, MirrorStatus, Operation, Query};
 use kelda_client::refusal::check;
-use kelda_client::report;
-use serde_json::{Map, Value, json};
 
-use self::status::MirrorStatus;
 use crate::balance::parse_rate;
 use crate::say;
 use crate::time::parse_duration;
@@ -45,8 +43,11 @@ enum Action {
         /// First wait until the copy has all that the source has now.
         #[arg(long, requires = "name")]
         wait: bool,
+        #[command(flatten)]
+        patience: Patience,
     },
-    /// Change a mirror's settings. Topics that it has copied stay in it.
+    /// Change a mirror's settings. Topics that it has copied stay in it. After a promotion, --topics
+    /// starts the next wave.
     Alter {
         #[command(flatten)]
         definition: Definition,
@@ -58,8 +59,13 @@ enum Action {
     Pause(Named),
     /// Continue after a pause or a restore.
     Resume(Named),
-    /// Compare all local records with the source's. A partition that differs stops.
-    Verify(Named),
+    /// Compare the copy with the source, including all records. A partition that differs stops.
+    Verify {
+        #[command(flatten)]
+        named: Named,
+        #[command(flatten)]
+        patience: Patience,
+    },
     /// Make the topics writable once they have all of the source's records, or change nothing.
     Promote {
         #[command(flatten)]
@@ -93,11 +99,22 @@ enum Action {
         /// Resync.
         #[arg(long)]
         apply: bool,
+        #[command(flatten)]
+        patience: Patience,
     },
     /// Write the records and group offsets since the promotion back to the source, and mirror it again.
     Return {
         #[command(flatten)]
         named: Named,
+        /// Only the topics that match this regular expression.
+        #[arg(long, value_name = "REGEX")]
+        topics: Option<String>,
+        /// Where equal offsets have become impossible, write the remaining committed records at other
+        /// offsets, and translate the group offsets.
+        #[arg(long, conflicts_with = "cancel")]
+        translate: bool,
+        #[command(flatten)]
+        patience: Patience,
         /// Keep the topics writable, and only start to write their records back.
         #[arg(long)]
         prepare: bool,
@@ -113,6 +130,13 @@ enum Action {
 struct Named {
     /// The mirror. Each broker has its source's client properties in NAME.properties in kelda.mirror.dir.
     name: String,
+}
+
+#[derive(Debug, Args)]
+struct Patience {
+    /// Stop waiting after this time without progress. The brokers keep trying.
+    #[arg(long, default_value = "5m", value_parser = parse_duration, value_name = "DURATION")]
+    give_up_after: Duration,
 }
 
 #[derive(Debug, Args)]
@@ -146,38 +170,33 @@ struct Definition {
     config: Vec<String>,
 }
 
-/// Whether a whole name matches. `None` matches all.
-fn matcher(pattern: Option<&str>) -> Result<impl Fn(&str) -> bool + use<>, CliError> {
-    let pattern = pattern.unwrap_or(".*");
+/// Selects the topics whose whole names match.
+fn filter(pattern: Option<&str>) -> Result<Filter, CliError> {
+    let Some(pattern) = pattern else { return Ok(None) };
     let regex = kelda_pattern::compile_whole(pattern).map_err(|error| {
         CliError::Usage(format!("{pattern} is not a regular expression: {error}"))
     })?;
-    Ok(move |name: &str| regex.is_match(name).unwrap_or(false))
+    Ok(Some(Box::new(move |name: &str| regex.is_match(name).unwrap_or(false))))
 }
 
 impl Definition {
     /// The settings that the arguments give, over the defaults of a new mirror if it `is_new`.
-    fn settings(&self, is_new: bool) -> Result<Map<String, Value>, CliError> {
-        let mut settings = Map::new();
-        for (name, pattern) in [("topics", &self.topics), ("groups", &self.groups)] {
-            let pattern = pattern.as_deref().or_else(|| is_new.then_some(".*"));
-            drop(matcher(pattern)?);
-            settings.extend(pattern.map(|it| (name.to_owned(), it.into())));
-        }
+    fn settings(&self, is_new: bool) -> Result<SettingsChange, CliError> {
+        let pattern = |given: &Option<String>| {
+            let pattern = given.as_deref().or_else(|| is_new.then_some(".*"));
+            filter(pattern).map(|_| pattern.map(str::to_owned))
+        };
+        let mut settings = SettingsChange::default();
+        (settings.topics, settings.groups) = (pattern(&self.topics)?, pattern(&self.groups)?);
         let pairs = self.config.iter().map(|it| it.split_once('=').ok_or(it));
-        let configs = pairs.collect::<Result<BTreeMap<_, _>, _>>();
-        let configs =
-            configs.map_err(|it| CliError::Usage(format!("--config {it}: expected NAME=VALUE")))?;
-        let given = [
-            ("acls", self.acls.map(Value::from)),
-            ("schemas", self.schemas.map(Value::from)),
-            ("keep", self.keep.map(Value::from)),
-            ("rate", self.rate.map(|it| json!((it < u64::MAX).then_some(it)))),
-            ("replication_factor", self.replication_factor.map(Value::from)),
-            ("configs", (!configs.is_empty()).then(|| json!(configs))),
-        ];
-        settings
-            .extend(given.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))));
+        for pair in pairs {
+            let (name, value) =
+                pair.map_err(|it| CliError::Usage(format!("--config {it}: expected NAME=VALUE")))?;
+            settings.configs.insert(name.to_owned(), value.to_owned());
+        }
+        (settings.acls, settings.schemas, settings.keep) = (self.acls, self.schemas, self.keep);
+        settings.rate = self.rate.map(|it| (it < u64::MAX).then_some(it));
+        settings.replication_factor = self.replication_factor.map(Some);
         Ok(settings)
     }
 }
@@ -189,8 +208,8 @@ struct Session {
 }
 
 impl Session {
-    fn change(&mut self, change: &Value) -> Result<(), CliError> {
-        let response = self.cluster.call_any(&controller::mirror::request(&self.name, change))?;
+    fn change(&mut self, change: &Change) -> Result<(), CliError> {
+        let response = self.cluster.call_any(&change.request(&self.name))?;
         let row = response.responses.first().ok_or_else(kelda_client::connect::empty)?;
         if row.error_code == protocol_compat::ErrorCode::ResourceNotFound.code() {
             return Err(self.not_found());
@@ -205,25 +224,30 @@ impl Session {
         ))
     }
 
-    fn status(&mut self) -> Result<MirrorStatus, CliError> {
-        self.query_status(false)
+    fn statuses(&mut self, query: &Query) -> Result<Vec<MirrorStatus>, CliError> {
+        let denied =
+            "the broker does not support mirrors, or the ACLs deny DESCRIBE on the cluster";
+        let all = self.cluster.persist(|it| Ok(query.ask(it.bootstrap()?)?))?;
+        all.ok_or_else(|| CliError::Failed(denied.to_owned()))
     }
 
-    /// With `refresh`, a later status has newer metadata of the source.
-    fn query_status(&mut self, refresh: bool) -> Result<MirrorStatus, CliError> {
-        let query = json!({"op": "status", "name": self.name, "refresh": refresh});
-        let json = self.cluster.persist(|it| Ok(report::mirror(it.bootstrap()?, &query)?))?;
-        status::parse(json)?.pop().ok_or_else(|| self.not_found())
+    fn status_of(&mut self, query: &Query) -> Result<MirrorStatus, CliError> {
+        self.statuses(query)?.pop().ok_or_else(|| self.not_found())
+    }
+
+    fn status(&mut self, refresh: bool) -> Result<MirrorStatus, CliError> {
+        self.status_of(&Query::Status { name: Some(self.name.clone()), refresh })
     }
 
     /// Prints what the brokers find, and fails if one of them could not copy.
-    fn check(&mut self, settings: &Map<String, Value>) -> Result<(), CliError> {
+    fn check(&mut self, settings: &SettingsChange) -> Result<(), CliError> {
         controller::mirror::name_error(&self.name)
             .map_or(Ok(()), |it| Err(CliError::Usage(it.to_owned())))?;
+        let settings = settings.clone().applied_to(LinkSettings::default());
         let (query, mut findings) =
-            (json!({"op": "check", "name": self.name, "settings": settings}), BTreeMap::new());
+            (Query::Check { name: self.name.clone(), settings }, BTreeMap::new());
         for broker in self.cluster.brokers()?.into_iter().filter(|it| !it.is_fenced) {
-            let found = report::mirror(self.cluster.connection(&broker.address)?, &query)?;
+            let found = query.ask(self.cluster.connection(&broker.address)?)?;
             let denied = || {
                 CliError::Failed(format!(
                     "broker {} does not support mirrors, or the ACLs deny ALTER on the cluster",
@@ -249,10 +273,10 @@ impl Mirror {
                 name: name.to_owned(),
             })
         };
-        let alter = |name: &str, settings: Value, done: &str| {
-            open(name)?.change(&json!({"op": "alter", "settings": settings}))?;
-            say!("{done} mirror {name}.");
-            Ok(())
+        let pause = |name: &str, is_paused, done| {
+            let mut settings = SettingsChange::default();
+            settings.paused = Some(is_paused);
+            open(name)?.alter(&Change::Alter { settings }, done)
         };
         match self.action {
             Action::Check(it) => open(&it.named.name)?.check(&it.settings(true)?),
@@ -260,48 +284,77 @@ impl Mirror {
                 let (name, settings) = (&it.named.name, it.settings(true)?);
                 let mut session = open(name)?;
                 session.check(&settings)?;
-                session.change(&json!({"op": "create", "settings": settings}))?;
+                session.change(&Change::Create { settings })?;
                 say!(
                     "Created mirror {name}. `kelda mirror status {name} --wait` shows the progress of the copy."
                 );
                 Ok(())
             }
-            Action::Status { name, json, wait } => {
+            Action::Status { name, json, wait, patience } => {
                 let mut session = open(name.as_deref().unwrap_or_default())?;
                 if wait {
-                    session.await_copy()?;
+                    session.await_copy(Operation::wait().with_patience(patience.give_up_after))?;
                 }
-                let all = status::fetch(session.cluster.bootstrap()?, name.as_deref())?;
-                let mirrors = status::parse(all.clone())?;
-                if name.is_some() && mirrors.is_empty() {
-                    return Err(session.not_found());
-                }
-                print::status(&mirrors, all.as_ref().filter(|_| json))
+                let mirrors = match name {
+                    Some(_) => vec![session.status(false)?],
+                    None => session.statuses(&Query::Status { name, refresh: false })?,
+                };
+                print::status(&mirrors, json)
             }
             Action::Alter { definition, cluster_id } => {
                 let mut settings = definition.settings(false)?;
-                settings.extend(cluster_id.map(|id| ("cluster_id".to_owned(), id.into())));
-                if settings.is_empty() {
+                settings.cluster_id = cluster_id.map(Some);
+                if settings == SettingsChange::default() {
                     return Err(CliError::Usage("name a setting to change: see --help".to_owned()));
                 }
-                alter(&definition.named.name, settings.into(), "Altered")
+                let (mut session, selects) =
+                    (open(&definition.named.name)?, settings.topics.is_some());
+                session.alter(&Change::Alter { settings }, "Altered")?;
+                if selects && session.status(false)?.has_failed_over {
+                    errln!(
+                        "kelda: the mirror has failed over, so it copies the new selection only after a resync"
+                    );
+                }
+                Ok(())
             }
-            Action::Pause(it) => alter(&it.name, json!({"paused": true}), "Paused"),
-            Action::Resume(it) => alter(&it.name, json!({"paused": false}), "Resumed"),
-            Action::Verify(it) => open(&it.name)?.verify(),
+            Action::Pause(it) => pause(&it.name, true, "Paused"),
+            Action::Resume(it) => pause(&it.name, false, "Resumed"),
+            Action::Verify { named, patience } => {
+                open(&named.name)?.verify(Operation::verify().with_patience(patience.give_up_after))
+            }
             Action::Promote { named, topics, quiet, give_up_after } => {
-                open(&named.name)?.promote(topics.as_deref(), quiet, give_up_after)
+                let operation =
+                    Operation::promote(filter(topics.as_deref())?, quiet, give_up_after);
+                open(&named.name)?.promote(operation, topics.is_none())
             }
             Action::Failover { named, apply } => open(&named.name)?.fail_over(apply),
-            Action::Resync { named, topics, apply } => {
-                open(&named.name)?.resync(topics.as_deref(), apply)
+            Action::Resync { named, topics, apply, patience } => {
+                let operation = Operation::resync(filter(topics.as_deref())?);
+                open(&named.name)?.resync(operation.with_patience(patience.give_up_after), apply)
             }
-            Action::Return { named, cancel: true, .. } => open(&named.name)?.cancel_return(),
-            Action::Return { named, prepare, .. } => open(&named.name)?.go_back(!prepare),
+            Action::Return { named, topics, cancel: true, patience, .. } => {
+                let operation = Operation::cancel_return(filter(topics.as_deref())?);
+                open(&named.name)?.cancel_return(operation.with_patience(patience.give_up_after))
+            }
+            Action::Return { named, topics, translate, patience, prepare, .. } => {
+                let operation = Operation::go_back(filter(topics.as_deref())?, !prepare, translate);
+                open(&named.name)?
+                    .go_back(operation.with_patience(patience.give_up_after), !prepare)
+            }
             Action::Delete(Named { name }) => {
                 let mut session = open(&name)?;
-                let held = session.status()?.groups_at("source").join(", ");
-                session.change(&json!({"op": "delete"}))?;
+                let status = session.status(false)?;
+                let following = status.following_groups.keys().map(String::as_str);
+                let held = Vec::from_iter(
+                    status.groups_at(GroupHome::Source).into_iter().chain(following),
+                )
+                .join(", ");
+                session.change(&Change::Delete)?;
+                if status.partitions().any(|(_, it)| it.is_closing) {
+                    errln!(
+                        "kelda: a cancelled return may have left transactions open, which the source aborts after 15 minutes"
+                    );
+                }
                 if !held.is_empty() {
                     errln!(
                         "kelda: the offsets of these groups no longer follow the source: {}",

@@ -1,134 +1,131 @@
-//! The commands that start an operation on a mirror and follow it to its end.
+//! The commands that run an [`Operation`] on a mirror, and say how it has ended.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use controller::mirror::Phase;
+use controller::mirror::{Cause, Change, Difference, GroupHome, Severity};
 use indicatif::{HumanCount, HumanDuration, ProgressBar, ProgressFinish, ProgressStyle};
 use kelda_client::error::CliError;
 use kelda_client::escape;
-use serde_json::json;
+use kelda_client::mirror::{Activity, Failure, MirrorStatus, Operation, Step};
 
-use super::status::MirrorStatus;
-use super::{Session, matcher, print};
-use crate::group::table;
+use super::{Session, print};
 use crate::{counted, say};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const LINE_INTERVAL: Duration = Duration::from_secs(10);
-/// How long a resync waits for the source's metadata.
-const SOURCE_TIME: Duration = Duration::from_secs(15);
-/// How long a promotion waits for idle groups to move here.
-const GROUPS_TIME: Duration = Duration::from_secs(5);
+
+/// Shows how fast the number of records falls that an operation has left.
+struct Progress {
+    bar: ProgressBar,
+    /// The activity, the most records that it has had left, and when.
+    peak: Option<(Activity, u64, Instant)>,
+    next_line: Instant,
+}
+
+impl Progress {
+    fn new() -> Self {
+        let bar = ProgressBar::new_spinner().with_style(ProgressStyle::default_spinner());
+        let next_line = Instant::now() + LINE_INTERVAL / 3;
+        Self { bar: bar.with_finish(ProgressFinish::AndClear), peak: None, next_line }
+    }
+
+    fn show(&mut self, (activity, left): (Activity, u64), status: &MirrorStatus) {
+        let now = Instant::now();
+        let known = self.peak.filter(|it| it.0 == activity && it.1 > left);
+        let (_, most, since) = *self.peak.insert(known.unwrap_or((activity, left, now)));
+        let share = left as f64 / (most - left) as f64;
+        let estimate = Duration::try_from_secs_f64((now - since).as_secs_f64() * share).ok();
+        let estimate =
+            estimate.filter(|_| left > 0).map(|it| format!(", about {}", HumanDuration(it)));
+        let obstacle = status.awaited.clone().or_else(|| status.problems().into_iter().next());
+        let obstacle = obstacle.map(|it| format!(" ({})", escape::line(&it)));
+        let count = (left > 0).then(|| format!(": {} records left", HumanCount(left)));
+        let line = [Some(activity.to_string()), count, estimate, obstacle]
+            .into_iter()
+            .flatten()
+            .collect::<String>();
+        if self.bar.is_hidden() && self.next_line <= now {
+            self.next_line = now + LINE_INTERVAL;
+            errln!("{line}");
+        }
+        self.bar.set_message(line);
+        self.bar.tick();
+    }
+}
+
+/// The last status, and `None` if a dry run has ended the operation.
+type Ended = (MirrorStatus, Option<Result<(), Failure>>);
 
 impl Session {
-    /// Polls until `remaining` returns `None`, and shows how fast its number of records falls.
-    fn follow(
+    /// `confirm` sees the first change before it is sent, and may end the operation.
+    fn drive(
         &mut self,
-        activity: &str,
-        mut remaining: impl FnMut(&MirrorStatus) -> Option<u64>,
-    ) -> Result<MirrorStatus, CliError> {
-        let bar = ProgressBar::new_spinner().with_style(ProgressStyle::default_spinner());
-        let bar = bar.with_finish(ProgressFinish::AndClear);
-        let (mut peak, mut next_line) = ((0, Instant::now()), Instant::now() + LINE_INTERVAL / 3);
+        operation: &mut Operation,
+        confirm: impl FnOnce(&mut Self, &Operation, &MirrorStatus) -> Result<bool, CliError>,
+    ) -> Result<Ended, CliError> {
+        let (start, mut progress, mut confirm) = (Instant::now(), Progress::new(), Some(confirm));
         loop {
             let asked = Instant::now();
-            let status = self.status()?;
-            let Some(left) = remaining(&status) else { return Ok(status) };
-            if status.settings.paused && activity != "Failing over" {
-                return Err(CliError::Failed(format!("mirror {} is paused: resume it", self.name)));
+            let status = self.status_of(&operation.query(&self.name))?;
+            match operation.step(&status, asked - start) {
+                Ok(Step::Wait(activity, left)) => {
+                    progress.show((activity, left), &status);
+                    // The status of many partitions costs the brokers time.
+                    std::thread::sleep(POLL_INTERVAL.max(asked.elapsed() * 3).min(LINE_INTERVAL));
+                }
+                Ok(Step::Submit(change)) => {
+                    if let Some(confirm) = confirm.take()
+                        && !progress.bar.suspend(|| confirm(self, operation, &status))?
+                    {
+                        return Ok((status, None));
+                    }
+                    self.change(&change)?;
+                }
+                ended => return Ok((status, Some(ended.map(drop)))),
             }
-            if left >= peak.0 {
-                peak = (left, asked);
-            }
-            let share = left as f64 / (peak.0 - left) as f64;
-            let estimate = Duration::try_from_secs_f64(peak.1.elapsed().as_secs_f64() * share).ok();
-            let estimate =
-                estimate.filter(|_| left > 0).map(|it| format!(", about {}", HumanDuration(it)));
-            let obstacle = status.awaited.clone().or_else(|| status.problems().into_iter().next());
-            let obstacle =
-                obstacle.map(|it| format!(" ({})", escape::line(&it))).unwrap_or_default();
-            let count = (left > 0).then(|| format!(": {} records left", HumanCount(left)));
-            let line = format!(
-                "{activity}{}{}{obstacle}",
-                count.unwrap_or_default(),
-                estimate.unwrap_or_default()
-            );
-            if bar.is_hidden() && next_line <= asked {
-                next_line = asked + LINE_INTERVAL;
-                errln!("{line}");
-            }
-            bar.set_message(line);
-            bar.tick();
-            // The status of many partitions costs the brokers time.
-            std::thread::sleep(POLL_INTERVAL.max(asked.elapsed() * 3).min(LINE_INTERVAL));
         }
     }
 
-    /// Fails if one of these topics has a stopped partition.
-    fn check_running(
-        status: &MirrorStatus,
-        is_relevant: impl Fn(&str) -> bool,
-    ) -> Result<(), CliError> {
-        if !status.partitions().any(|(topic, it)| it.state == "stopped" && is_relevant(&topic.name))
-        {
-            return Ok(());
+    /// As [`Self::drive`]. A failure becomes an error, after the problems that explain it.
+    fn run(
+        &mut self,
+        operation: &mut Operation,
+        confirm: impl FnOnce(&mut Self, &Operation, &MirrorStatus) -> Result<bool, CliError>,
+    ) -> Result<Option<MirrorStatus>, CliError> {
+        match self.drive(operation, confirm)? {
+            (status, Some(Err(failure))) => Err(self.explain(&status, &failure)),
+            (status, ended) => Ok(ended.map(|_| status)),
         }
-        print::lines("Problem", &status.problems());
-        Err(CliError::Failed(format!(
-            "mirror {} has stopped partitions: see docs/mirror.md",
-            status.name
-        )))
     }
 
-    pub(super) fn await_copy(&mut self) -> Result<(), CliError> {
-        let start = Instant::now();
-        self.query_status(true)?;
-        let status = self.follow("Copying", |status| {
-            let age_ms = u64::try_from(start.elapsed().as_millis()).unwrap_or(u64::MAX);
-            let is_since = |ms: Option<u64>| ms.is_some_and(|ms| ms <= age_ms);
-            let is_current =
-                status.partitions().filter(|(topic, _)| topic.phase.is_copying()).all(|(_, it)| {
-                    it.state == "stopped" || it.state == "copying" && is_since(it.lag_ms)
-                });
-            let is_stopped = status.partitions().any(|(_, it)| it.state == "stopped");
-            let has_topics = status.has_failed_over
-                || is_since(status.contact_age_ms) && !status.awaits_partitions;
-            let is_done =
-                is_current && has_topics && (is_stopped || is_since(status.offsets_age_ms));
-            (!is_done).then(|| status.lag())
-        })?;
-        // Consumers get the last records only after the ISR has them.
-        let ends = status.partitions().filter(|(_, it)| it.state == "copying");
-        let ends = ends.map(|(topic, it)| ((topic.name.as_str(), it.partition), it.log_end));
-        let ends = BTreeMap::from_iter(ends);
-        let uncommitted = |status: &MirrorStatus| {
-            let left = status.partitions().filter_map(|(topic, it)| {
-                let end = ends.get(&(topic.name.as_str(), it.partition))?;
-                // An election may have truncated the log.
-                end.min(&it.log_end).checked_sub(it.high_watermark)
-            });
-            Some(left.sum()).filter(|left| *left > 0)
-        };
-        if uncommitted(&status).is_some() {
-            self.follow("Committing", uncommitted)?;
+    fn explain(&self, status: &MirrorStatus, failure: &Failure) -> CliError {
+        use Failure::{NeedsTranslation, NoProgress, NoSource, NotClosed, Offline, Stopped};
+        if matches!(
+            failure,
+            NoSource | NoProgress(_) | Stopped | NeedsTranslation(_) | Offline | NotClosed
+        ) {
+            print::lines("Waiting", status.awaited.as_slice());
+            print::lines("Problem", &status.problems());
         }
-        Ok(())
+        CliError::Failed(format!("mirror {}: {}", self.name, escape::line(&failure.to_string())))
     }
 
-    pub(super) fn verify(&mut self) -> Result<(), CliError> {
-        self.change(&json!({"op": "verify"}))?;
-        let unverified =
-            |it: &MirrorStatus| it.partitions().filter_map(|(_, it)| it.unverified).sum();
-        let status = self.follow("Verifying", |it| it.is_verifying.then(|| unverified(it)))?;
-        Self::check_running(&status, |_| true)?;
-        if status.is_verification_cancelled {
-            let reason = "a pause or a failover has cancelled the verification";
-            return Err(CliError::Failed(reason.to_owned()));
+    /// The status that follows shows the problems, so only a wait that ends without one fails here.
+    pub(super) fn await_copy(&mut self, mut operation: Operation) -> Result<(), CliError> {
+        match self.drive(&mut operation, |_, _, _| Ok(true))? {
+            (status, Some(Err(Failure::NoProgress(_)))) if !status.problems().is_empty() => Ok(()),
+            (status, Some(Err(failure))) => Err(self.explain(&status, &failure)),
+            _ => Ok(()),
         }
+    }
+
+    pub(super) fn verify(&mut self, mut operation: Operation) -> Result<(), CliError> {
+        let Some(status) = self.run(&mut operation, |_, _, _| Ok(true))? else { return Ok(()) };
+        print::omissions(&status, |_| true);
         let count = status.partitions().filter(|(topic, _)| topic.phase.is_copying()).count();
         say!(
-            "Verified {}: the source has no other record at any offset of the local logs.",
+            "Verified {}: the source has no other record at any offset of the copy, and no selected topic is missing.",
             counted(count, "partition")
         );
         Ok(())
@@ -136,65 +133,63 @@ impl Session {
 
     pub(super) fn promote(
         &mut self,
-        topics: Option<&str>,
-        quiet: Duration,
-        timeout: Duration,
+        mut operation: Operation,
+        is_whole: bool,
     ) -> Result<(), CliError> {
-        let (is_selected, before) = (matcher(topics)?, self.status()?);
-        let copied =
-            before.topics.iter().filter(|it| it.phase.is_copying() && is_selected(&it.name));
-        let names = BTreeSet::from_iter(copied.map(|it| it.name.as_str()));
-        Self::check_running(&before, |name| names.contains(name))?;
-        if names.is_empty() && topics.is_some() {
-            return Err(CliError::Failed(
-                "--topics matches no topic that is being copied".to_owned(),
-            ));
-        }
-        if !before.is_promoting {
-            let ms = |it: Duration| u64::try_from(it.as_millis()).unwrap_or(u64::MAX);
-            let topics = topics.map(|_| &names);
-            self.change(&json!({"op": "promote", "topics": topics, "quiet_ms": ms(quiet), "timeout_ms": ms(timeout)}))?;
-        }
-        errln!("Promoting. Ctrl-C does not cancel this; `kelda mirror pause {}` does.", self.name);
-        let status = self.follow("Promoting", |it| it.is_promoting.then(|| it.lag()))?;
-        if let Some(reason) = &status.promotion_failure {
-            return Err(CliError::Failed(format!("nothing was promoted: {reason}")));
-        }
-        let (start, is_whole) =
-            (Instant::now(), status.topics.iter().all(|it| !it.phase.is_copying()));
-        let status = self.follow("Moving groups", |it| {
-            (is_whole && !it.groups_at("source").is_empty() && start.elapsed() < GROUPS_TIME)
-                .then_some(0)
+        // The comparison covers only topics that are being copied, so it is taken before the cut.
+        let mut before = None;
+        let ended = self.run(&mut operation, |session, _, status| {
+            before = Some(status.clone());
+            errln!(
+                "Promoting. Ctrl-C does not cancel this; `kelda mirror pause {}` does.",
+                session.name
+            );
+            Ok(true)
         })?;
-        say!("Promoted {}: producers can write here now.", counted(names.len(), "topic"));
-        let groups = status.groups_at("source");
+        let Some(status) = ended else { return Ok(()) };
+        before.iter().for_each(|it| {
+            print::omissions(it, |name| is_whole || operation.topics().contains(name))
+        });
+        say!(
+            "Promoted {}: producers can write here now.",
+            counted(operation.topics().len(), "topic")
+        );
+        let following = status.following_groups.keys().map(String::as_str);
+        let groups = Vec::from_iter(BTreeSet::from_iter(
+            status.groups_at(GroupHome::Source).into_iter().chain(following),
+        ));
         if !groups.is_empty() {
             say!(
                 "Each of these groups moves here when its last member leaves the source: {}",
                 print::some_of(&groups)
             );
         }
+        print::way_back(&status);
         Ok(())
     }
 
     pub(super) fn fail_over(&mut self, applies: bool) -> Result<(), CliError> {
-        let before = self.status()?;
+        // The report needs neither the source nor the controller.
+        let before = self.fresh_status()?;
         let is_copying = before.topics.iter().any(|it| it.phase.is_copying());
         if is_copying {
-            let mut unset = before.groups_at("source");
+            let mut unset = before.groups_at(GroupHome::Source);
             unset.retain(|id| self.cluster.offsets(id).is_ok_and(|it| it.is_empty()));
             print::loss(&before, &unset);
         } else {
             say!("No topic is being copied. A failover ends a return, and admits all groups.");
         }
-        if is_copying
-            && !applies
-            && before.contact_age_ms.is_some_and(|ms| ms < 10_000)
-            && before.problems.is_empty()
-            && !before.settings.paused
-        {
+        let lacking =
+            before.differences.iter().filter(|it| it.cause.severity() >= Severity::Pending);
+        print::lines("Missing", &Difference::lines(lacking));
+        print::lines("Note", &Difference::lines(before.differences_of(Severity::Note)));
+        let is_recent = |age_ms: Option<u64>| age_ms.is_some_and(|ms| ms < 10_000);
+        let is_compared = !before.compares || is_recent(before.comparison.map(|it| it.age_ms));
+        let is_healthy =
+            is_compared && is_recent(before.contact_age_ms) && before.problems().is_empty();
+        if is_copying && !applies && is_healthy && !before.settings.paused {
             say!(
-                "The source still responds. `kelda mirror promote {}` would lose nothing.",
+                "The source still responds. `kelda mirror promote {}` would lose no record.",
                 self.name
             );
         }
@@ -202,100 +197,68 @@ impl Session {
             say!("Nothing has changed. Repeat the command with --apply.");
             return Ok(());
         }
-        self.change(&json!({"op": "failover"}))?;
-        let start = Instant::now();
-        let status = self.follow("Failing over", |it| {
-            (it.partitions().any(|(_, it)| it.state != "writable")
-                && start.elapsed() < LINE_INTERVAL)
-                .then_some(0)
-        })?;
+        let Some(status) = self.run(&mut Operation::fail_over(), |_, _, _| Ok(true))? else {
+            return Ok(());
+        };
         print::lines("Problem", &status.problems());
+        let held =
+            status.differences.iter().filter(|it| matches!(it.cause, Cause::HeldByOther { .. }));
+        let held = Difference::lines(held);
+        print::lines("Note", &held);
         say!(
-            "Failed over: {} and all groups are writable here. Restart transactional producers.",
-            counted(status.topics.len(), "topic")
+            "Failed over: {} and all {}groups are writable here. Restart transactional producers.",
+            counted(status.topics.len(), "topic"),
+            if held.is_empty() { "" } else { "other " }
         );
         Ok(())
     }
 
-    pub(super) fn resync(&mut self, topics: Option<&str>, applies: bool) -> Result<(), CliError> {
-        let start = Instant::now();
-        self.query_status(true)?;
-        let has_responded = |status: &MirrorStatus| {
-            status.contact_age_ms.is_some_and(|ms| u128::from(ms) <= start.elapsed().as_millis())
-        };
-        let before = self.follow("Reading the source", |it| {
-            // A new mirror has not seen the source's topics yet.
-            let is_known = has_responded(it) && !(it.topics.is_empty() && it.conflicts.is_empty());
-            (!is_known && start.elapsed() < SOURCE_TIME).then_some(0)
+    /// The status after a new comparison, if the source responds at once. Otherwise the last one counts.
+    fn fresh_status(&mut self) -> Result<MirrorStatus, CliError> {
+        let (start, mut refresh) = (Instant::now(), true);
+        loop {
+            let (waited, status) = (start.elapsed(), self.status(std::mem::take(&mut refresh))?);
+            let is_fresh =
+                status.comparison.is_some_and(|it| u128::from(it.age_ms) <= waited.as_millis());
+            let is_lost = !status.problems.is_empty() || status.settings.paused || !status.compares;
+            if is_fresh || is_lost || waited >= LINE_INTERVAL / 5 {
+                return Ok(status);
+            }
+            std::thread::sleep(POLL_INTERVAL / 2);
+        }
+    }
+
+    pub(super) fn resync(
+        &mut self,
+        mut operation: Operation,
+        applies: bool,
+    ) -> Result<(), CliError> {
+        let ended = self.run(&mut operation, |session, operation, status| {
+            print::resync_plan(status, operation.topics());
+            if !applies {
+                say!("These topics would become read-only copies, and their records that the source lacks would be set aside.");
+                say!("Nothing has changed. Repeat the command with --apply.");
+                return Ok(false);
+            }
+            session.check_idle_groups(operation.topics())?;
+            errln!("Resyncing. Ctrl-C does not cancel this; `kelda mirror failover {} --apply` does.", session.name);
+            Ok(true)
         })?;
-        if !has_responded(&before) {
-            print::lines("Problem", &before.problems());
-            let reason = "the source does not respond, so nothing has changed";
-            return Err(CliError::Failed(reason.to_owned()));
-        }
-        let (is_selected, mut rows) = (matcher(topics)?, Vec::new());
-        for topic in before.topics.iter().filter(|it| is_selected(&it.name)) {
-            let stopped = topic
-                .partitions
-                .iter()
-                .find(|it| it.state == "stopped" && topic.phase.is_copying());
-            let written =
-                topic.partitions.iter().filter_map(|it| it.high_watermark.checked_sub(it.cut?));
-            let reason = match stopped {
-                Some(it) => format!(
-                    "partition {}: {}",
-                    it.partition,
-                    it.problem.as_deref().unwrap_or_default()
-                ),
-                None if topics.is_none() => continue,
-                None if topic.phase.is_copying() => "it is being copied".to_owned(),
-                None => {
-                    format!("this cluster has written {}", counted(written.sum::<u64>(), "record"))
-                }
-            };
-            rows.push(vec![topic.name.clone(), reason]);
-        }
-        let conflicts = before.conflicts.iter().filter(|it| is_selected(it));
-        rows.extend(
-            conflicts.map(|it| vec![it.clone(), "it is a topic of this cluster".to_owned()]),
-        );
-        if rows.is_empty() {
-            say!(
+        match (ended, operation.topics().len()) {
+            (None, _) => {}
+            (_, 0) => say!(
                 "No topic needs a resync. --topics also selects those that were promoted or failed over."
-            );
-            return Ok(());
+            ),
+            (_, count) => say!(
+                "Resynced {}. `kelda log set-aside` lists what each broker has set aside.",
+                counted(count, "topic")
+            ),
         }
-        table(&["TOPIC", "REASON"], &rows);
-        if !applies {
-            say!(
-                "These topics would become read-only copies, and their records that the source lacks would be set aside."
-            );
-            say!("Nothing has changed. Repeat the command with --apply.");
-            return Ok(());
-        }
-        let names = BTreeSet::from_iter(rows.iter().map(|row| row[0].as_str()));
-        self.check_idle_groups(&names)?;
-        self.change(&json!({"op": "resync", "topics": names}))?;
-        errln!(
-            "Resyncing. Ctrl-C does not cancel this; `kelda mirror failover {} --apply` does.",
-            self.name
-        );
-        let status = self.follow("Resyncing", |status| {
-            let mut own =
-                status.partitions().filter(|(topic, _)| names.contains(topic.name.as_str()));
-            own.any(|(_, it)| !["copying", "stopped"].contains(&it.state.as_str()))
-                .then(|| status.lag())
-        })?;
-        Self::check_running(&status, |name| names.contains(name))?;
-        say!(
-            "Resynced {}. `kelda log set-aside` lists what each broker has set aside.",
-            counted(names.len(), "topic")
-        );
         Ok(())
     }
 
     /// A member may have read records beyond its group's offsets, and would continue after them.
-    fn check_idle_groups(&mut self, topics: &BTreeSet<&str>) -> Result<(), CliError> {
+    fn check_idle_groups(&mut self, topics: &BTreeSet<String>) -> Result<(), CliError> {
         for group in self.cluster.list()? {
             if ["Empty", "Dead"].contains(&group.state.as_str()) {
                 continue;
@@ -315,60 +278,57 @@ impl Session {
         Ok(())
     }
 
-    pub(super) fn cancel_return(&mut self) -> Result<(), CliError> {
-        if !self.status()?.topics.iter().any(|it| it.phase.is_writing_back()) {
-            return Err(CliError::Failed(format!(
-                "mirror {} has no return in progress",
-                self.name
-            )));
-        }
-        self.change(&json!({"op": "cancel_return"}))?;
-        say!("Cancelled the return: its topics are writable here.");
+    pub(super) fn cancel_return(&mut self, mut operation: Operation) -> Result<(), CliError> {
+        self.run(&mut operation, |_, _, _| Ok(true))?;
+        let topics = counted(operation.topics().len(), "topic");
+        say!(
+            "Cancelled the return of {topics}: producers can write here, and no transaction is left open at the source."
+        );
         Ok(())
     }
 
-    pub(super) fn go_back(&mut self, is_final: bool) -> Result<(), CliError> {
-        let before = self.status()?;
-        if let Some(topic) =
-            before.topics.iter().find(|it| it.late_records.is_some() && it.phase == Phase::Promoted)
-        {
-            return Err(CliError::Failed(format!(
-                "the source has got records for topic {} since the promotion, so the offsets after the cut are taken",
-                topic.name
-            )));
-        }
-        // The topics stay writable until the source has accepted most records.
-        if !is_final || before.topics.iter().all(|it| it.phase != Phase::Returning) {
-            self.write_back(false)?;
-        }
-        if is_final {
-            self.write_back(true)?;
-            say!(
-                "Returned: the source has all records and group offsets. Start the clients there; this cluster mirrors it again."
-            );
-        } else {
-            say!(
-                "The source follows this cluster. Stop the clients here, and run `kelda mirror return {}`.",
-                self.name
-            );
-        }
-        Ok(())
-    }
-
-    fn write_back(&mut self, is_final: bool) -> Result<(), CliError> {
-        let phase = if is_final { Phase::Returning } else { Phase::PreparingReturn };
-        self.change(&json!({"op": "return", "is_final": is_final}))?;
-        let status = self.follow("Writing back", |status| {
-            let own = || status.partitions().filter(|(topic, _)| topic.phase == phase);
-            let is_stopped = own().any(|(_, it)| it.state == "stopped");
-            // Producers are still writing, so a preparation ends near the end.
-            let is_open = own().any(|(_, it)| {
-                is_final || it.lag.is_none_or(|lag| lag > 1_000) || it.problem.is_some()
-            });
-            (is_open && !is_stopped).then(|| status.lag())
+    pub(super) fn go_back(
+        &mut self,
+        mut operation: Operation,
+        is_final: bool,
+    ) -> Result<(), CliError> {
+        let mut late = Vec::new();
+        self.run(&mut operation, |_, operation, status| {
+            let own = status.topics.iter().filter(|it| operation.topics().contains(&it.name));
+            late.extend(own.filter(|it| it.late_records.is_some()).map(|it| it.name.clone()));
+            Ok(true)
         })?;
-        Self::check_running(&status, |name| {
-            status.topics.iter().any(|it| it.name == name && it.phase == phase)
-        })
+        let names = |all: &mut dyn Iterator<Item = &String>| {
+            print::some_of(&Vec::from_iter(all.map(String::as_str)))
+        };
+        if !is_final {
+            say!(
+                "The source follows this cluster. Stop the clients here, and repeat the command without --prepare."
+            );
+            return Ok(());
+        }
+        if !operation.translated().is_empty() {
+            say!(
+                "Translated: the source has the last records of these topics at other offsets, which this cluster now copies: {}",
+                names(&mut operation.translated().iter())
+            );
+        }
+        if !late.is_empty() {
+            say!(
+                "Note: a group that has read beyond the cut here skips the records that only the source had in: {}",
+                names(&mut late.iter())
+            );
+        }
+        say!(
+            "Returned {}: the source has all records and group offsets. Start the clients there; this cluster mirrors it again.",
+            counted(operation.topics().len(), "topic")
+        );
+        Ok(())
+    }
+
+    pub(super) fn alter(&mut self, change: &Change, done: &str) -> Result<(), CliError> {
+        self.change(change)?;
+        say!("{done} mirror {}.", self.name);
+        Ok(())
     }
 }

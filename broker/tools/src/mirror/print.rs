@@ -1,22 +1,25 @@
 //! The output of `kelda mirror`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
+use controller::mirror::{Cause, Difference, GroupHome, Phase, Severity};
+use indicatif::HumanDuration;
 use kelda_client::error::CliError;
-use serde_json::Value;
+use kelda_client::escape;
+use kelda_client::mirror::{CopyState, Findings, MirrorStatus, ReturnLimit, TopicStatus};
 
-use super::status::{MirrorStatus, TopicStatus};
 use crate::group::table;
 use crate::{counted, say};
 
 /// The most lines of one kind. `status --json` has all.
 const LINES_MAX: usize = 20;
 
-pub(super) fn seconds(ms: Option<u64>) -> String {
+fn seconds(ms: Option<u64>) -> String {
     ms.map_or_else(|| "unknown".to_owned(), |ms| format!("{:.1} s", ms as f64 / 1e3))
 }
 
-pub(super) fn number(value: Option<u64>) -> String {
+fn number(value: Option<impl ToString>) -> String {
     value.map_or_else(|| "unknown".to_owned(), |it| it.to_string())
 }
 
@@ -27,50 +30,45 @@ pub(super) fn some_of(names: &[&str]) -> String {
 }
 
 pub(super) fn lines(label: &str, lines: &[String]) {
-    lines.iter().take(LINES_MAX).for_each(|line| say!("{label}: {line}"));
+    lines.iter().take(LINES_MAX).for_each(|line| say!("{label}: {}", escape::line(line)));
     if lines.len() > LINES_MAX {
         say!("{label}: and {} more", lines.len() - LINES_MAX);
     }
 }
 
 /// The results of a check, by broker.
-pub(super) fn findings(by_broker: &BTreeMap<i32, Value>) -> Result<(), CliError> {
-    let texts = |list: &Value| {
-        Vec::from_iter(
-            list.as_array().into_iter().flatten().filter_map(|it| it.as_str().map(str::to_owned)),
-        )
-    };
+pub(super) fn findings(by_broker: &BTreeMap<i32, Findings>) -> Result<(), CliError> {
     let mut errors = BTreeMap::<_, Vec<_>>::new();
     for (id, found) in by_broker {
-        texts(&found["errors"])
-            .into_iter()
-            .for_each(|it| errors.entry(it).or_default().push(id.to_string()));
+        found.errors.iter().for_each(|it| errors.entry(it).or_default().push(id.to_string()));
     }
-    if let Some(found) = by_broker.values().find(|it| texts(&it["errors"]).is_empty()) {
-        let count = |field: &str, what| counted(found[field].as_u64().unwrap_or(0), what);
+    if let Some(found) = by_broker.values().find(|it| it.errors.is_empty()) {
+        let id = found.cluster_id.as_deref().unwrap_or("without an id");
+        say!("Source: cluster {id}, {}", counted(found.brokers, "broker"));
         say!(
-            "Source: cluster {}, {}",
-            found["cluster_id"].as_str().unwrap_or("without an id"),
-            count("brokers", "broker")
+            "Selected: {}, {}, {}, {}",
+            counted(found.topics, "topic"),
+            counted(found.partitions, "partition"),
+            counted(found.records.max(0), "record"),
+            counted(found.groups.len(), "group")
         );
-        let groups = counted(texts(&found["groups"]).len(), "group");
-        say!(
-            "Selected: {}, {}, {}, {groups}",
-            count("topics", "topic"),
-            count("partitions", "partition"),
-            count("records", "record")
-        );
-        let principals = texts(&found["principals"]);
-        if !principals.is_empty() {
+        if !found.principals.is_empty() {
             say!(
                 "Users to create here: {}",
-                some_of(&Vec::from_iter(principals.iter().map(String::as_str)))
+                some_of(&Vec::from_iter(found.principals.iter().map(String::as_str)))
             );
         }
+        lines(
+            "Note",
+            &Difference::lines(
+                found.differences.iter().filter(|it| it.cause.severity() < Severity::Problem),
+            ),
+        );
     }
-    let warnings = BTreeSet::from_iter(by_broker.values().flat_map(|it| texts(&it["warnings"])));
+    let warnings =
+        BTreeSet::from_iter(by_broker.values().flat_map(|it| it.warnings.iter().cloned()));
     lines("Warning", &Vec::from_iter(warnings));
-    let ids = BTreeSet::from_iter(by_broker.values().filter_map(|it| it["cluster_id"].as_str()));
+    let ids = BTreeSet::from_iter(by_broker.values().filter_map(|it| it.cluster_id.as_ref()));
     let mut errors = Vec::from_iter(
         errors.iter().map(|(text, ids)| format!("broker {}: {text}", ids.join(", "))),
     );
@@ -89,25 +87,23 @@ fn row(topic: &TopicStatus) -> Vec<String> {
     let mut states = BTreeMap::<_, usize>::new();
     topic.partitions.iter().for_each(|it| *states.entry(&it.state).or_default() += 1);
     let states = Vec::from_iter(states.iter().map(|(state, count)| format!("{count} {state}")));
-    let lag = topic.partitions.iter().try_fold(0, |sum: u64, it| Some(sum.saturating_add(it.lag?)));
-    let lag_ms = topic.partitions.iter().try_fold(0, |most: u64, it| Some(most.max(it.lag_ms?)));
     let (is_copying, dash) = (topic.phase.is_copying(), || "-".to_owned());
     vec![
         topic.name.clone(),
-        serde_json::json!(topic.phase).as_str().unwrap_or_default().replace('_', " "),
+        topic.phase_name(),
         states.join(", "),
-        if is_copying || topic.phase.is_writing_back() { number(lag) } else { dash() },
-        if is_copying { seconds(lag_ms) } else { dash() },
+        if is_copying || topic.phase.is_writing_back() { number(topic.lag()) } else { dash() },
+        if is_copying { seconds(topic.lag_ms()) } else { dash() },
     ]
 }
 
-pub(super) fn status(mirrors: &[MirrorStatus], json: Option<&Value>) -> Result<(), CliError> {
-    if let Some(json) = json {
-        crate::output::print_raw(json.to_string().as_bytes());
+pub(super) fn status(mirrors: &[MirrorStatus], is_json: bool) -> Result<(), CliError> {
+    if is_json {
+        crate::output::print_raw(serde_json::json!(mirrors).to_string().as_bytes());
     } else if mirrors.is_empty() {
         say!("No mirrors. `kelda mirror create` adds one.");
     }
-    for mirror in mirrors.iter().filter(|_| json.is_none()) {
+    for mirror in mirrors.iter().filter(|_| !is_json) {
         let paused = if mirror.settings.paused { " (paused)" } else { "" };
         let source = mirror.settings.cluster_id.as_deref().unwrap_or("unknown");
         say!(
@@ -119,7 +115,8 @@ pub(super) fn status(mirrors: &[MirrorStatus], json: Option<&Value>) -> Result<(
             &["TOPIC", "PHASE", "PARTITIONS", "LAG", "BEHIND"],
             &Vec::from_iter(mirror.topics.iter().map(row)),
         );
-        let (at_source, here) = (mirror.groups_at("source"), mirror.groups_at("here"));
+        let (at_source, here) =
+            (mirror.groups_at(GroupHome::Source), mirror.groups_at(GroupHome::Here));
         if !at_source.is_empty() {
             say!(
                 "Groups at the source (age of their offsets: {}): {}",
@@ -130,7 +127,16 @@ pub(super) fn status(mirrors: &[MirrorStatus], json: Option<&Value>) -> Result<(
         if !here.is_empty() {
             say!("Groups here: {}", some_of(&here));
         }
-        mirror.awaited.iter().for_each(|it| say!("Waiting: {it}"));
+        let following = mirror.following_groups.iter().map(|(id, topics)| {
+            format!(
+                "group {id} has the source's offsets in {}",
+                some_of(&Vec::from_iter(topics.iter().map(String::as_str)))
+            )
+        });
+        lines("Following", &Vec::from_iter(following));
+        way_back(mirror);
+        lines("Waiting", mirror.awaited.as_slice());
+        lines("Note", &mirror.notes());
         lines("Problem", &mirror.problems());
     }
     match mirrors.iter().find(|it| !it.problems().is_empty()) {
@@ -139,11 +145,104 @@ pub(super) fn status(mirrors: &[MirrorStatus], json: Option<&Value>) -> Result<(
     }
 }
 
+/// The differences that have not kept a command from succeeding, for some topics.
+pub(super) fn omissions(mirror: &MirrorStatus, is_selected: impl Fn(&str) -> bool) {
+    let own = |severity| {
+        mirror
+            .differences_of(severity)
+            .filter(|it| it.concerns(&is_selected) && it.cause != Cause::Unawaited)
+    };
+    lines("Note", &Difference::lines(own(Severity::Note)));
+    lines("Warning", &Difference::lines(own(Severity::Problem)));
+}
+
+/// How long the promoted topics can return at equal offsets.
+pub(super) fn way_back(mirror: &MirrorStatus) {
+    let mut closed = mirror.topics_with(|it| {
+        matches!(
+            it,
+            Cause::ExpiredAfterCut
+                | Cause::UnequalOffsets
+                | Cause::LateRecords { .. }
+                | Cause::NoWayBack
+                | Cause::Recreated
+        )
+    });
+    let promoted = Vec::from_iter(mirror.topics.iter().filter(|it| it.phase == Phase::Promoted));
+    closed.retain(|name| promoted.iter().any(|it| it.name == *name));
+    if !closed.is_empty() {
+        let by = if mirror.topics_with(|it| *it == Cause::ExpiredAfterCut).is_empty() {
+            ""
+        } else {
+            ", as after retention"
+        };
+        say!(
+            "Return: no longer at equal offsets{by}: {}",
+            some_of(&Vec::from_iter(closed.iter().copied()))
+        );
+    }
+    let open = Vec::from_iter(promoted.iter().filter(|it| !closed.contains(it.name.as_str())));
+    let limits = || open.iter().filter_map(|it| Some((it.return_limit?, &it.name)));
+    match limits().filter_map(|((limit, ms), name)| Some((ms?, limit, name))).min() {
+        Some((ms, limit, name)) => {
+            let (time, by) = (
+                HumanDuration(Duration::from_millis(ms)),
+                if limit == ReturnLimit::Compaction { "compaction" } else { "retention" },
+            );
+            match ms {
+                0..1_000 => say!(
+                    "Return: at equal offsets until {by} removes a record of topic {name}, which may happen at any time"
+                ),
+                _ => say!(
+                    "Return: at equal offsets for about {time}, until {by} may remove a record of topic {name}"
+                ),
+            }
+        }
+        None if open.is_empty() || limits().next().is_some() => {}
+        None => say!("Return: at equal offsets, without a time limit"),
+    }
+    let sized =
+        Vec::from_iter(limits().filter(|it| it.0.0 == ReturnLimit::Size).map(|it| it.1.as_str()));
+    if !sized.is_empty() {
+        say!(
+            "Return: at equal offsets until retention.bytes removes a new record of: {}",
+            some_of(&sized)
+        );
+    }
+}
+
+/// Why each of these topics is resynced.
+pub(super) fn resync_plan(mirror: &MirrorStatus, names: &BTreeSet<String>) {
+    let topics = BTreeMap::from_iter(mirror.topics.iter().map(|it| (&it.name, it)));
+    let reason = |name| {
+        let Some(topic) = topics.get(name) else {
+            return "it is a topic of this cluster".to_owned();
+        };
+        let written = topic
+            .partitions
+            .iter()
+            .filter_map(|it| u64::try_from(it.high_watermark - it.cut?).ok());
+        match topic.partitions.iter().find(|it| it.state == CopyState::Stopped) {
+            _ if !topic.phase.is_copying() => {
+                format!("this cluster has written {}", counted(written.sum::<u64>(), "record"))
+            }
+            Some(it) => {
+                format!("partition {}: {}", it.partition, it.problem.as_deref().unwrap_or_default())
+            }
+            None => "it is being copied".to_owned(),
+        }
+    };
+    table(
+        &["TOPIC", "REASON"],
+        &Vec::from_iter(names.iter().map(|name| vec![name.clone(), reason(name)])),
+    );
+}
+
 /// What a failover would lose. The groups in `unset` have no offsets here.
 pub(super) fn loss(mirror: &MirrorStatus, unset: &[&str]) {
     let copied = || mirror.partitions().filter(|(topic, _)| topic.phase.is_copying());
     let rows = copied().map(|(topic, it)| {
-        let is_known = it.state != "offline";
+        let is_known = it.state != CopyState::Offline;
         let open = (it.last_stable < it.high_watermark).then(|| format!("from {}", it.last_stable));
         vec![
             format!("{}-{}", topic.name, it.partition),
@@ -168,12 +267,12 @@ pub(super) fn loss(mirror: &MirrorStatus, unset: &[&str]) {
             "Transactions that are open at a cut are aborted there, even if another partition has their commit."
         );
     }
-    if copied().any(|(_, it)| it.state == "resyncing") {
+    if copied().any(|(_, it)| it.state == CopyState::Resyncing) {
         say!(
             "A resync is unfinished: the records that it has not set aside yet stay, and the source lacks them."
         );
     }
-    let moved = mirror.groups_at("here");
+    let moved = mirror.groups_at(GroupHome::Here);
     if !moved.is_empty() {
         say!("These groups have moved here, and keep their own offsets: {}", some_of(&moved));
     }
@@ -183,7 +282,7 @@ pub(super) fn loss(mirror: &MirrorStatus, unset: &[&str]) {
             some_of(unset)
         );
     }
-    let mut groups = mirror.groups_at("source");
+    let mut groups = mirror.groups_at(GroupHome::Source);
     groups.retain(|id| unset.binary_search(id).is_err());
     if !groups.is_empty() {
         say!(

@@ -9,8 +9,8 @@ use crate::mirror::{self, GroupHome, Phase};
 
 const GROUP_BYTES_MAX: usize = 2_000;
 
-/// The topics in which each group follows the source, and whether it leaves with all of its topics.
-type Followers = BTreeMap<String, Vec<(TopicId, bool)>>;
+/// The topics in which each group follows the source: see [`mirror::followers`].
+type Followers = BTreeMap<String, Vec<(TopicId, Option<bool>)>>;
 
 fn follower_key(topic: TopicId, group: &str) -> String {
     format!("{}{topic}.{group}", mirror::FOLLOWER)
@@ -53,10 +53,12 @@ impl Editor<'_, '_> {
         }
     }
 
-    /// No group follows the source in this topic any more.
-    pub(super) fn remove_followers(&mut self, topic: TopicId) {
-        for (group, _) in mirror::followers(self.context.image, topic) {
-            self.remove(&follower_key(topic, &group));
+    /// No group follows the source in this topic any more, or with `only_leaving` none that was to return.
+    pub(super) fn remove_followers(&mut self, topic: TopicId, only_leaving: bool) {
+        for (group, leaves) in mirror::followers(self.context.image, topic) {
+            if leaves.is_some() || !only_leaving {
+                self.remove(&follower_key(topic, &group));
+            }
         }
     }
 
@@ -85,7 +87,7 @@ impl Editor<'_, '_> {
     /// Gives groups that are here, or unknown, a new home and topics in which they follow the source.
     pub(super) fn follow_in_topics(
         &mut self,
-        groups: impl Iterator<Item = (String, Vec<String>, bool)>,
+        groups: impl Iterator<Item = (String, Vec<String>, Option<bool>)>,
         (home, is_meant): (GroupHome, fn(Phase) -> bool),
     ) {
         let topics = mirror::topics_of(self.context.image, self.name);
@@ -109,23 +111,32 @@ impl Editor<'_, '_> {
         let left = BTreeSet::from_iter(returning.map(|it| it.0).filter(|id| !ended.contains(id)));
         let followers = self.followers();
         for (group, home) in mirror::groups_of(self.context.image, self.name) {
-            let own = followers.get(&group).map_or(&[][..], Vec::as_slice);
+            let own = Vec::from_iter(
+                followers.get(&group).into_iter().flatten().filter_map(|it| Some((it.0, it.1?))),
+            );
             // An earlier release has not recorded the group's topics.
-            let is_open = own.is_empty() && !left.is_empty();
-            if home != GroupHome::Leaving || is_open || own.iter().any(|it| left.contains(&it.0)) {
-                continue;
-            }
+            let is_open = if own.is_empty() {
+                !left.is_empty()
+            } else {
+                own.iter().any(|it| left.contains(&it.0))
+            };
             let is_whole = own.is_empty() || own.iter().any(|it| it.1 && ended.contains(&it.0));
-            if has_returned && is_whole {
-                self.set_home(&group, Some(GroupHome::Source));
-                self.unfollow(&group, &followers);
-                continue;
-            }
-            self.set_home(&group, Some(GroupHome::Here));
-        }
-        for (group, own) in followers.iter().filter(|_| !has_returned) {
-            for (id, _) in own.iter().filter(|it| left.contains(&it.0) && it.1) {
-                self.set(&follower_key(*id, group), &false);
+            let kept = own.iter().filter(|it| has_returned || !ended.contains(&it.0));
+            match home {
+                GroupHome::Leaving
+                    if is_open && !has_returned && own.iter().any(|it| ended.contains(&it.0)) =>
+                {
+                    kept.for_each(|(id, _)| self.set(&follower_key(*id, &group), &false));
+                }
+                GroupHome::Leaving if !is_open && has_returned && is_whole => {
+                    self.set_home(&group, Some(GroupHome::Source));
+                    self.unfollow(&group, &followers);
+                }
+                GroupHome::Leaving if !is_open => {
+                    self.set_home(&group, Some(GroupHome::Here));
+                    kept.for_each(|(id, _)| self.set(&follower_key(*id, &group), &None::<bool>));
+                }
+                _ => {}
             }
         }
     }

@@ -120,13 +120,15 @@ impl Editor<'_, '_> {
             Change::Groups { groups } => self.move_groups(groups),
             Change::GroupsFollow { groups } => {
                 self.check_upgraded()?;
-                let groups = groups.into_iter().map(|(id, topics)| (id, topics, false));
+                let groups = groups.into_iter().map(|(id, topics)| (id, topics, None));
                 self.follow_in_topics(groups, (GroupHome::Here, Phase::is_copying));
             }
             Change::GroupsLeave { groups } => {
                 self.check_upgraded()?;
                 let is_returning = |phase| phase == Phase::Returning;
-                self.follow_in_topics(groups.into_iter(), (GroupHome::Leaving, is_returning));
+                let groups =
+                    groups.into_iter().map(|(id, topics, is_whole)| (id, topics, Some(is_whole)));
+                self.follow_in_topics(groups, (GroupHome::Leaving, is_returning));
             }
             Change::Acls { acls } => self.replace_acls(&acls)?,
             Change::AclChanges { create, remove } => {

@@ -139,7 +139,7 @@ impl Editor<'_, '_> {
             self.cut(topic, Phase::FailedOver);
         }
         self.cancel_return(None)?;
-        self.topics_in(|_| true).into_iter().for_each(|(id, _)| self.remove_followers(id));
+        self.topics_in(|_| true).into_iter().for_each(|(id, _)| self.remove_followers(id, false));
         for (group, home) in mirror::groups_of(self.context.image, self.name) {
             if home == GroupHome::Source {
                 self.set_home(&group, Some(GroupHome::Here));
@@ -173,6 +173,7 @@ impl Editor<'_, '_> {
             }
             was_written |= before.as_ref().is_none_or(|it| !it.phase.is_copying());
             self.resync_topic(topic, before);
+            self.remove_followers(topic.id(), true);
             ids.insert(topic.id());
         }
         self.settle_leaving(&ids, false);

@@ -67,9 +67,7 @@ impl Editor<'_, '_> {
         let topics = self.selected(names, (Phase::is_writing_back, "return"))?;
         let ids = BTreeSet::from_iter(topics.iter().map(|(id, _)| *id));
         for (id, topic) in topics {
-            if topic.phase == Phase::Returning {
-                self.remove_followers(id);
-            }
+            self.remove_followers(id, true);
             let (phase, epoch) = (Phase::Promoted, self.raise(id));
             self.set_topic(id, &MirroredTopic { phase, epoch, translates: false, ..topic });
             for (index, note) in mirror::notes(self.context.image, id) {

@@ -1,0 +1,301 @@
+//! Reads the source's groups that this broker coordinates, gives each its home, and compares them.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use controller::mirror::{self, Cause, Change, Difference, GroupHome, Phase};
+use tokio::time::Instant;
+
+use super::groups::{self, LocalGroups};
+use super::halt::{Failure, Halt, Subject, Wait};
+use super::link::{LinkTopics, LocalLink};
+use super::rules::comparison;
+use super::rules::homes::{self, Placement, Topics};
+use super::source::{Address, GroupLists, GroupOffsets, Listed};
+use super::survey::facts::Sides;
+use crate::core::Core;
+use crate::runtime::{concurrent, lock};
+
+/// A group that has moved here is reported for this time after a commit at the source.
+const SPLIT_TIME: Duration = Duration::from_secs(300);
+
+/// A group at the source.
+pub(super) struct Found {
+    pub(super) id: String,
+    pub(super) coordinator: Address,
+    /// In the link's topics.
+    pub(super) offsets: GroupOffsets,
+    /// All in which it has offsets.
+    topics: Topics,
+    is_listed: bool,
+    /// It is wanted here, and had no members at the source before its offsets were read.
+    pub(super) is_moving: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Count {
+    /// The groups that follow the source in some topic, with their offsets in those.
+    pub(super) followers: Vec<Found>,
+    /// The last one with any other group.
+    pub(super) failure: Option<Failure>,
+    /// Only of a full census.
+    pub(super) differences: Vec<Difference>,
+    pub(super) groups_read: usize,
+}
+
+#[derive(Default)]
+pub(super) struct Census {
+    /// The source's offsets of the groups that have moved here, and when they last changed.
+    moved: BTreeMap<String, (GroupOffsets, Option<Instant>)>,
+}
+
+struct Pass<'a> {
+    core: &'a Rc<Core>,
+    link: &'a LocalLink,
+    topics: Rc<LinkTopics>,
+    lists: GroupLists,
+    local: LocalGroups<'a>,
+    count: Count,
+}
+
+impl Census {
+    /// Only a full census reads the groups that follow the source in no topic. With `moves`, it also
+    /// takes the requests of waiting clients.
+    pub(super) async fn take(
+        &mut self,
+        (core, link): (&Rc<Core>, &LocalLink),
+        is_full: bool,
+        moves: bool,
+    ) -> Result<Count, Halt> {
+        let (topics, lists) =
+            (link.topics(core), link.client.group_lists(link.source.view().brokers.values()).await);
+        let failure = lists.values().find_map(|it| it.as_ref().err()).cloned();
+        if lists.values().all(Result::is_err) {
+            return Err(failure.unwrap_or(Failure::Unreachable).into());
+        }
+        let count = Count { failure, ..Count::default() };
+        let mut pass =
+            Pass { core, link, topics, lists, local: LocalGroups::new(core, link), count };
+        let found = pass.read_source(is_full).await?;
+        pass.place(&found, is_full).await?;
+        if is_full {
+            let newest = pass.topics.values().map(|(_, it)| it.since_ms).max();
+            link.source.examined_ms.fetch_max(newest.unwrap_or(i64::MIN), Ordering::Relaxed);
+            pass.release_deleted().await?;
+            pass.compare(&found).await?;
+            self.watch_moved(&mut pass, &found);
+        }
+        pass.keep_followers(found, moves).await;
+        Ok(pass.count)
+    }
+
+    /// Finds the groups that have moved here and still commit at the source.
+    fn watch_moved(&mut self, pass: &mut Pass<'_>, found: &[Found]) {
+        let mut before = std::mem::take(&mut self.moved);
+        for group in found.iter().filter(|it| pass.local.home(&it.id) == Some(GroupHome::Here)) {
+            let (following, mut offsets) = (pass.local.following(&group.id), group.offsets.clone());
+            // A return commits there too.
+            offsets.retain(|(name, _), _| {
+                !following.contains(name) && pass.topics[name].1.phase != Phase::Returning
+            });
+            let (known, mut changed) = before.remove(&group.id).unwrap_or_default();
+            if offsets.iter().any(|(name, new)| known.get(name).is_some_and(|old| old != new)) {
+                changed = Some(Instant::now());
+            }
+            let is_split = changed.is_some_and(|at| at.elapsed() < SPLIT_TIME);
+            pass.count
+                .differences
+                .extend(is_split.then(|| Cause::CommitsAtSource.of_group(&group.id)));
+            self.moved.insert(group.id.clone(), (offsets, changed));
+        }
+    }
+}
+
+impl Pass<'_> {
+    async fn read_source(&mut self, is_full: bool) -> Result<Vec<Found>, Failure> {
+        let (link, selection, view) = (self.link, self.link.selection()?, self.link.source.view());
+        let mut groups = BTreeMap::from_iter(self.local.held().map(|id| (id.clone(), None)));
+        for (broker, list) in
+            self.lists.iter().filter_map(|(broker, it)| Some((broker, it.as_ref().ok()?)))
+        {
+            for (id, listed) in list.iter().filter(|(id, _)| groups::is_own(self.core, id)) {
+                let is_selected = selection.has_group(id);
+                if *listed == Listed::Share {
+                    self.count
+                        .differences
+                        .extend(is_selected.then(|| Cause::ShareGroup.of_group(id)));
+                } else if is_full
+                    || groups.contains_key(id)
+                    || is_selected && self.local.home(id).is_none()
+                {
+                    groups.insert(id.clone(), Some(broker));
+                }
+            }
+        }
+        let read = async |(id, listed_by): (&String, &Option<&Address>)| {
+            let coordinator = match listed_by {
+                Some(broker) => Address::clone(broker),
+                None => link.client.group_coordinator(&view, id).await?,
+            };
+            let mut offsets = link.client.group_offsets(&coordinator, id, false).await?;
+            let topics = offsets.keys().map(|(name, _)| Arc::clone(name)).collect();
+            offsets.retain(|(name, _), _| self.topics.contains_key(name));
+            let (id, is_listed) = (id.clone(), listed_by.is_some());
+            Ok::<_, Failure>(Found {
+                id,
+                coordinator,
+                offsets,
+                topics,
+                is_listed,
+                is_moving: false,
+            })
+        };
+        let (results, mut found) = (concurrent::map(&groups, read).await, Vec::new());
+        for (id, result) in groups.keys().zip(results) {
+            match result {
+                Ok(group) => found.push(group),
+                Err(_) if !selection.has_group(id) => {}
+                Err(failure) => self.count.failure = Some(failure.of(Subject::Group(id.clone()))),
+            }
+        }
+        self.count.groups_read = groups.len();
+        Ok(found)
+    }
+
+    /// Holds the new groups, and releases those that the source has deleted or the link no longer selects.
+    async fn place(&mut self, found: &[Found], is_full: bool) -> Result<(), Halt> {
+        let (selection, image) = (self.link.selection()?, self.core.image());
+        let is_upgraded = mirror::is_upgraded(&image);
+        let mut homes = self.local.releases(|id| !selection.has_group(id));
+        let mut follows = Vec::new();
+        for group in found.iter().filter(|it| selection.has_group(&it.id)) {
+            let own = group
+                .topics
+                .iter()
+                .filter_map(|name| Some((Arc::clone(name), self.topics.get(name)?.1.phase)));
+            let (theirs, home) = (Vec::from_iter(own), self.local.home(&group.id));
+            let local = match home {
+                None if theirs.is_empty() => continue,
+                Some(GroupHome::Here) if !is_full => continue,
+                Some(GroupHome::Source | GroupHome::Leaving) => {
+                    homes::LocalGroup { home, ..Default::default() }
+                }
+                _ => self.local.describe(&group.id).await?,
+            };
+            let is_taken =
+                mirror::group(&image, &group.id).is_some_and(|it| it.0 != self.link.name);
+            match homes::place(&local, &theirs, group.is_listed) {
+                Placement::Unchanged => {}
+                placement
+                    if !is_upgraded && (is_taken || matches!(placement, Placement::Follow(_))) =>
+                {
+                    let causes = theirs
+                        .iter()
+                        .map(|it| Cause::UnfollowedOffsets { topic: it.0.to_string() });
+                    self.count.differences.extend(causes.map(|it| it.of_group(&group.id)));
+                }
+                Placement::Home(home) => homes.push((group.id.clone(), home)),
+                Placement::Follow(topics) => {
+                    follows
+                        .push((group.id.clone(), topics.iter().map(ToString::to_string).collect()));
+                }
+            }
+        }
+        groups::submit(self.core, self.link, &homes, |groups| Change::Groups { groups }).await?;
+        groups::submit(self.core, self.link, &follows, |groups| Change::GroupsFollow { groups })
+            .await?;
+        self.local.reload();
+        let is_placed =
+            homes.iter().all(|(id, home)| home.is_none() || self.local.home(id).is_some())
+                && follows.iter().all(|(id, _)| !self.local.following(id).is_empty());
+        if is_placed { Ok(()) } else { Err(Wait::Metadata.into()) }
+    }
+
+    /// Gives the groups that have moved here back to the source, if an operator has deleted them here.
+    async fn release_deleted(&mut self) -> Result<(), Failure> {
+        if self.topics.values().any(|(_, it)| it.phase != Phase::Mirroring) {
+            return Ok(());
+        }
+        let mut deleted = Vec::new();
+        for id in self.local.moved() {
+            if self.local.has_members(&id).await?.is_none() {
+                deleted.push((id, None));
+            }
+        }
+        groups::submit(self.core, self.link, &deleted, |groups| Change::Groups { groups }).await
+    }
+
+    async fn compare(&mut self, found: &[Found]) -> Result<(), Failure> {
+        let (definition, selection, view) =
+            (self.link.definition(), self.link.selection()?, self.link.source.view());
+        let sides = Sides {
+            core: self.core,
+            link: (&self.link.name, &definition),
+            selection: &selection,
+            view: &view,
+        };
+        let (none, mut groups) = (
+            Topics::new(),
+            BTreeMap::from_iter(found.iter().map(|it| (it.id.clone(), &it.topics))),
+        );
+        // Only a complete list proves that the source lacks a group.
+        for id in self.local.all().await?.into_iter().filter(|_| self.count.failure.is_none()) {
+            groups.entry(id).or_insert(&none);
+        }
+        for (id, theirs) in groups {
+            let ours = match self.local.home(&id) {
+                Some(GroupHome::Here | GroupHome::Leaving) => Topics::new(),
+                _ => self.local.describe(&id).await?.topics,
+            };
+            let causes = comparison::of_group(selection.has_group(&id), (theirs, &ours), |it| {
+                sides.coverage(it)
+            });
+            self.count.differences.extend(causes.into_iter().map(|it| it.of_group(&id)));
+        }
+        Ok(())
+    }
+
+    async fn keep_followers(&mut self, mut found: Vec<Found>, moves: bool) {
+        let (link, topics, local) = (self.link, &self.topics, &self.local);
+        let wanted = if moves {
+            std::mem::take(&mut *lock(&link.source.wanted_groups))
+        } else {
+            Default::default()
+        };
+        let (is_copying, view) =
+            (topics.values().any(|(_, it)| it.phase.is_copying()), link.source.view());
+        found.retain(|it| local.is_held(&it.id));
+        let settle = async |mut group: Found| {
+            let phases =
+                Vec::from_iter(group.topics.iter().filter_map(|it| Some(topics.get(it)?.1.phase)));
+            if moves && homes::wants_to_move(wanted.contains(&group.id), is_copying, &phases) {
+                let read = async {
+                    let coordinator = link.client.group_coordinator(&view, &group.id).await?;
+                    if !link.client.has_members(&coordinator, &self.lists, &group.id).await? {
+                        group.offsets =
+                            link.client.group_offsets(&coordinator, &group.id, true).await?;
+                        (group.coordinator, group.is_moving) = (coordinator, true);
+                    }
+                    Ok(())
+                };
+                read.await.map_err(|it: Failure| it.of(Subject::Group(group.id.clone())))?;
+            }
+            let (home, following) = (local.home(&group.id), local.following(&group.id));
+            group.offsets.retain(|(name, _), _| {
+                topics
+                    .get(name)
+                    .is_some_and(|(_, it)| homes::follows(home, following.contains(name), it.phase))
+            });
+            Ok(group)
+        };
+        for result in concurrent::map(found, settle).await {
+            match result {
+                Ok(group) => self.count.followers.push(group),
+                Err(failure) => self.count.failure = Some(failure),
+            }
+        }
+    }
+}

@@ -1,0 +1,284 @@
+//! The one comparison of a source and its copy, for every command and for the console.
+//!
+//! It begins with what the link selects at the source, not with what it copies. [`super::acls`] has
+//! the ACLs, and [`super::batches`] the records, which only a verification reads.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use controller::config_defs::is_topic_config;
+use controller::mirror::{Cause, LinkSettings, MirrorLink, MirroredTopic, Phase};
+use kelda_client::mirror::{CopyState, PartitionStatus};
+use storage::mutation::Protection;
+
+pub(crate) type Configs = BTreeMap<String, String>;
+
+pub(crate) const MIN_ISR: &str = "min.insync.replicas";
+
+/// The configs of a topic at the source.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub(crate) struct SourceConfigs {
+    /// The effective values of those that a link copies.
+    pub(crate) copied: Configs,
+    pub(crate) min_isr: Option<usize>,
+    /// The topic's own values of the others.
+    pub(crate) others: Configs,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Shape<'a> {
+    pub(crate) id: Option<&'a str>,
+    pub(crate) partitions: usize,
+    pub(crate) replicas: usize,
+}
+
+/// To whom a local topic belongs.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Owner<'a> {
+    Cluster,
+    OtherLink { name: &'a str, has_same_source: bool },
+    Link(Phase),
+}
+
+/// A topic that the link selects or has.
+pub(crate) fn of_topic(
+    (name, link): (&str, &MirrorLink),
+    source: Option<Shape<'_>>,
+    local: Option<(Shape<'_>, Owner<'_>)>,
+) -> Vec<Cause> {
+    let is_ignored = Protection::WholeComparison.is_disabled();
+    let (source, local, phase) = match (source, local) {
+        (None, Some((_, Owner::Link(phase)))) => return vec![absence(phase, Cause::Deleted)],
+        (None, _) | (_, Some((_, Owner::OtherLink { has_same_source: true, .. }))) => {
+            return Vec::new();
+        }
+        (Some(source), Some((local, Owner::Link(phase)))) => (source, local, phase),
+        _ if link.has_failed_over => return vec![Cause::AfterFailover],
+        _ if link.is_closed => return vec![Cause::AfterPromotion],
+        (Some(_), None) => return vec![Cause::NotCreated],
+        _ if is_ignored => return Vec::new(),
+        (Some(_), Some((_, Owner::OtherLink { name, .. }))) => {
+            return vec![Cause::OtherSource { mirror: name.to_owned() }];
+        }
+        (Some(source), Some((local, Owner::Cluster))) => {
+            let extra = (local.partitions > source.partitions).then_some(Cause::ExtraPartitions);
+            return Vec::from_iter(
+                [Cause::ExistsHere { mirror: name.to_owned() }].into_iter().chain(extra),
+            );
+        }
+    };
+    let is_recreated = source.id.zip(local.id).is_some_and(|(theirs, ours)| theirs != ours);
+    let partitions = match source.partitions.cmp(&local.partitions) {
+        std::cmp::Ordering::Less => Some(absence(phase, Cause::ExtraPartitions)),
+        _ if is_recreated => None,
+        std::cmp::Ordering::Greater if phase.is_copying() => Some(Cause::NotCreated),
+        std::cmp::Ordering::Greater => Some(Cause::LatePartitions),
+        std::cmp::Ordering::Equal => None,
+    };
+    let (theirs, ours) = (source.replicas, local.replicas);
+    let replicas =
+        (ours < theirs && phase.is_copying()).then_some(Cause::FewerReplicas { theirs, ours });
+    [is_recreated.then_some(Cause::Recreated), partitions, replicas].into_iter().flatten().collect()
+}
+
+/// The source of a promoted topic is expected to go away.
+fn absence(phase: Phase, cause: Cause) -> Cause {
+    if phase.is_copying() || phase == Phase::FailedOver { cause } else { Cause::NoWayBack }
+}
+
+/// The configs of a topic that is being copied. `ours` has its overrides, and `min_isr` the minimum
+/// that holds for it. Each side's is at most its number of replicas.
+pub(crate) fn of_configs(
+    settings: &LinkSettings,
+    (theirs, replicas): (&SourceConfigs, usize),
+    (ours, min_isr): (&Configs, usize),
+) -> Vec<Cause> {
+    let other = |name: &str, theirs: &str, ours: &str| Cause::OtherConfig {
+        name: name.to_owned(),
+        theirs: theirs.to_owned(),
+        ours: ours.to_owned(),
+    };
+    let (wanted, mut causes) = (settings.followed_configs(&theirs.copied), Vec::new());
+    if wanted.iter().any(|(name, value)| ours.get(name) != Some(value)) {
+        causes.push(Cause::StaleConfigs);
+    }
+    for (name, value) in &theirs.copied {
+        match wanted.get(name) {
+            Some(own) if own != value => causes.push(other(name, value, own)),
+            None if !is_topic_config(name, value) => {
+                causes.push(Cause::InvalidConfig { name: name.clone(), theirs: value.clone() });
+            }
+            _ => {}
+        }
+    }
+    if let Some(theirs) = theirs.min_isr.map(|it| it.min(replicas)).filter(|it| min_isr < *it) {
+        causes.push(other(MIN_ISR, &theirs.to_string(), &min_isr.to_string()));
+    }
+    let others = theirs.others.iter().filter(|(name, value)| ours.get(*name) != Some(*value));
+    causes
+        .extend(others.map(|(name, value)| {
+            other(name, value, ours.get(name).map_or("its default", |it| it))
+        }));
+    causes
+}
+
+/// The offset ranges of a topic that is being copied, as its leaders know them.
+pub(crate) fn of_records(
+    topic: &MirroredTopic,
+    keeps: bool,
+    partitions: &[PartitionStatus],
+) -> Vec<Cause> {
+    let copying = partitions.iter().filter(|it| it.state == CopyState::Copying && !keeps);
+    let late =
+        copying.filter_map(|it| u64::try_from(it.log_start.checked_sub(it.source_start?)?).ok());
+    let (late, skipped) = (late.fold(0, u64::saturating_add), topic.skipped_offsets);
+    let causes = [
+        (skipped > 0).then_some(Cause::SkippedRecords { count: skipped }),
+        (late > 0).then_some(Cause::StartsLater { count: late }),
+        topic.is_unawaited.then_some(Cause::Unawaited),
+    ];
+    causes.into_iter().flatten().collect()
+}
+
+/// A partition that clients write to here.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CutPartition {
+    /// The source may have this cluster's records up to here.
+    pub(crate) common_end: i64,
+    pub(crate) log_start: i64,
+    pub(crate) source_end: i64,
+    pub(crate) needs_translation: bool,
+}
+
+pub(crate) fn of_cut(phase: Phase, partitions: &[CutPartition]) -> Vec<Cause> {
+    let equal = partitions.iter().filter(|it| !it.needs_translation);
+    let late = equal.filter_map(|it| u64::try_from(it.source_end.checked_sub(it.common_end)?).ok());
+    let count = late.fold(0, u64::saturating_add);
+    let way_back = match phase {
+        Phase::FailedOver => None,
+        _ if partitions.iter().any(|it| it.needs_translation) => Some(Cause::UnequalOffsets),
+        _ => partitions
+            .iter()
+            .any(|it| it.source_end < it.log_start)
+            .then_some(Cause::ExpiredAfterCut),
+    };
+    (count > 0).then_some(Cause::LateRecords { count }).into_iter().chain(way_back).collect()
+}
+
+/// What a topic at the source is to a link.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Coverage {
+    /// The link copies it, or will.
+    Copied,
+    /// Another link copies it, or it has moved here.
+    Elsewhere,
+    Uncopied,
+}
+
+/// The topics in which a group has offsets at the source, and those in which it has them here.
+pub(crate) fn of_group(
+    is_selected: bool,
+    (theirs, ours): (&BTreeSet<Arc<str>>, &BTreeSet<Arc<str>>),
+    coverage: impl Fn(&str) -> Coverage,
+) -> Vec<Cause> {
+    let first = |topics: &BTreeSet<Arc<str>>, wanted| {
+        topics.iter().find(|it| coverage(it) == wanted).map(ToString::to_string)
+    };
+    let reads_copy = first(theirs, Coverage::Copied).is_some();
+    if !is_selected {
+        return Vec::from_iter(reads_copy.then_some(Cause::UnselectedGroup));
+    }
+    let uncopied = first(theirs, Coverage::Uncopied).filter(|_| reads_copy);
+    let extra = first(&(ours - theirs), Coverage::Copied);
+    let uncopied = uncopied.map(|topic| Cause::ReadsUncopied { topic });
+    uncopied.into_iter().chain(extra.map(|topic| Cause::ExtraOffsets { topic })).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn kinds(causes: &[Cause]) -> String {
+        let kind = |it: &Cause| format!("{it:?}").split(' ').next().map(str::to_owned);
+        Vec::from_iter(causes.iter().filter_map(kind)).join(" ")
+    }
+
+    #[test]
+    fn every_selected_topic_is_accounted_for() {
+        let shape = |id, partitions| Shape { id: Some(id), partitions, replicas: 3 };
+        let other = |has_same_source| Owner::OtherLink { name: "two", has_same_source };
+        let (copying, promoted) = (Owner::Link(Phase::Mirroring), Owner::Link(Phase::Promoted));
+        for (source, local, is_closed, expected) in [
+            (Some(("a", 2)), Some(copying), false, ""),
+            (Some(("a", 2)), None, false, "NotCreated"),
+            (Some(("a", 2)), None, true, "AfterPromotion"),
+            (Some(("a", 2)), Some(Owner::Cluster), false, "ExistsHere"),
+            (Some(("a", 1)), Some(Owner::Cluster), false, "ExistsHere ExtraPartitions"),
+            (Some(("a", 2)), Some(other(true)), false, ""),
+            (Some(("a", 2)), Some(other(false)), false, "OtherSource"),
+            (Some(("a", 3)), Some(copying), false, "NotCreated"),
+            (Some(("a", 3)), Some(promoted), true, "LatePartitions"),
+            (Some(("a", 1)), Some(promoted), true, "NoWayBack"),
+            (Some(("b", 3)), Some(copying), false, "Recreated"),
+            (None, Some(copying), false, "Deleted"),
+            (None, Some(promoted), true, "NoWayBack"),
+        ] {
+            let mut link = MirrorLink::default();
+            link.is_closed = is_closed;
+            let sides =
+                (source.map(|(id, count)| shape(id, count)), local.map(|it| (shape("a", 2), it)));
+            assert_eq!(kinds(&of_topic(("one", &link), sides.0, sides.1)), expected, "{sides:?}");
+        }
+    }
+
+    #[test]
+    fn a_config_that_is_not_copied_is_named() {
+        let one = |name: &str, value: &str| Configs::from([(name.to_owned(), value.to_owned())]);
+        let (copied, others) = (one("retention.ms", "5"), one("preallocate", "true"));
+        let theirs = SourceConfigs { copied: copied.clone(), min_isr: Some(2), others };
+        let compare = |replicas, ours, min_isr| {
+            kinds(&of_configs(&LinkSettings::default(), (&theirs, replicas), (ours, min_isr)))
+        };
+        let (none, both) = (
+            Configs::new(),
+            Configs::from_iter(copied.clone().into_iter().chain(theirs.others.clone())),
+        );
+        assert_eq!(compare(3, &both, 2), "");
+        assert_eq!(compare(1, &both, 1), "");
+        assert_eq!(compare(3, &both, 1), "OtherConfig");
+        assert_eq!(compare(3, &none, 2), "StaleConfigs OtherConfig");
+    }
+
+    #[test]
+    fn the_way_back_ends_where_the_source_cannot_reach_the_local_log() {
+        let ready =
+            CutPartition { common_end: 9, log_start: 9, source_end: 9, needs_translation: false };
+        for (partition, expected) in [
+            (ready, ""),
+            (CutPartition { source_end: 8, ..ready }, "ExpiredAfterCut"),
+            (CutPartition { source_end: 10, ..ready }, "LateRecords"),
+            (CutPartition { source_end: 10, needs_translation: true, ..ready }, "UnequalOffsets"),
+        ] {
+            assert_eq!(kinds(&of_cut(Phase::Promoted, &[partition])), expected);
+        }
+    }
+
+    #[test]
+    fn a_group_is_compared_in_both_directions() {
+        let topics = |names: &str| BTreeSet::from_iter(names.split_whitespace().map(Arc::from));
+        let coverage =
+            |name: &str| if name == "copy" { Coverage::Copied } else { Coverage::Uncopied };
+        for (is_selected, theirs, ours, expected) in [
+            (true, "copy", "copy", ""),
+            (true, "other", "", ""),
+            (true, "copy other", "", "ReadsUncopied"),
+            (true, "", "copy", "ExtraOffsets"),
+            (false, "copy", "", "UnselectedGroup"),
+        ] {
+            assert_eq!(
+                kinds(&of_group(is_selected, (&topics(theirs), &topics(ours)), coverage)),
+                expected
+            );
+        }
+    }
+}

@@ -1,0 +1,208 @@
+//! Gathers both sides of the comparison of topics, for a link that exists or that is being checked.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use controller::MetadataImage;
+use controller::acl::AccessControlEntry;
+use controller::config_defs::validate_topic;
+use controller::mirror::{self, Cause, Difference, MirrorLink, MirroredTopic, Phase, Severity};
+use protocol_compat::ids::TopicId;
+use protocol_compat::system_topics::SCHEMAS;
+
+use crate::core::Core;
+use crate::mirror::halt::Failure;
+use crate::mirror::rules::acls::{self, Plan, Resources};
+use crate::mirror::rules::comparison::{
+    self, Configs, Coverage, MIN_ISR, Owner, Shape, SourceConfigs,
+};
+use crate::mirror::rules::selection::Selection;
+use crate::mirror::source::{Address, SourceClient, SourceView};
+
+pub(super) const TOPICS_PER_REQUEST: usize = 200;
+
+pub(in crate::mirror) type Described = BTreeMap<Arc<str>, Result<SourceConfigs, Failure>>;
+
+pub(in crate::mirror) async fn describe<'a>(
+    client: &SourceClient,
+    via: &Address,
+    names: impl Iterator<Item = &'a Arc<str>>,
+) -> Result<Described, Failure> {
+    let mut all = Described::new();
+    for names in Vec::from_iter(names).chunks(TOPICS_PER_REQUEST) {
+        for (name, configs) in client.configs(via, names).await? {
+            all.insert(
+                name.into(),
+                configs.map_err(|code| Failure::Source(code, "DESCRIBE_CONFIGS")),
+            );
+        }
+    }
+    Ok(all)
+}
+
+pub(super) fn overrides(image: &MetadataImage, topic: &str) -> Configs {
+    let all = image.configs().of_topic(topic).into_iter().flatten();
+    all.map(|(name, value)| (name.to_string(), value.to_string())).collect()
+}
+
+/// Whether a link's topic follows neither the source's partitions nor its configs.
+pub(super) fn is_frozen(
+    image: &MetadataImage,
+    view: &SourceView,
+    name: &str,
+    (id, topic): (TopicId, &MirroredTopic),
+) -> bool {
+    !topic.phase.is_copying()
+        || view.is_recreated(name, topic.source_id.as_deref())
+        || mirror::notes(image, id).iter().any(|(_, note)| note.stopped.is_some())
+}
+
+pub(in crate::mirror) fn compare_acls(
+    image: &MetadataImage,
+    link: &str,
+    resources: (&Resources, bool),
+    theirs: &[AccessControlEntry],
+) -> Plan {
+    let copied = mirror::copied_acls(image, link);
+    acls::compare(resources, theirs, image.acls().iter().map(|(id, it)| (it, copied.contains(&id))))
+}
+
+pub(in crate::mirror) struct Sides<'a> {
+    pub(in crate::mirror) core: &'a Core,
+    pub(in crate::mirror) link: (&'a str, &'a MirrorLink),
+    pub(in crate::mirror) selection: &'a Selection,
+    pub(in crate::mirror) view: &'a SourceView,
+}
+
+impl Sides<'_> {
+    fn owner<'a>(&self, image: &MetadataImage, topic: Option<&'a MirroredTopic>) -> Owner<'a> {
+        match topic.filter(|it| !it.link.is_empty()) {
+            None => Owner::Cluster,
+            Some(it) if it.link == self.link.0 => Owner::Link(it.phase),
+            Some(it) => {
+                let source = mirror::link(image, &it.link).and_then(|it| it.settings.cluster_id);
+                let has_same_source = source.is_some() && source == self.view.cluster_id;
+                Owner::OtherLink { name: &it.link, has_same_source }
+            }
+        }
+    }
+
+    /// What a topic of the source is to the link.
+    pub(in crate::mirror) fn coverage(&self, name: &str) -> Coverage {
+        let image = self.core.image();
+        let local = image.topics().by_name(name).map(|it| mirror::topic(&image, it.id()));
+        match local {
+            Some(Some(it)) if it.link == self.link.0 && it.phase.is_copying() => Coverage::Copied,
+            Some(Some(_)) => Coverage::Elsewhere,
+            None if self.selection.has_topic(name) && !self.link.1.is_closed => Coverage::Copied,
+            _ => Coverage::Uncopied,
+        }
+    }
+
+    /// `refusals` has the controller's reasons against changes of topics.
+    pub(in crate::mirror) fn compare(
+        &self,
+        described: &Described,
+        refusals: &BTreeMap<Arc<str>, String>,
+    ) -> Vec<Difference> {
+        let (image, mut differences) = (self.core.image(), Vec::new());
+        let own = mirror::topics_of(&image, self.link.0);
+        let selected = self.view.topics.keys().filter(|name| self.selection.has_topic(name));
+        for name in BTreeSet::from_iter(selected.chain(own.keys())) {
+            let source = self.view.topics.get(name).map(|it| Shape {
+                id: it.id.as_deref(),
+                partitions: it.partitions.len(),
+                replicas: it.replicas,
+            });
+            let local = image.topics().by_name(name).map(|it| (it, mirror::topic(&image, it.id())));
+            let local = local.as_ref().map(|(topic, mirrored)| {
+                let replicas =
+                    topic.partitions().map(|(_, it)| it.replicas.len()).min().unwrap_or(0);
+                let id = mirrored.as_ref().and_then(|it| it.source_id.as_deref());
+                (
+                    Shape { id, partitions: topic.partition_count(), replicas },
+                    self.owner(&image, mirrored.as_ref()),
+                )
+            });
+            let mut causes = comparison::of_topic(self.link, source, local);
+            if let (Some((id, topic)), Some(source), Some((local, _))) =
+                (own.get(name), source, local)
+            {
+                if is_frozen(&image, self.view, name, (*id, topic)) {
+                    causes.retain(|it| it.severity() != Severity::Pending);
+                } else if let Some(theirs) = described.get(name) {
+                    let min_isr = self
+                        .core
+                        .partitions
+                        .topic_by_id(*id)
+                        .map(|it| it.config().min_insync_replicas);
+                    let ours = (
+                        &overrides(&image, name),
+                        min_isr.unwrap_or(usize::MAX).min(local.replicas),
+                    );
+                    causes.extend(self.of_configs((theirs, source.replicas), ours));
+                }
+            }
+            if let Some(reason) = refusals.get(name) {
+                causes.retain(|it| it.severity() != Severity::Pending);
+                causes.push(Cause::Refused { reason: reason.clone() });
+            }
+            differences.extend(causes.into_iter().map(|it| it.of_topic(name)));
+        }
+        let schemas =
+            match (self.link.1.settings.schemas, self.view.topics.contains_key(SCHEMAS.name)) {
+                (true, false) if !own.contains_key(SCHEMAS.name) => Some(Cause::NoSchemas),
+                (false, true) if self.coverage(SCHEMAS.name) == Coverage::Uncopied => {
+                    Some(Cause::UnselectedSchemas)
+                }
+                _ => None,
+            };
+        differences.extend(schemas.map(|it| it.of_topic(SCHEMAS.name)));
+        differences
+    }
+
+    fn of_configs(
+        &self,
+        (theirs, replicas): (&Result<SourceConfigs, Failure>, usize),
+        ours: (&Configs, usize),
+    ) -> Vec<Cause> {
+        match theirs {
+            Ok(theirs) => comparison::of_configs(&self.link.1.settings, (theirs, replicas), ours),
+            Err(failure) => vec![Cause::UnreadableConfigs { reason: failure.to_string() }],
+        }
+    }
+
+    /// As [`Self::compare`], as if the link had created the topics that do not exist here yet.
+    pub(in crate::mirror) fn predict(&self, described: &Described) -> Vec<Difference> {
+        let (image, settings) = (self.core.image(), &self.link.1.settings);
+        let (defaults, mut differences) =
+            (&self.core.config().settings, self.compare(described, &BTreeMap::new()));
+        differences.retain(|it| it.cause.severity() != Severity::Pending);
+        let default = i16::try_from(defaults.int("default.replication.factor")).unwrap_or(1);
+        let replicas = usize::from(settings.new_replication_factor(&image, default).unsigned_abs());
+        let explicit = defaults.explicit();
+        for (name, theirs) in
+            described.iter().filter(|(name, _)| image.topics().by_name(name).is_none())
+        {
+            let Some(topic) = self.view.topics.get(name) else { continue };
+            let ours = settings
+                .new_configs(&theirs.as_ref().map(|it| it.copied.clone()).unwrap_or_default());
+            let min_isr = ours.get(MIN_ISR).and_then(|it| it.parse().ok());
+            let min_isr =
+                min_isr.or_else(|| usize::try_from(defaults.int(MIN_ISR)).ok()).unwrap_or(1);
+            let shape = |replicas| Shape { id: None, partitions: topic.partitions.len(), replicas };
+            let local = (shape(replicas), Owner::Link(Phase::Mirroring));
+            let mut causes =
+                comparison::of_topic(self.link, Some(shape(topic.replicas)), Some(local));
+            causes
+                .extend(self.of_configs((theirs, topic.replicas), (&ours, min_isr.min(replicas))));
+            causes.extend(
+                validate_topic(&ours, &explicit)
+                    .err()
+                    .map(|it| Cause::Refused { reason: it.message }),
+            );
+            differences.extend(causes.into_iter().map(|it| it.of_topic(name)));
+        }
+        differences
+    }
+}

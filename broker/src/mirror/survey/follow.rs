@@ -1,0 +1,171 @@
+//! Asks the controller for the topics, partitions, configs and ACLs that the copy lacks.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use controller::mirror::{self, Cause, Change, GroupHome, SourceTopic};
+use protocol_compat::ErrorCode;
+
+use super::facts::{self, TOPICS_PER_REQUEST};
+use super::{Depth, Surveyor};
+use crate::core::Core;
+use crate::mirror::halt::{Failure, Subject};
+use crate::mirror::link::LocalLink;
+use crate::mirror::rules::acls::Resources;
+use crate::mirror::source::{Address, SourceView};
+
+const PARTITIONS_PER_REQUEST: usize = 10_000;
+const ACLS_PER_REQUEST: usize = 2_000;
+
+/// Whether the controller has decided against a change, as opposed to not having decided.
+fn is_refusal(failure: &Failure) -> bool {
+    let is_final = |code| ErrorCode::from_code(code).is_some_and(|it| !it.is_retriable());
+    matches!(failure, Failure::Controller(code, _) if is_final(*code))
+}
+
+impl Surveyor {
+    pub(super) async fn follow_topics(
+        &mut self,
+        core: &Core,
+        link: &LocalLink,
+        (view, via): (&SourceView, &Address),
+        depth: Depth,
+    ) -> Result<(), Failure> {
+        let (image, selection, topics) = (core.image(), link.selection()?, link.topics(core));
+        let (definition, mut due, mut followed) = (link.definition(), Vec::new(), BTreeSet::new());
+        for (name, source) in &view.topics {
+            let count = image.topics().by_name(name).map(|it| it.partition_count());
+            let is_new = match (topics.get(name), count) {
+                // A stopped copy may be of another topic, whose configs could compact it.
+                (Some((id, topic)), _) if facts::is_frozen(&image, view, name, (*id, topic)) => {
+                    continue;
+                }
+                (Some((_, topic)), Some(count)) => {
+                    source.partitions.len() > count
+                        || topic.source_id.is_none() && source.id.is_some()
+                }
+                (None, None) if selection.has_topic(name) && !definition.is_closed => true,
+                _ => continue,
+            };
+            followed.insert(name);
+            if depth != Depth::News || is_new && !self.refusals.contains_key(name) {
+                due.push((name, is_new, count));
+            }
+        }
+        self.described.retain(|name, _| followed.contains(name));
+        self.refusals.retain(|name, _| followed.contains(name));
+        let mut described = facts::describe(&link.client, via, due.iter().map(|it| it.0)).await?;
+        let (mut outcome, mut changes) = (Ok(()), Vec::new());
+        for (name, is_new, count) in due {
+            let configs =
+                described.remove(name).unwrap_or_else(|| Err(Failure::Incomplete("configs")));
+            let mut topic = SourceTopic::default();
+            match &configs {
+                Ok(configs) => topic.configs.clone_from(&configs.copied),
+                Err(failure) if !failure.is_lasting() => {
+                    outcome = Err(failure.clone().of(Subject::Topic(Arc::clone(name))));
+                    continue;
+                }
+                // The topic may be compacted, so the default retention must not apply to it.
+                Err(_) => topic
+                    .configs
+                    .extend(count.is_none().then(|| ("retention.ms".into(), "-1".into()))),
+            }
+            self.described.insert(Arc::clone(name), configs);
+            let (source, own) = (&view.topics[name], facts::overrides(&image, name));
+            let wanted = definition.settings.followed_configs(&topic.configs);
+            if is_new || wanted.iter().any(|(name, value)| own.get(name) != Some(value)) {
+                (topic.name, topic.id) = (name.to_string(), source.id.clone());
+                topic.partitions =
+                    source.partitions.len().min(count.unwrap_or(0) + PARTITIONS_PER_REQUEST);
+                topic.epoch = source.partitions.iter().map(|(_, epoch)| *epoch).max().unwrap_or(0);
+                changes.push(topic);
+            } else {
+                self.refusals.remove(name);
+            }
+        }
+        // One refused topic fails its request, so such a request is split.
+        let mut parts = Vec::from_iter(changes.chunks(TOPICS_PER_REQUEST).rev());
+        while let Some(part) = parts.pop() {
+            let change =
+                Change::Topics { cluster_id: view.cluster_id.clone(), topics: part.to_vec() };
+            match (link.submit(core, &change).await, part) {
+                (Ok(()), _) => {
+                    part.iter().for_each(|it| drop(self.refusals.remove(it.name.as_str())))
+                }
+                (Err(failure), _) if !is_refusal(&failure) => return Err(failure),
+                (Err(failure), [topic]) => {
+                    drop(self.refusals.insert(topic.name.as_str().into(), failure.to_string()))
+                }
+                (Err(_), _) => parts.extend(part.chunks(part.len().div_ceil(2))),
+            }
+        }
+        outcome
+    }
+
+    pub(super) async fn follow_acls(
+        &mut self,
+        core: &Core,
+        link: &LocalLink,
+        via: &Address,
+        depth: Depth,
+    ) -> Result<(), Failure> {
+        let definition = link.definition();
+        let is_selected = definition.settings.acls;
+        if definition.is_closed {
+            self.of_acls.retain(|it| matches!(it.cause, Cause::OtherAcls { .. }));
+            return Ok(());
+        }
+        // The source logs each request that it denies.
+        if is_selected || depth == Depth::Asked || self.acls.is_none() {
+            self.acls = match link.client.acls(via).await {
+                Err(failure) if !failure.is_lasting() && is_selected => {
+                    return Err(failure.of(Subject::Acls));
+                }
+                acls => Some(acls),
+            };
+        }
+        let failed =
+            |failure: &Failure| vec![Cause::FailedAcls { reason: failure.to_string() }.of_link()];
+        let theirs = match &self.acls {
+            Some(Ok(theirs)) => theirs,
+            other => {
+                let failure =
+                    other.as_ref().and_then(|it| it.as_ref().err()).filter(|_| is_selected);
+                self.of_acls = failure.map(failed).unwrap_or_default();
+                return Ok(());
+            }
+        };
+        let mut resources = Resources::default();
+        let topics = link.topics(core);
+        resources.topics.extend(
+            topics.iter().filter(|(_, (_, it))| it.phase.is_copying()).map(|it| it.0.to_string()),
+        );
+        for (id, home) in mirror::groups_of(&core.image(), &link.name) {
+            if home == GroupHome::Source {
+                &mut resources.groups
+            } else {
+                &mut resources.moved_groups
+            }
+            .insert(id);
+        }
+        let compare =
+            || facts::compare_acls(&core.image(), &link.name, (&resources, is_selected), theirs);
+        let plan = compare();
+        let created = plan.create.chunks(ACLS_PER_REQUEST).map(|it| (it.to_vec(), Vec::new()));
+        let removed = plan.remove.chunks(ACLS_PER_REQUEST).map(|it| (Vec::new(), it.to_vec()));
+        for (create, remove) in created.chain(removed) {
+            match link.submit(core, &Change::AclChanges { create, remove }).await {
+                Ok(()) => {}
+                Err(failure) if is_refusal(&failure) => {
+                    self.of_acls = failed(&failure);
+                    return Ok(());
+                }
+                Err(failure) => return Err(failure.of(Subject::Acls)),
+            }
+        }
+        let has_changed = !plan.create.is_empty() || !plan.remove.is_empty();
+        self.of_acls = if has_changed { compare().differences } else { plan.differences };
+        Ok(())
+    }
+}

@@ -1,0 +1,236 @@
+//! Reads the source's topics, configs and ACLs, follows them, and compares the copy with them. One
+//! broker does this for the cluster.
+
+pub(super) mod facts;
+mod follow;
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use controller::acl::AccessControlEntry;
+use controller::mirror::{self, Cause, Change, Difference, Omissions, Phase};
+use protocol_compat::ids::PartitionIndex;
+use tokio::time::Instant;
+
+use self::facts::Described;
+use super::halt::{Failure, Halt};
+use super::link::LocalLink;
+use super::manager::is_manager;
+use super::report;
+use super::rules::comparison::{self, CutPartition};
+use super::source::{Address, Compared, Job, SourceView, refresh};
+use crate::core::Core;
+use crate::net::peer::requests::LATEST;
+use crate::runtime::lock;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// How often everything is read, and the time that the source's size adds to that.
+const FULL_INTERVAL: Duration = Duration::from_secs(5);
+const TIME_PER_TOPIC: Duration = Duration::from_millis(10);
+const TIME_PER_ITEM: Duration = Duration::from_millis(1);
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Depth {
+    /// Only what is new in the source's metadata.
+    News,
+    Full,
+    /// As [`Self::Full`], with new metadata, for a command.
+    Asked,
+}
+
+/// What the last surveys have found.
+#[derive(Default)]
+pub(super) struct Surveyor {
+    described: Described,
+    /// The controller's reasons.
+    refusals: BTreeMap<Arc<str>, String>,
+    acls: Option<Result<Vec<AccessControlEntry>, Failure>>,
+    of_acls: Vec<Difference>,
+    of_cuts: Vec<Difference>,
+    /// The time and the metadata offset at which the last full survey began.
+    began: Option<(i64, i64)>,
+    /// Selects the source's broker that is asked.
+    turn: usize,
+}
+
+pub(super) async fn run(core: Rc<Core>, link: Rc<LocalLink>) {
+    let (mut views, mut refreshes) =
+        (link.source.view.subscribe(), link.source.refreshes.subscribe());
+    let (mut seen, mut next_full, mut settings) = (None, Instant::now(), None);
+    loop {
+        link.resumed().await;
+        let is_asked = refreshes.borrow_and_update().has_changed();
+        let has_news =
+            views.borrow_and_update().has_changed() | (seen != Some(link.generation.get()));
+        let definition = link.definition();
+        let is_altered =
+            settings.replace(definition.settings.clone()).as_ref() != Some(&definition.settings);
+        let depth = match () {
+            () if is_asked => Some(Depth::Asked),
+            () if is_altered || next_full <= Instant::now() => Some(Depth::Full),
+            () => has_news.then_some(Depth::News),
+        };
+        if !is_manager(&core) {
+            (*link.surveyor.lock().await, next_full) = (Surveyor::default(), Instant::now());
+            link.source.report(Job::Topics, Ok(()));
+            let mut health = lock(&link.source.health);
+            (health.topics, health.conflicts, health.late_records) = Default::default();
+        } else if let Some(depth) = depth {
+            seen = Some(link.generation.get());
+            let outcome = survey(&core, &link, depth).await;
+            if outcome.is_err() {
+                next_full = Instant::now();
+            } else if depth != Depth::News {
+                next_full = Instant::now() + link.surveyor.lock().await.pause(&link.source.view());
+            }
+        }
+        tokio::select! {
+            _ = views.changed() => views.mark_changed(),
+            _ = refreshes.changed() => refreshes.mark_changed(),
+            () = link.pause(INTERVAL) => {}
+        }
+    }
+}
+
+/// Follows the source, and publishes the comparison. Without the source it compares what is known.
+pub(super) async fn survey(
+    core: &Rc<Core>,
+    link: &LocalLink,
+    depth: Depth,
+) -> Result<Vec<Difference>, Failure> {
+    let mut surveyor = link.surveyor.lock().await;
+    let began = (core.wall_clock().0, core.image().offset().0);
+    let contact = match depth {
+        Depth::Asked => refresh::refresh(core, link, surveyor.turn).await,
+        _ if link.source.is_lost() || link.source.view().brokers.is_empty() => {
+            Err(Failure::Unreachable)
+        }
+        _ => Ok(()),
+    };
+    let view = link.source.view();
+    let followed = match view.brokers.values().nth(surveyor.turn % view.brokers.len().max(1)) {
+        Some(via) if contact.is_ok() => surveyor.follow(core, link, (&view, via), depth).await,
+        _ => Ok(()),
+    };
+    link.source.report(Job::Topics, followed.clone().map_err(Halt::from));
+    let outcome = contact.and(followed);
+    match outcome {
+        Ok(()) if depth != Depth::News => surveyor.began = Some(began),
+        Ok(()) => {}
+        Err(_) => surveyor.turn += 1,
+    }
+    let differences = surveyor.publish(core, link, &view).await?;
+    outcome.map(|()| differences)
+}
+
+impl Surveyor {
+    fn pause(&self, view: &SourceView) -> Duration {
+        let count = |it: usize| u32::try_from(it).unwrap_or(u32::MAX);
+        let acls = self.acls.iter().flatten().map(Vec::len).sum();
+        let items = count(acls).saturating_add(view.partition_count());
+        FULL_INTERVAL + TIME_PER_TOPIC * count(self.described.len()) + TIME_PER_ITEM * items
+    }
+
+    async fn follow(
+        &mut self,
+        core: &Rc<Core>,
+        link: &LocalLink,
+        (view, via): (&SourceView, &Address),
+        depth: Depth,
+    ) -> Result<(), Failure> {
+        let topics = self.follow_topics(core, link, (view, via), depth).await;
+        if depth == Depth::News {
+            return topics;
+        }
+        self.compare_cuts(core, link, view).await;
+        topics.and(self.follow_acls(core, link, via, depth).await)
+    }
+
+    /// Only an ACL at the source could rule out a producer that is still writing there.
+    async fn compare_cuts(&mut self, core: &Rc<Core>, link: &LocalLink, view: &SourceView) {
+        let mut topics = BTreeMap::clone(&link.topics(core));
+        topics.retain(|name, (_, it)| {
+            is_cut(it.phase) && !view.is_recreated(name, it.source_id.as_deref())
+        });
+        if topics.is_empty() {
+            return self.of_cuts.clear();
+        }
+        let reports = report::collect(core, link).await.partitions;
+        let (marks, _) = link
+            .client
+            .offsets_at(view, view.partitions(|it| topics.contains_key(it)), LATEST)
+            .await;
+        let (image, mut cuts) = (core.image(), BTreeMap::<_, Vec<_>>::new());
+        for (name, mark) in &marks {
+            let Some((report, cut)) = reports.get(name).and_then(|it| Some((it, it.cut?))) else {
+                continue;
+            };
+            let note = mirror::note(&image, topics[&name.0].0, PartitionIndex(name.1));
+            cuts.entry(&name.0).or_default().push(CutPartition {
+                // A cancelled return has written records beyond the cut.
+                common_end: if note.producers.is_empty() { cut } else { report.log_end },
+                log_start: report.log_start,
+                source_end: mark.offset,
+                needs_translation: note.needs_translation,
+            });
+        }
+        let all = cuts.iter().flat_map(|(name, it)| {
+            comparison::of_cut(topics[*name].1.phase, it)
+                .into_iter()
+                .map(|cause| cause.of_topic(name))
+        });
+        self.of_cuts = all.collect();
+    }
+
+    async fn publish(
+        &self,
+        core: &Core,
+        link: &LocalLink,
+        view: &SourceView,
+    ) -> Result<Vec<Difference>, Failure> {
+        let Some((time_ms, metadata_offset)) = self.began else { return Ok(Vec::new()) };
+        let (definition, selection, topics) =
+            (link.definition(), link.selection()?, link.topics(core));
+        let sides =
+            facts::Sides { core, link: (&link.name, &definition), selection: &selection, view };
+        let mut differences = sides.compare(&self.described, &self.refusals);
+        let is_current = |it: &&Difference| {
+            it.topic
+                .as_deref()
+                .and_then(|name| topics.get(name))
+                .is_some_and(|(_, it)| is_cut(it.phase))
+        };
+        differences.extend(self.of_cuts.iter().filter(is_current).chain(&self.of_acls).cloned());
+        let (mut conflicts, mut late) = (Vec::new(), BTreeMap::new());
+        for (name, cause) in
+            differences.iter().filter_map(|it| Some((it.topic.clone()?, &it.cause)))
+        {
+            match cause {
+                Cause::ExistsHere { .. } => conflicts.push(name),
+                Cause::LateRecords { count } => {
+                    drop(late.insert(name, i64::try_from(*count).unwrap_or(i64::MAX)))
+                }
+                _ => {}
+            }
+        }
+        let (omissions, image) = (Omissions::of(&differences), core.image());
+        if mirror::is_upgraded(&image) && omissions != mirror::omissions(&image, &link.name) {
+            // The next survey repeats a failure.
+            let _ = link.submit(core, &Change::Compared { omissions }).await;
+        }
+        let mut health = lock(&link.source.health);
+        if let Some(topic) = late.keys().find(|it| !health.late_records.contains_key(*it)) {
+            tracing::warn!(mirror = %link.name, %topic, "the source has records beyond the cut, which this cluster lacks");
+        }
+        (health.conflicts, health.late_records) = (conflicts, late);
+        health.topics =
+            Some(Compared { time_ms, metadata_offset, differences: differences.clone() });
+        Ok(differences)
+    }
+}
+
+fn is_cut(phase: Phase) -> bool {
+    matches!(phase, Phase::Promoted | Phase::FailedOver)
+}
