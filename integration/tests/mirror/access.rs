@@ -6,12 +6,9 @@ use integration::harness::{Broker, free_port_pair, wait_for};
 use integration::wire::batch::Batch;
 use integration::wire::create_named;
 
+use super::clients::AUTHORIZER;
 use super::{LIMIT, Site, succeed, text};
 
-const AUTHORIZER: [(&str, &str); 2] = [
-    ("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer"),
-    ("super.users", "User:ANONYMOUS"),
-];
 const PASSWORD: &str = "never-stored-anywhere";
 
 fn login(password: &str) -> String {

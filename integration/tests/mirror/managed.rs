@@ -31,7 +31,7 @@ const BAD_START: u8 = 5;
 /// Partition 1 has no batch, as after the compaction of an old message format.
 const EMPTY_TAIL: u8 = 6;
 
-fn read_frame(stream: &mut TcpStream) -> Result<Vec<u8>> {
+pub(super) fn read_frame(stream: &mut TcpStream) -> Result<Vec<u8>> {
     let mut size = [0; 4];
     stream.read_exact(&mut size)?;
     let mut frame = vec![0; u32::from_be_bytes(size).try_into()?];
@@ -39,7 +39,7 @@ fn read_frame(stream: &mut TcpStream) -> Result<Vec<u8>> {
     Ok(frame)
 }
 
-fn write_frame(stream: &mut TcpStream, frame: &[u8]) -> Result<()> {
+pub(super) fn write_frame(stream: &mut TcpStream, frame: &[u8]) -> Result<()> {
     Ok(stream.write_all(&[&u32::try_from(frame.len())?.to_be_bytes(), frame].concat())?)
 }
 

@@ -1,6 +1,8 @@
 //! Mirrors between real processes, through `kelda mirror`.
 
 mod access;
+mod clients;
+mod contents;
 mod drills;
 #[cfg(feature = "kafka")]
 mod features;
@@ -8,13 +10,17 @@ mod features;
 mod kafka;
 mod life;
 mod managed;
+mod omissions;
+mod relay;
 mod released;
+mod returns;
 
 use std::fs;
 use std::process::{Command, Output};
 
 use integration::harness::{Broker, Kind, build_kelda, free_port_pair, wait_for};
 use integration::wire::Client;
+use integration::wire::router::Router;
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -66,7 +72,13 @@ impl Site {
 
     /// Writes the mirror's file.
     fn point_at(&self, address: &str, more: &str) {
-        let (new, path) = (self.files.path().join("new"), self.files.path().join("old.properties"));
+        self.link("old", address, more);
+    }
+
+    /// Writes the file of a mirror with another name.
+    fn link(&self, name: &str, address: &str, more: &str) {
+        let new = self.files.path().join("new");
+        let path = self.files.path().join(format!("{name}.properties"));
         fs::write(&new, format!("bootstrap.servers={address}\n{more}")).expect("a file");
         fs::rename(new, path).expect("renamed");
     }
@@ -77,6 +89,10 @@ impl Site {
 
     fn client(&self) -> Client {
         self.broker.connect()
+    }
+
+    fn router(&self) -> Router {
+        Router::new(vec![self.address()])
     }
 
     #[track_caller]
