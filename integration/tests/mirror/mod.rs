@@ -14,6 +14,8 @@ mod omissions;
 mod relay;
 mod released;
 mod returns;
+#[cfg(feature = "kafka")]
+mod standby;
 
 use std::fs;
 use std::process::{Command, Output};
