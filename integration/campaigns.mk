@@ -57,6 +57,12 @@ mirror-test: setup-clients ## Move applications from each Kafka release through 
 	for version in $(filter-out 4.%,$(SOURCES)); do integration/kafka/zookeeper.sh fetch $$version || exit; done
 	KELDA_MIRROR_SOURCES="$(SOURCES)" $(LIVE_TESTS) --nocapture mirror::kafka::
 
+TOPICS ?= 1000
+ACLS ?= 20000
+mirror-waves-test: ## Move from three Kafka brokers in three waves, and return while they restart [TOPICS ACLS]
+	integration/setup.sh kafka
+	KELDA_MIRROR_TOPICS=$(TOPICS) KELDA_MIRROR_ACLS=$(ACLS) $(LIVE_TESTS) --nocapture mirror::waves::
+
 # The old binary is KELDA_BEFORE, or else each commit in RELEASE, which is built once.
 # `--test tidy` shares the build with `make test`.
 RELEASE ?= fb66e2a 26cfba5 504feda fba3144 4f824556

@@ -16,6 +16,8 @@ mod released;
 mod returns;
 #[cfg(feature = "kafka")]
 mod standby;
+#[cfg(feature = "kafka")]
+mod waves;
 
 use std::fs;
 use std::process::{Command, Output};
