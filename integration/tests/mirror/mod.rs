@@ -10,6 +10,7 @@ mod features;
 mod kafka;
 mod life;
 mod managed;
+mod manual;
 mod omissions;
 mod relay;
 mod released;
