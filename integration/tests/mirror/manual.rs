@@ -21,9 +21,10 @@ const CLUSTERS: [&str; 4] = ["old", "new", "main", "standby"];
 const STOP: &str = "# the site goes down";
 const START: &str = "# the site comes back";
 /// A slow command prints one of these every few seconds, with details after `:`, `,` or ` (`.
-const ACTIVITIES: [&str; 9] = [
+const ACTIVITIES: [&str; 10] = [
     "Committing",
     "Copying",
+    "Ending the transactions at the source",
     "Failing over",
     "Moving groups",
     "Promoting",
