@@ -41,13 +41,22 @@ const RENEWAL_INTERVAL: Duration = Duration::from_secs(3_600);
 /// The least time between two full censuses, and the time after which a round's wait is reported.
 const PATIENCE: Duration = Duration::from_secs(5);
 
+/// When a round began.
+#[derive(Clone, Copy)]
+struct Start {
+    time_ms: i64,
+    instant: Instant,
+    metadata_offset: i64,
+    promotion: Option<i64>,
+    /// When the newest of the link's topics began to be copied.
+    topics_ms: Option<i64>,
+}
+
 /// Offsets that wait for their records.
 struct Round {
     groups: Vec<Found>,
     failure: Option<Failure>,
-    start_ms: i64,
-    promotion: Option<i64>,
-    taken: Instant,
+    start: Start,
     topics: Rc<LinkTopics>,
     view: SourceView,
     marks: Marks,
@@ -89,7 +98,7 @@ pub(super) async fn run(core: Rc<Core>, link: Rc<LocalLink>) {
             .report(Job::Rewinds, rewind::apply(&rounds.core, &link).await.map_err(Halt::from));
         link.source.report(Job::HandBack, hand_back::run(&rounds.core, &link).await);
         let outcome = rounds.step().await;
-        let waited = rounds.round.as_ref().map(|it| it.taken.elapsed());
+        let waited = rounds.round.as_ref().map(|it| it.start.instant.elapsed());
         match outcome {
             Err(Halt::Waiting(_)) if waited < Some(PATIENCE) => {}
             Err(Halt::Retriable(it)) => {
@@ -111,41 +120,53 @@ fn times(count: usize, each: Duration) -> Duration {
     each.saturating_mul(count.try_into().unwrap_or(u32::MAX))
 }
 
+impl Round {
+    /// Includes the topics that have been created here meanwhile. Returns false after a change of the
+    /// writing side or a resync, because the same offsets may then mean other records.
+    fn follow(&mut self, topics: &Rc<LinkTopics>) -> bool {
+        if Rc::ptr_eq(&self.topics, topics) {
+            return true;
+        }
+        let is_same = self.topics.iter().all(|(name, (id, it))| {
+            topics.get(name).is_some_and(|now| (now.0, now.1.epoch) == (*id, it.epoch))
+        });
+        let mut now = LinkTopics::clone(topics);
+        now.retain(|name, _| self.topics.contains_key(name) || self.view.topics.contains_key(name));
+        self.topics = Rc::new(now);
+        is_same
+    }
+}
+
 impl Rounds {
     async fn step(&mut self) -> Result<(), Halt> {
         let (core, link) = (&Rc::clone(&self.core), &Rc::clone(&self.link));
         let (definition, topics) = (link.definition(), link.topics(core));
-        let (began, promotion) =
-            ((core.wall_clock().0, core.image().offset().0), definition.promotion.map(|it| it.id));
+        let start = Start {
+            time_ms: core.wall_clock().0,
+            instant: Instant::now(),
+            metadata_offset: core.image().offset().0,
+            promotion: definition.promotion.map(|it| it.id),
+            topics_ms: topics.values().map(|(_, it)| it.since_ms).max(),
+        };
         if !link.selection()?.has_groups() || definition.has_failed_over || topics.is_empty() {
             (self.round, self.committed) = Default::default();
             groups::release_all(core, link).await?;
-            self.publish(began, Vec::new());
-            self.finish((began.0, promotion), &Topics::new());
+            self.publish(start, Vec::new());
+            self.finish(start, &Topics::new());
             return Ok(());
         }
         create_own(core, OFFSETS.name).await;
         if core.image().topics().by_name(OFFSETS.name).is_none() {
-            self.publish(began, Vec::new());
+            self.publish(start, Vec::new());
             return Err(Failure::NoOffsetsTopic.into());
         }
-        // After a change of the writing side, or a resync, the same offsets may mean other records.
-        self.round.take_if(|round| {
-            let is_same = |(name, (id, it)): (_, &(_, mirror::MirroredTopic))| {
-                topics
-                    .get::<Arc<str>>(name)
-                    .is_some_and(|now| (now.0, now.1.epoch) == (*id, it.epoch))
-            };
-            !round.topics.iter().all(is_same)
-        });
-        let examined_ms = link.source.examined_ms.load(Ordering::Relaxed);
+        self.round.take_if(|round| !round.follow(&topics));
+        let is_promoting = start.promotion.is_some()
+            && start.promotion != lock(&link.source.health).round_promotion;
         let is_full = self.next_full <= Instant::now()
-            || topics.values().any(|(_, it)| it.since_ms > examined_ms)
-            || self.round.is_none()
-                && promotion.is_some()
-                && promotion != lock(&link.source.health).round_promotion;
+            || start.topics_ms > Some(link.source.examined_ms.load(Ordering::Relaxed))
+            || self.round.is_none() && is_promoting;
         if self.round.is_none() || is_full {
-            let taken = Instant::now();
             let count = self.census.take((core, link), is_full, self.round.is_none()).await;
             let mut count = count.inspect_err(|_| self.barrier.reset())?;
             let offsets = count.followers.iter().map(|it| it.offsets.len()).sum();
@@ -153,36 +174,37 @@ impl Rounds {
             self.cost +=
                 times(count.followers.len(), TIME_PER_GROUP) + times(offsets, TIME_PER_OFFSET);
             if is_full {
-                self.publish(began, std::mem::take(&mut count.differences));
+                self.publish(start, std::mem::take(&mut count.differences));
                 self.next_full = Instant::now() + PATIENCE + cost * 10;
             }
             if self.round.is_none() {
-                self.begin(count, (began.0, promotion, taken), topics).await?;
+                self.begin(count, start, topics).await?;
             }
         }
         self.advance().await
     }
 
-    fn publish(&self, (time_ms, metadata_offset): (i64, i64), differences: Vec<Difference>) {
+    fn publish(&self, Start { time_ms, metadata_offset, .. }: Start, differences: Vec<Difference>) {
         lock(&self.link.source.health).groups =
             Some(Compared { time_ms, metadata_offset, differences });
     }
 
-    fn finish(&self, (start_ms, promotion): (i64, Option<i64>), passed: &Topics) {
+    fn finish(&self, start: Start, passed: &Topics) {
         let topics = self.link.topics(&self.core);
         let is_promoting =
             |name| topics.get(name).is_some_and(|(_, it)| it.phase == Phase::Promoting);
         let mut health = lock(&self.link.source.health);
         (health.round_ms, health.passed) =
-            (Some(start_ms), passed.iter().map(ToString::to_string).collect());
-        health.round_promotion = promotion.filter(|_| !passed.iter().any(is_promoting));
+            (Some(start.time_ms), passed.iter().map(ToString::to_string).collect());
+        health.round_topics_ms = Some(start.topics_ms.unwrap_or(i64::MIN));
+        health.round_promotion = start.promotion.filter(|_| !passed.iter().any(is_promoting));
     }
 
     /// Starts a round, unless nothing has changed.
     async fn begin(
         &mut self,
         Count { followers: mut groups, failure, .. }: Count,
-        (start_ms, promotion, taken): (i64, Option<i64>, Instant),
+        start: Start,
         topics: Rc<LinkTopics>,
     ) -> Result<(), Failure> {
         let (link, rewinds) = (&self.link, self.link.rewinds(&self.core));
@@ -200,7 +222,7 @@ impl Rounds {
         if groups.is_empty() && topics.values().all(|(_, it)| !it.is_unawaited) {
             self.barrier.reset();
             failure.map_or(Ok(()), Err)?;
-            self.finish((start_ms, promotion), &Topics::new());
+            self.finish(start, &Topics::new());
             return Ok(());
         }
         // A coordinator has seen each leader that took a part of its transactions.
@@ -211,16 +233,7 @@ impl Rounds {
         } else {
             link.client.view_of(coordinators).await?
         };
-        self.round = Some(Round {
-            groups,
-            failure,
-            start_ms,
-            promotion,
-            taken,
-            topics,
-            view,
-            marks: Marks::new(),
-        });
+        self.round = Some(Round { groups, failure, start, topics, view, marks: Marks::new() });
         Ok(())
     }
 
@@ -239,7 +252,7 @@ impl Rounds {
         let reports = report::collect(core, link).await.partitions;
         let mut laggards = self.laggards(&round, &reports)?;
         laggards.retain(|_| !Protection::OffsetsBehindRecords.is_disabled());
-        match self.barrier.assess(&laggards, round.taken, Instant::now()) {
+        match self.barrier.assess(&laggards, round.start.instant, Instant::now()) {
             Verdict::Wait(wait) => {
                 self.round = Some(round);
                 Err(wait.into())
@@ -249,7 +262,7 @@ impl Rounds {
                 self.record_passed(&passed).await?;
                 self.commit_all(&round, &reports, &passed).await?;
                 round.failure.map_or(Ok(()), Err)?;
-                self.finish((round.start_ms, round.promotion), &passed);
+                self.finish(round.start, &passed);
                 Ok(())
             }
         }
@@ -292,7 +305,6 @@ impl Rounds {
         let is_open = !link.definition().is_closed;
         for name in round.view.topics.keys().filter(|it| is_open && !round.topics.contains_key(*it))
         {
-            // The next round includes a topic that has been created meanwhile.
             if selection.has_topic(name)
                 && (image.topics().by_name(name).is_none() || topics.contains_key(name))
             {

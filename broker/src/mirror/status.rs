@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use controller::mirror::{self, Cause, Difference, GroupHome, MirroredTopic, Phase};
+use controller::mirror::{self, Cause, Difference, GroupHome, MirroredTopic, Phase, Severity};
 use kelda_client::mirror::{
     BrokerProblem, Comparison, MirrorStatus, PartitionStatus, ReturnLimit, TopicStatus,
 };
@@ -86,6 +86,9 @@ fn of_link(core: &Core, link: &LocalLink, cluster: &ClusterReport) -> MirrorStat
         entry.late_records = late.and_then(|it| u64::try_from(*it).ok());
         entry.return_limit = return_limit(core, (*id, topic), &entry.partitions);
         if topic.phase.is_copying() {
+            let is_new =
+                health().any(|it| it.round_topics_ms.is_some_and(|ms| ms < topic.since_ms));
+            status.differences.extend(is_new.then(|| Cause::StaleOffsets.of_topic(name)));
             let causes = comparison::of_records(topic, definition.settings.keep, &entry.partitions);
             status.differences.extend(causes.into_iter().map(|it| it.of_topic(name)));
         }
@@ -97,6 +100,16 @@ fn of_link(core: &Core, link: &LocalLink, cluster: &ClusterReport) -> MirrorStat
     status.differences.extend(differences(core, link, cluster, &topics));
     status.differences =
         Vec::from_iter(BTreeSet::from_iter(std::mem::take(&mut status.differences)));
+    // Conflicts and late records have fields of their own.
+    let is_problem = |it: &&Difference| {
+        it.cause.severity() >= Severity::Problem
+            && !matches!(it.cause, Cause::ExistsHere { .. } | Cause::LateRecords { .. })
+    };
+    for text in Difference::lines(status.differences.iter().filter(is_problem)) {
+        let mut problem = BrokerProblem::default();
+        (problem.text, problem.brokers) = (text, vec![core.shared.node_id().0]);
+        status.problems.push(problem);
+    }
     status.compares = mirror::is_upgraded(&image);
     let groups = cluster.brokers.values().map(|it| it.as_ref()?.health.groups.as_ref());
     let parts =

@@ -72,7 +72,7 @@ pub enum Cause {
     Unawaited,
     #[error("has configs that are not copied yet")]
     StaleConfigs,
-    #[error("gets none of its configs, and retention.ms=-1 if it is new: {reason}")]
+    #[error("gets retention.ms=-1 if it is new, and none of its configs: {reason}")]
     UnreadableConfigs { reason: String },
     #[error("has {name}={theirs} at the source, which is not valid here")]
     InvalidConfig { name: String, theirs: String },
@@ -98,6 +98,8 @@ pub enum Cause {
     OtherAcls { resources: String, count: usize },
     #[error("is not selected by --groups, so its offsets are not copied")]
     UnselectedGroup,
+    #[error("has group offsets that are not copied yet")]
+    StaleOffsets,
     #[error("is a share group, whose state is not copied")]
     ShareGroup,
     #[error("also reads topic {topic}, which no mirror copies")]
@@ -129,7 +131,7 @@ impl Cause {
     pub fn severity(&self) -> Severity {
         use Cause::*;
         match self {
-            NotCreated | StaleConfigs | StaleAcls => Severity::Pending,
+            NotCreated | StaleConfigs | StaleAcls | StaleOffsets => Severity::Pending,
             LatePartitions | LateRecords { .. } | UnreadableConfigs { .. } => Severity::Problem,
             CommitsAtSource | Unknown => Severity::Problem,
             ExistsHere { .. } | OtherSource { .. } | Refused { .. } | Deleted | Recreated => {

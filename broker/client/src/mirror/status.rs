@@ -37,7 +37,7 @@ pub struct MirrorStatus {
     pub lag_at_outage: Option<u64>,
     /// The age of the oldest group offsets.
     pub offsets_age_ms: Option<u64>,
-    /// What keeps the brokers' tasks from their work.
+    /// What keeps the brokers from their work, including the serious `differences`.
     pub problems: Vec<BrokerProblem>,
     /// Selected topics that exist here, and are not copied until a resync.
     pub conflicts: Vec<String>,
@@ -270,10 +270,12 @@ impl MirrorStatus {
     /// One line for each cause that needs an operator.
     #[must_use]
     pub fn problems(&self) -> Vec<String> {
-        let mut lines = Vec::new();
+        let (mut lines, differences) = (Vec::new(), self.serious_differences());
         // After a failover the source is expected to be gone.
-        for BrokerProblem { text, brokers } in
-            self.problems.iter().filter(|_| !self.has_failed_over)
+        for BrokerProblem { text, brokers } in self
+            .problems
+            .iter()
+            .filter(|it| !self.has_failed_over && !differences.contains(&it.text))
         {
             let ids = Vec::from_iter(brokers.iter().map(ToString::to_string)).join(", ");
             lines.push(format!("broker{} {ids}: {text}", if brokers.len() > 1 { "s" } else { "" }));
@@ -295,6 +297,10 @@ impl MirrorStatus {
             let state = if is_retried { "" } else { " stopped" };
             lines.push(format!("{}{}{state}: {cause}", names[0], more.unwrap_or_default()));
         }
+        [lines, differences].concat()
+    }
+
+    fn serious_differences(&self) -> Vec<String> {
         // A broker of an earlier release has only these two fields.
         let conflict = |name| Cause::ExistsHere { mirror: self.name.clone() }.of_topic(name);
         let late = self.topics.iter().filter_map(|it| {
@@ -302,7 +308,6 @@ impl MirrorStatus {
         });
         let older = Vec::from_iter(self.conflicts.iter().map(|it| conflict(it)).chain(late));
         let serious = self.differences.iter().filter(|it| it.cause.severity() >= Severity::Problem);
-        lines.extend(Difference::lines(serious.chain(&older)));
-        lines
+        Difference::lines(serious.chain(&older))
     }
 }

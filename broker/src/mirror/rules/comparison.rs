@@ -86,11 +86,10 @@ fn absence(phase: Phase, cause: Cause) -> Cause {
     if phase.is_copying() || phase == Phase::FailedOver { cause } else { Cause::NoWayBack }
 }
 
-/// The configs of a topic that is being copied. `ours` has its overrides, and `min_isr` the minimum
-/// that holds for it. Each side's is at most its number of replicas.
+/// The configs of a topic that is being copied. `ours` has its overrides, and `min_isr` its effective value.
 pub(crate) fn of_configs(
     settings: &LinkSettings,
-    (theirs, replicas): (&SourceConfigs, usize),
+    theirs: &SourceConfigs,
     (ours, min_isr): (&Configs, usize),
 ) -> Vec<Cause> {
     let other = |name: &str, theirs: &str, ours: &str| Cause::OtherConfig {
@@ -111,7 +110,7 @@ pub(crate) fn of_configs(
             _ => {}
         }
     }
-    if let Some(theirs) = theirs.min_isr.map(|it| it.min(replicas)).filter(|it| min_isr < *it) {
+    if let Some(theirs) = theirs.min_isr.filter(|it| min_isr < *it) {
         causes.push(other(MIN_ISR, &theirs.to_string(), &min_isr.to_string()));
     }
     let others = theirs.others.iter().filter(|(name, value)| ours.get(*name) != Some(*value));
@@ -236,17 +235,15 @@ mod tests {
         let one = |name: &str, value: &str| Configs::from([(name.to_owned(), value.to_owned())]);
         let (copied, others) = (one("retention.ms", "5"), one("preallocate", "true"));
         let theirs = SourceConfigs { copied: copied.clone(), min_isr: Some(2), others };
-        let compare = |replicas, ours, min_isr| {
-            kinds(&of_configs(&LinkSettings::default(), (&theirs, replicas), (ours, min_isr)))
-        };
+        let compare =
+            |ours, min_isr| kinds(&of_configs(&LinkSettings::default(), &theirs, (ours, min_isr)));
         let (none, both) = (
             Configs::new(),
             Configs::from_iter(copied.clone().into_iter().chain(theirs.others.clone())),
         );
-        assert_eq!(compare(3, &both, 2), "");
-        assert_eq!(compare(1, &both, 1), "");
-        assert_eq!(compare(3, &both, 1), "OtherConfig");
-        assert_eq!(compare(3, &none, 2), "StaleConfigs OtherConfig");
+        assert_eq!(compare(&both, 2), "");
+        assert_eq!(compare(&both, 1), "OtherConfig");
+        assert_eq!(compare(&none, 2), "StaleConfigs OtherConfig");
     }
 
     #[test]

@@ -101,7 +101,7 @@ impl SourceClient {
             for (name, epoch) in partitions {
                 match offsets.get(name) {
                     Some(Ok(offset)) => {
-                        drop(marks.insert(name.clone(), Mark { offset: *offset, epoch: *epoch }))
+                        marks.insert(name.clone(), Mark { offset: *offset, epoch: *epoch });
                     }
                     Some(Err(code)) => {
                         failure = Some(Failure::Source(*code, "DESCRIBE").of_partition(name))

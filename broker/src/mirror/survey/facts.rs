@@ -125,9 +125,7 @@ impl Sides<'_> {
                 )
             });
             let mut causes = comparison::of_topic(self.link, source, local);
-            if let (Some((id, topic)), Some(source), Some((local, _))) =
-                (own.get(name), source, local)
-            {
+            if let Some((id, topic)) = own.get(name).filter(|_| source.is_some()) {
                 if is_frozen(&image, self.view, name, (*id, topic)) {
                     causes.retain(|it| it.severity() != Severity::Pending);
                 } else if let Some(theirs) = described.get(name) {
@@ -136,11 +134,8 @@ impl Sides<'_> {
                         .partitions
                         .topic_by_id(*id)
                         .map(|it| it.config().min_insync_replicas);
-                    let ours = (
-                        &overrides(&image, name),
-                        min_isr.unwrap_or(usize::MAX).min(local.replicas),
-                    );
-                    causes.extend(self.of_configs((theirs, source.replicas), ours));
+                    let ours = (&overrides(&image, name), min_isr.unwrap_or(usize::MAX));
+                    causes.extend(self.of_configs(theirs, ours));
                 }
             }
             if let Some(reason) = refusals.get(name) {
@@ -163,11 +158,12 @@ impl Sides<'_> {
 
     fn of_configs(
         &self,
-        (theirs, replicas): (&Result<SourceConfigs, Failure>, usize),
+        theirs: &Result<SourceConfigs, Failure>,
         ours: (&Configs, usize),
     ) -> Vec<Cause> {
         match theirs {
-            Ok(theirs) => comparison::of_configs(&self.link.1.settings, (theirs, replicas), ours),
+            Ok(theirs) => comparison::of_configs(&self.link.1.settings, theirs, ours),
+            Err(failure) if !failure.is_lasting() => vec![Cause::StaleConfigs],
             Err(failure) => vec![Cause::UnreadableConfigs { reason: failure.to_string() }],
         }
     }
@@ -194,8 +190,7 @@ impl Sides<'_> {
             let local = (shape(replicas), Owner::Link(Phase::Mirroring));
             let mut causes =
                 comparison::of_topic(self.link, Some(shape(topic.replicas)), Some(local));
-            causes
-                .extend(self.of_configs((theirs, topic.replicas), (&ours, min_isr.min(replicas))));
+            causes.extend(self.of_configs(theirs, (&ours, min_isr)));
             causes.extend(
                 validate_topic(&ours, &explicit)
                     .err()

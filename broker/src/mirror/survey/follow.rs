@@ -55,7 +55,7 @@ impl Surveyor {
         self.described.retain(|name, _| followed.contains(name));
         self.refusals.retain(|name, _| followed.contains(name));
         let mut described = facts::describe(&link.client, via, due.iter().map(|it| it.0)).await?;
-        let (mut outcome, mut changes) = (Ok(()), Vec::new());
+        let mut changes = Vec::new();
         for (name, is_new, count) in due {
             let configs =
                 described.remove(name).unwrap_or_else(|| Err(Failure::Incomplete("configs")));
@@ -63,7 +63,7 @@ impl Surveyor {
             match &configs {
                 Ok(configs) => topic.configs.clone_from(&configs.copied),
                 Err(failure) if !failure.is_lasting() => {
-                    outcome = Err(failure.clone().of(Subject::Topic(Arc::clone(name))));
+                    self.described.insert(Arc::clone(name), configs);
                     continue;
                 }
                 // The topic may be compacted, so the default retention must not apply to it.
@@ -100,7 +100,7 @@ impl Surveyor {
                 (Err(_), _) => parts.extend(part.chunks(part.len().div_ceil(2))),
             }
         }
-        outcome
+        Ok(())
     }
 
     pub(super) async fn follow_acls(

@@ -210,7 +210,7 @@ impl Surveyor {
             match cause {
                 Cause::ExistsHere { .. } => conflicts.push(name),
                 Cause::LateRecords { count } => {
-                    drop(late.insert(name, i64::try_from(*count).unwrap_or(i64::MAX)))
+                    late.insert(name, i64::try_from(*count).unwrap_or(i64::MAX));
                 }
                 _ => {}
             }

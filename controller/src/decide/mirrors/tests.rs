@@ -226,3 +226,63 @@ fn a_new_topic_joins_a_promotion_and_a_pause_cancels_it() {
     change(&mut bed, json!({"op": "alter", "settings": {"paused": true}})).expect("paused");
     assert_eq!(phases(&bed), [Phase::Mirroring; 2]);
 }
+
+fn promote_all(bed: &mut Bed) {
+    change(bed, json!({"op": "promote", "quiet_ms": 1, "timeout_ms": 1})).expect("started");
+    let id = mirror::link(bed.image(), "old").and_then(|it| it.promotion).expect("in progress").id;
+    change(bed, json!({"op": "promoted", "id": id})).expect("cut");
+}
+
+#[test]
+fn a_group_returns_with_some_topics_and_a_cancellation_takes_it_back() {
+    let mut bed = mirroring();
+    let mut other = source(1, "b", "5");
+    other["topics"][0]["name"] = "u".into();
+    change(&mut bed, other).expect("created");
+    promote_all(&mut bed);
+    let id = bed.image().topics().by_name("t").expect("a topic").id();
+    let state =
+        |bed: &Bed| (mirror::home(bed.image(), "old", "g"), mirror::followers(bed.image(), id));
+    for is_cancelled in [true, false] {
+        change(&mut bed, json!({"op": "return", "is_final": true, "topics": ["t"]}))
+            .expect("started");
+        change(&mut bed, json!({"op": "groups_leave", "groups": [["g", ["t"], false]]}))
+            .expect("held");
+        assert_eq!(state(&bed), (Some(GroupHome::Leaving), vec![("g".to_owned(), Some(false))]));
+        let returned = json!({"op": "topics_returned", "topics": [["t", topic(&bed).epoch]]});
+        change(&mut bed, if is_cancelled { json!({"op": "cancel_return"}) } else { returned })
+            .expect("ended");
+        let followers = Vec::from_iter((!is_cancelled).then(|| ("g".to_owned(), None)));
+        assert_eq!(state(&bed), (Some(GroupHome::Here), followers));
+    }
+    let phases = mirror::topics_of(bed.image(), "old").into_values().map(|it| it.1.phase);
+    assert_eq!(Vec::from_iter(phases), [Phase::Mirroring, Phase::Promoted]);
+}
+
+#[test]
+fn format_6_is_written_only_once_every_broker_knows_it() {
+    let mut bed = mirroring();
+    let feature = BrokerFeature {
+        name: mirror::FEATURE.to_owned(),
+        max_supported_version: 1,
+        ..Default::default()
+    };
+    let earlier =
+        RegisterBrokerRecord { broker_id: 2, features: vec![feature], ..Default::default() };
+    bed.commit(&[MetadataRecord::RegisterBroker(earlier)]);
+    promote_all(&mut bed);
+    for new in [
+        json!({"op": "return", "is_final": true, "translates": true}),
+        json!({"op": "groups_follow", "groups": [["g", ["t"]]]}),
+        json!({"op": "compared", "omissions": []}),
+    ] {
+        assert_eq!(change(&mut bed, new).expect_err("refused").0, ErrorCode::UnsupportedVersion);
+    }
+    change(&mut bed, json!({"op": "resync", "topics": ["t"]})).expect("started");
+    let note = mirror::note(
+        bed.image(),
+        bed.image().topics().by_name("t").expect("a topic").id(),
+        PartitionIndex(0),
+    );
+    assert!(note.needs_resync && note.cut_ms.is_none() && !topic(&bed).has_old_records);
+}
