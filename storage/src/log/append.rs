@@ -244,6 +244,7 @@ impl Log {
         if compacted_end > self.staged {
             self.side_files.allow_gaps_below(compacted_end);
             self.compaction.note_removed(compacted_end);
+            self.compaction.copied_end = Offset(i64::MAX);
         }
     }
 

@@ -411,6 +411,8 @@ impl Log {
 
     /// Notes that a leader epoch begins at the log end, as a new leader does before its first append.
     pub fn start_leader_epoch(&mut self, epoch: LeaderEpoch) {
+        // A new leader has all that was committed when it copied a gap.
+        self.compaction.copied_end = self.compaction.copied_end.min(self.staged);
         self.side_files.start_epoch(epoch, self.staged);
     }
 

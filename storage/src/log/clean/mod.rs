@@ -72,7 +72,8 @@ impl Log {
     #[must_use]
     pub fn compaction_horizon(&self) -> Offset {
         let markers_end = self.compaction.markers_end.min(self.high_watermark());
-        let active = self.active_segment_offset();
+        let copied_end = self.compaction.copied_end.min(self.high_watermark());
+        let active = self.active_segment_offset().max(copied_end);
         if self.has_transactional_producers() { active.max(markers_end) } else { active }
     }
 

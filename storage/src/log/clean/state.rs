@@ -49,6 +49,8 @@ pub(in crate::log) struct Compaction {
     pub(super) removed: RemovedDeletes,
     /// No cleaning so far has seen a transaction marker at or above this offset.
     pub(super) markers_end: Offset,
+    /// The log has copied a gap, for which its source's cleaner may have used anything below this offset.
+    pub(in crate::log) copied_end: Offset,
     /// Expired tombstones and markers stay for now.
     pub(super) keeps_deletes: bool,
 }
@@ -58,7 +60,7 @@ impl Compaction {
     pub(in crate::log) fn loaded(compacted_end: Offset, log_end: Offset) -> Self {
         let markers_end = if compacted_end > Offset(0) { log_end } else { Offset(0) };
         let removed = RemovedDeletes { end: compacted_end, count: 0 };
-        Self { removed, markers_end, ..Self::default() }
+        Self { removed, markers_end, copied_end: markers_end, ..Self::default() }
     }
 
     /// Notes that a tombstone or a marker below `end` is, or may be, missing.

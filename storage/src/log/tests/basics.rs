@@ -381,6 +381,23 @@ fn records_without_timestamps_age_from_their_segments_last_write() {
 }
 
 #[test]
+fn a_copied_gap_raises_the_compaction_horizon_to_the_end_of_the_copy() {
+    let mut t = T::new(LogConfig::default());
+    let copy = |t: &mut T, offset| {
+        let mut batch = batch(Spec::default());
+        (batch.header.base_offset, batch.header.partition_leader_epoch) = (offset, LeaderEpoch(1));
+        t.log.stage_replicated(batch, Timestamp(t.now)).expect("appended");
+        t.run();
+        t.log.advance_high_watermark(t.log.written());
+    };
+    copy(&mut t, Offset(5));
+    let end = t.log.written();
+    t.log.start_leader_epoch(LeaderEpoch(1));
+    copy(&mut t, end);
+    assert_eq!(t.log.compaction_horizon(), end);
+}
+
+#[test]
 fn a_follower_takes_batches_after_any_gap_and_of_any_size() {
     let mut t = T::new(small_segments());
     let value_bytes = 2 * t.config.segment_bytes as usize;
