@@ -79,12 +79,14 @@ impl Census {
         let count = Count { failure, ..Count::default() };
         let mut pass =
             Pass { core, link, topics, lists, local: LocalGroups::new(core, link), count };
+        if is_full {
+            pass.release_deleted().await?;
+        }
         let found = pass.read_source(is_full).await?;
         pass.place(&found, is_full).await?;
         if is_full {
             let newest = pass.topics.values().map(|(_, it)| it.since_ms).max();
             link.source.examined_ms.fetch_max(newest.unwrap_or(i64::MIN), Ordering::Relaxed);
-            pass.release_deleted().await?;
             pass.compare(&found).await?;
             self.watch_moved(&mut pass, &found);
         }
@@ -105,7 +107,8 @@ impl Census {
             if offsets.iter().any(|(name, new)| known.get(name).is_some_and(|old| old != new)) {
                 changed = Some(Instant::now());
             }
-            let is_split = changed.is_some_and(|at| at.elapsed() < SPLIT_TIME);
+            let is_split =
+                changed.is_some_and(|at| at.elapsed() < SPLIT_TIME) && !offsets.is_empty();
             pass.count
                 .differences
                 .extend(is_split.then(|| Cause::CommitsAtSource.of_group(&group.id)));
@@ -225,7 +228,9 @@ impl Pass<'_> {
                 deleted.push((id, None));
             }
         }
-        groups::submit(self.core, self.link, &deleted, |groups| Change::Groups { groups }).await
+        groups::submit(self.core, self.link, &deleted, |groups| Change::Groups { groups }).await?;
+        self.local.reload();
+        Ok(())
     }
 
     async fn compare(&mut self, found: &[Found]) -> Result<(), Failure> {
