@@ -251,7 +251,7 @@ impl LocalLink {
     pub(super) async fn submit(&self, core: &Core, change: &Change) -> Result<(), Failure> {
         let response = core.shared.controller.ask(change.request(&self.name)).await;
         let row = response.responses.first();
-        let code = row.map_or(ErrorCode::RequestTimedOut.code(), |it| it.error_code);
+        let code = row.map_or_else(|| ErrorCode::RequestTimedOut.code(), |it| it.error_code);
         if code != 0 {
             return Err(Failure::Controller(
                 code,

@@ -85,23 +85,21 @@ async fn promote(core: &Rc<Core>, link: &LocalLink, promotion: Promotion) {
                 find_losses(core, link, promotion, (&marks, &cluster)).await
             }
             Ok(Err(halt)) => Err(halt),
-            Err(_) => Err(obstacle),
+            Err(_) => Err(obstacle.clone()),
         };
         let failure = match outcome {
             Ok(losses) if losses.is_empty() => None,
             Ok(losses) => Some(Difference::lines(&losses).join("; ")),
-            Err(ref found) => {
+            Err(found) => {
                 lock(&link.source.health).awaited = Some(found.to_string());
-                obstacle = found.clone();
+                obstacle = found;
                 sleep(INTERVAL / 2).await;
                 if Instant::now() < patience.deadline {
                     continue;
                 }
-                Some(found.to_string())
+                Some(obstacle.to_string())
             }
         };
-        obstacle =
-            failure.clone().map_or(Failure::Unreachable.into(), |it| Wait::Reported(it).into());
         let outcome = if failure.is_some() { "not_promoted" } else { "promoted" };
         let change = failure.map_or(Change::Promoted { id: promotion.id }, |reason| {
             Change::NotPromoted { id: first_id, reason }

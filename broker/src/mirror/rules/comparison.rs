@@ -237,10 +237,8 @@ mod tests {
         let theirs = SourceConfigs { copied: copied.clone(), min_isr: Some(2), others };
         let compare =
             |ours, min_isr| kinds(&of_configs(&LinkSettings::default(), &theirs, (ours, min_isr)));
-        let (none, both) = (
-            Configs::new(),
-            Configs::from_iter(copied.clone().into_iter().chain(theirs.others.clone())),
-        );
+        let (none, both) =
+            (Configs::new(), Configs::from_iter(copied.into_iter().chain(theirs.others.clone())));
         assert_eq!(compare(&both, 2), "");
         assert_eq!(compare(&both, 1), "OtherConfig");
         assert_eq!(compare(&none, 2), "StaleConfigs OtherConfig");

@@ -24,7 +24,7 @@ impl Selection {
             Ok(regex) => {
                 Ok(Box::new(move |name: &str| regex.is_match(name).unwrap_or(false)) as Matcher)
             }
-            Err(error) => Err(Failure::Pattern(pattern.to_owned(), error.to_string())),
+            Err(error) => Err(Failure::Pattern(pattern.to_owned(), error)),
         };
         let groups = (!groups.is_empty()).then(|| compile(groups)).transpose()?;
         Ok(Self { topics: compile(topics)?, groups, has_schemas })

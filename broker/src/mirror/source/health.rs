@@ -25,6 +25,9 @@ impl Job {
     }
 }
 
+/// The id of a rewind, and the partitions of the offsets topic whose groups have moved back.
+type Rewound = (i64, Vec<i32>);
+
 /// One job's part of the comparison.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Compared {
@@ -50,10 +53,9 @@ pub(crate) struct LinkHealth {
     pub(crate) passed: Vec<String>,
     /// The partitions of the offsets topic whose groups have returned with these topics and epochs.
     pub(crate) handed_back: Option<(Vec<i32>, BTreeMap<String, i32>)>,
-    /// The id of a rewind, and the partitions of the offsets topic whose groups have moved back.
-    pub(crate) rewound_shards: Option<(i64, Vec<i32>)>,
+    pub(crate) rewound_shards: Option<Rewound>,
     /// The same, except in the topics in which a group with members has not.
-    pub(crate) partly_rewound: Option<((i64, Vec<i32>), Vec<String>)>,
+    pub(crate) partly_rewound: Option<(Rewound, Vec<String>)>,
     pub(crate) problems: BTreeMap<Job, String>,
     pub(crate) waits: BTreeMap<Job, String>,
     /// What the current promotion or return waits for.

@@ -132,7 +132,10 @@ impl Pool {
                 None => (false, self.connect().await?),
             };
             match Box::pin(exchange(&mut connection, calls)).await {
-                Ok(()) => return Ok(self.idle.borrow_mut().push(connection)),
+                Ok(()) => {
+                    self.idle.borrow_mut().push(connection);
+                    return Ok(());
+                }
                 Err(error) if was_idle && error.kind() != ErrorKind::TimedOut => self.idle.take(),
                 Err(error) => return Err(Failure::connection(&self.to, error)),
             };

@@ -57,8 +57,7 @@ impl Surveyor {
         let mut described = facts::describe(&link.client, via, due.iter().map(|it| it.0)).await?;
         let mut changes = Vec::new();
         for (name, is_new, count) in due {
-            let configs =
-                described.remove(name).unwrap_or_else(|| Err(Failure::Incomplete("configs")));
+            let configs = described.remove(name).unwrap_or(Err(Failure::Incomplete("configs")));
             let mut topic = SourceTopic::default();
             match &configs {
                 Ok(configs) => topic.configs.clone_from(&configs.copied),

@@ -277,7 +277,7 @@ impl Writer {
         }
         self.progress.is_unequal.set(is_unequal);
         match (is_unequal, topic.translates) {
-            (false, _) => self.write_exactly().await.and(Err(Wait::NewEpoch.into())),
+            (false, _) => self.write_exactly().await.and(Err(Halt::Done)),
             (true, true) => self.write_translated().await,
             (true, false) => Err(Unequal::Earlier.into()),
         }

@@ -36,7 +36,7 @@ pub(crate) struct Encoded {
 impl Encoded {
     pub(crate) fn of<Q: Request>(version: i16, request: &Q) -> io::Result<Self> {
         let body = codec::encode_request(version, request).map_err(io::Error::other)?;
-        Ok(Self { key: Q::KEY, version, body: body.into() })
+        Ok(Self { key: Q::KEY, version, body })
     }
 
     /// With room for the header.

@@ -154,7 +154,8 @@ impl Operation {
     pub fn step(&mut self, status: &MirrorStatus, now: Duration) -> Decided {
         // A broker of an earlier release reports neither offset.
         let known = status.metadata_offset.unwrap_or(i64::MAX);
-        self.floor = self.floor.or(status.decided_offset).or((known == i64::MAX).then_some(0));
+        self.floor =
+            self.floor.or(status.decided_offset).or_else(|| (known == i64::MAX).then_some(0));
         if self.floor.is_none_or(|floor| known < floor) {
             return self.wait_for(Activity::Comparing, (0, self.progress.0), now);
         }
