@@ -112,7 +112,7 @@ sim-registry: ## Simulate the schema registry under faults and restores [SEEDS]
 	KELDA_SEEDS=$(SEEDS) $(SIM_TESTS) no_schema_id_gets --nocapture
 
 sim-mirror: ## Simulate two clusters with a mirror between them [SEEDS]
-	KELDA_SEEDS=$(SEEDS) $(SIM_TESTS) a_mirror_is_a_prefix --nocapture
+	KELDA_SEEDS=$(SEEDS) $(SIM_TESTS) a_mirror_is_a_prefix a_mirror_keeps --nocapture
 
 sim-tasks: ## Kill and park each kind of task [SEEDS]
 	KELDA_SEEDS=$(SEEDS) $(SIM_TESTS) every_task_resumes no_shared_fault a_stall_is_reported --nocapture

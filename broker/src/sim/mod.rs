@@ -8,7 +8,7 @@
 //! isolation  slow parties beside a bystander; peer_clock is a scripted run with a wrong clock
 //! tiered     the scenario with tiered storage; coverage counts its cases
 //! registry   schemas that are registered and deleted under faults and restores
-//! mirror     two clusters, one of which copies the other
+//! mirror     two clusters, one of which copies the other; its chain checks what commands claim
 //! tasks      kills and parks each kind of task
 //! operator   procedures and slips between the rounds
 //! workload   clients, which compare every response with the model

@@ -51,6 +51,7 @@ enum Scenario {
     Backup,
     Registry,
     Mirror,
+    MirrorCommands,
     FullDisks,
     PartialFailures,
     Racks,
@@ -108,9 +109,9 @@ const TABLE: &[Row] = &[
     (P(OverlapCheck), Mirror, OnRequest, &["the copy is spliced"]),
     (P(PromotionWait), Mirror, OnRequest, &["a promotion loses", "the pipeline skips"]),
     (P(RewindFirst), Mirror, OnRequest, &["a local group skips"]),
-    (P(WholeComparison), Mirror, OnRequest, &["leaves out"]),
-    (P(FreshTombstones), Mirror, OnRequest, &["a deleted key"]),
-    (P(IndependentTopics), Mirror, OnRequest, &["one topic blocks"]),
+    (P(WholeComparison), MirrorCommands, Always, &["leaves out"]),
+    (P(FreshTombstones), MirrorCommands, OnRequest, &["a deleted key"]),
+    (P(IndependentTopics), MirrorCommands, OnRequest, &["one topic blocks"]),
     (P(CommitFloor), FullDisks, Always, &["the reserve is used up", "commits do not stop"]),
     (P(RewriteAfterFullDisk), FullDisks, Always, &["is lost", "is damaged", "corrupt"]),
     (P(StaleBrokers), PartialFailures, OnRequest, &["stall for", "starves"]),
@@ -151,6 +152,7 @@ mod detection {
     use super::super::cluster::Durability;
     use super::super::full_disks::lasting_full_disks;
     use super::super::isolation::bystander_beside_parties;
+    use super::super::mirror::chain::chained_operations;
     use super::super::mirror::two_clusters;
     use super::super::partial_failures::lasting_partial_failure;
     use super::super::racks::two_racks;
@@ -215,6 +217,7 @@ mod detection {
         a_disabled_safeguard_of_the_backup_is_detected: Backup => operated_backup,
         a_schema_id_that_is_issued_again_is_detected: Registry => operated_registry,
         a_disabled_safeguard_of_the_mirror_is_detected: Mirror => two_clusters,
+        a_false_claim_of_a_mirror_is_detected: MirrorCommands => chained_operations,
         a_disabled_safeguard_of_full_disks_is_detected: FullDisks => lasting_full_disks,
         a_disabled_step_of_self_healing_is_detected: PartialFailures => lasting_partial_failure,
         a_commit_in_one_rack_is_detected: Racks => two_racks,

@@ -6,6 +6,7 @@ use super::backup::operated_backup;
 use super::coverage::Case;
 use super::full_disks::lasting_full_disks;
 use super::isolation::bystander_beside_parties;
+use super::mirror::chain::chained_operations;
 use super::mirror::two_clusters;
 use super::partial_failures::lasting_partial_failure;
 use super::registry::operated_registry;
@@ -48,6 +49,11 @@ fn no_schema_id_gets_two_schemas() {
 #[test]
 fn a_mirror_is_a_prefix_of_its_source() {
     Runner::new(two_clusters).run_all(seeds(0..8));
+}
+
+#[test]
+fn a_mirror_keeps_the_claims_of_its_commands() {
+    Runner::new(chained_operations).run_all(seeds(0..4));
 }
 
 #[test]

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use controller::mirror::{Cause, GroupHome, Phase};
 use kafka_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
@@ -15,6 +16,7 @@ use kafka_protocol::messages::txn_offset_commit_request::{
 use kafka_protocol::messages::{self as m, GroupId, TopicName, TransactionalId};
 use kelda_client::client::text;
 use kelda_client::clock::wall_clock;
+use kelda_client::mirror::MirrorStatus;
 use protocol_compat::ErrorCode;
 use protocol_compat::batch::{BatchBuilder, BatchOptions, NewRecord, ProducerStamp};
 use protocol_compat::ids::{BrokerId, ProducerEpoch, ProducerId};
@@ -93,9 +95,18 @@ async fn produce(
             ..NewRecord::default()
         })?;
     }
+    send_batch((site, client), place, builder.build()?, is_transactional).await
+}
+
+/// Returns the batch's offset.
+pub(super) async fn send_batch(
+    (site, client): (&Site, &mut Client),
+    place: Place,
+    batch: Bytes,
+    is_transactional: bool,
+) -> Outcome<i64> {
     let (leader, (id, index), _) = site.leader(place)?;
-    let data =
-        PartitionProduceData::default().with_index(index.0).with_records(Some(builder.build()?));
+    let data = PartitionProduceData::default().with_index(index.0).with_records(Some(batch));
     let topic = TopicProduceData::default().with_topic_id(id.0).with_partition_data(vec![data]);
     let request = m::ProduceRequest::default()
         .with_acks(-1)
@@ -178,21 +189,37 @@ async fn join(client: &mut Client) -> Outcome<BrokerId> {
     Ok(coordinator)
 }
 
+/// Starts a new epoch of the transactional producer, which aborts its open transaction.
+pub(super) async fn init_producer(client: &mut Client, timeout_ms: i32) -> Outcome<ProducerStamp> {
+    let coordinator = client.coordinator(1, PIPELINE).await?;
+    let request = m::InitProducerIdRequest::default()
+        .with_transactional_id(Some(TransactionalId(text(PIPELINE))))
+        .with_transaction_timeout_ms(timeout_ms);
+    let response = client.call(coordinator, 5, &request).await?;
+    check(response.error_code, FENCED)?;
+    let (id, epoch) = (ProducerId(response.producer_id.0), ProducerEpoch(response.producer_epoch));
+    Ok(ProducerStamp { id, epoch, base_sequence: 0 })
+}
+
+pub(super) async fn end_transaction(
+    client: &mut Client,
+    producer: ProducerStamp,
+    commits: bool,
+) -> Outcome {
+    let coordinator = client.coordinator(1, PIPELINE).await?;
+    let request = m::EndTxnRequest::default()
+        .with_transactional_id(TransactionalId(text(PIPELINE)))
+        .with_producer_id(producer.id.0.into())
+        .with_producer_epoch(producer.epoch.0)
+        .with_committed(commits);
+    Ok(check(client.call(coordinator, 5, &request).await?.error_code, FENCED)?)
+}
+
 /// One transaction of the pipeline. Returns whether it has committed.
 async fn process(site: &Site, client: &mut Client) -> Outcome<bool> {
     // As for a member, one coordinator serves the whole round: a replaced one cannot commit.
     let group_coordinator = join(client).await?;
-    let (id, coordinator) =
-        (TransactionalId(text(PIPELINE)), client.coordinator(1, PIPELINE).await?);
-    let request = m::InitProducerIdRequest::default().with_transactional_id(Some(id.clone()));
-    let response = client.call(coordinator, 5, &request.with_transaction_timeout_ms(4000)).await?;
-    check(response.error_code, FENCED)?;
-    let (producer_id, epoch) = (response.producer_id, response.producer_epoch);
-    let producer = ProducerStamp {
-        id: ProducerId(producer_id.0),
-        epoch: ProducerEpoch(epoch),
-        base_sequence: 0,
-    };
+    let producer = init_producer(client, 4000).await?;
     let (position, (leader, key, leader_epoch)) =
         (offset_at(client, group_coordinator, PIPELINE).await?, site.leader((INPUT, 0))?);
     let input = client.fetch(leader, key, leader_epoch, position).await?;
@@ -207,31 +234,36 @@ async fn process(site: &Site, client: &mut Client) -> Outcome<bool> {
         .with_name(TopicName(text(INPUT)))
         .with_partitions(vec![offset]);
     let request = m::TxnOffsetCommitRequest::default()
-        .with_transactional_id(id.clone())
+        .with_transactional_id(TransactionalId(text(PIPELINE)))
         .with_group_id(GroupId(text(PIPELINE)));
-    let request =
-        request.with_producer_id(producer_id).with_producer_epoch(epoch).with_topics(vec![topic]);
+    let request = request
+        .with_producer_id(producer.id.0.into())
+        .with_producer_epoch(producer.epoch.0)
+        .with_topics(vec![topic]);
     check(
         client.call(group_coordinator, 5, &request).await?.topics[0].partitions[0].error_code,
         FENCED,
     )?;
     let commits = !random::one_in(4);
-    let request =
-        m::EndTxnRequest::default().with_transactional_id(id).with_producer_id(producer_id);
-    let request = request.with_producer_epoch(epoch).with_committed(commits);
-    check(client.call(coordinator, 5, &request).await?.error_code, FENCED)?;
+    end_transaction(client, producer, commits).await?;
     Ok(commits)
 }
 
 /// Both outputs have every input below the pipeline's committed offset; with `is_exact`, once.
+/// An output that the status names as passed over is exempt.
 pub(super) async fn check_pipeline(site: &Site, is_exact: bool) -> Outcome {
     let committed = committed_offset(&mut site.client(), PIPELINE).await?;
+    // The logs are read after the status, so an output that is awaited again has caught up.
+    let has_link = controller::mirror::links(&site.cluster.metadata.image()).next().is_some();
+    let status = if has_link { site.status().await? } else { MirrorStatus::default() };
+    if status.topics_with(|it| *it == Cause::Unawaited).contains(OUTPUT) {
+        return Ok(());
+    }
+    // The pipeline's own cluster writes the markers of the output and of the offsets concurrently.
+    let is_copy = status.topics.first().is_some_and(|it| it.phase == Phase::Mirroring)
+        && status.groups.get(PIPELINE) == Some(&GroupHome::Source);
     for index in 0..2 {
         let mut counts = BTreeMap::<_, usize>::new();
-        // The pipeline's own cluster writes the markers of the output and of the offsets concurrently.
-        let is_copy = site.status().await.is_ok_and(|it| {
-            it["topics"][0]["phase"] == "mirroring" && it["groups"][PIPELINE] == "source"
-        });
         let log = if is_copy {
             site.stable_log((OUTPUT, index)).await?
         } else {

@@ -2,6 +2,7 @@
 //! election at the source, and then a promotion with a return, a failover with a resync of either
 //! side, or a source that deletes records before they are copied.
 
+pub(super) mod chain;
 mod clients;
 pub(super) mod coordinator;
 mod reader;
@@ -10,15 +11,16 @@ mod site;
 use std::rc::Rc;
 use std::time::Duration;
 
+use controller::mirror::{Change, Phase};
 use kafka_protocol::messages::ElectLeadersRequest;
+use kelda_client::mirror::{CopyState, MirrorStatus};
 use protocol_compat::ids::PartitionIndex;
-use serde_json::{Value, json};
 use tokio::task::{JoinSet, spawn_local};
 use tokio::time::sleep;
 
 use self::clients::{Clients, INPUT, Ledger, OUTPUT, PARTITIONS};
 use self::reader::Reader;
-use self::site::{Site, partitions_in};
+use self::site::Site;
 use super::checks::{eventually, within};
 use super::client::{Client, TIMEOUT_MS, ensure};
 use super::cluster::Cluster;
@@ -50,7 +52,7 @@ pub(super) async fn two_clusters() -> usize {
         clients = Clients::start(&run.source, &run.ledger);
     }
     run.heal().await;
-    run.mirror.await_state("copying").await;
+    run.mirror.await_state(CopyState::Copying).await;
     run.faults().await;
     if random::one_in(8) {
         run.overtake(clients).await;
@@ -83,9 +85,13 @@ pub(super) async fn beside(writes_back: bool, fault: impl AsyncFnOnce(&Rc<Cluste
     run.await_copy(&run.source, &run.mirror).await;
     let (mut original, mut copy) = (&run.source, &run.mirror);
     if writes_back {
-        run.mirror.insist(json!({"op": "promote", "quiet_ms": 1500, "timeout_ms": 30_000})).await;
-        run.mirror.await_state("writable").await;
-        run.mirror.insist(json!({"op": "return", "is_final": false})).await;
+        run.mirror
+            .insist(Change::Promote { topics: None, quiet_ms: 1500, timeout_ms: 30_000 })
+            .await;
+        run.mirror.await_state(CopyState::Writable).await;
+        run.mirror
+            .insist(Change::Return { is_final: false, topics: None, translates: false })
+            .await;
         (original, copy) = (copy, original);
     }
     write(original).await;
@@ -204,7 +210,10 @@ impl Run {
                 self.mirror.try_log((UNCLEAN, 0)).await? == copy,
                 "the copy is spliced or truncated"
             );
-            ensure!(partitions_in(&status).any(|(_, it)| it["state"] == "stopped"), "{status}");
+            ensure!(
+                status.partitions().any(|(_, it)| it.state == CopyState::Stopped),
+                "{status:?}"
+            );
             Ok(())
         })
         .await;
@@ -248,7 +257,7 @@ impl Run {
 
     async fn await_copy(&self, original: &Site, copy: &Site) {
         self.heal().await;
-        copy.await_state("copying").await;
+        copy.await_state(CopyState::Copying).await;
         self.await_equal((original, copy)).await;
         copy.await_equal_replicas().await;
     }
@@ -285,13 +294,13 @@ impl Run {
         });
         within(STOP_LIMIT, "no promotion succeeds", async || {
             let status = self.mirror.status().await?;
-            if status["topics"][0]["phase"] == "promoted" {
+            if status.topics.first().is_some_and(|it| it.phase == Phase::Promoted) {
                 return Ok(());
             }
             self.mirror
-                .change(json!({"op": "promote", "quiet_ms": 1500, "timeout_ms": 3000}))
+                .change(&Change::Promote { topics: None, quiet_ms: 1500, timeout_ms: 3000 })
                 .await?;
-            Err(format!("{status}").into())
+            Err(format!("{status:?}").into())
         })
         .await;
         background.await.expect("no panic");
@@ -304,9 +313,8 @@ impl Run {
             for partition in PARTITIONS {
                 let is_late =
                     self.source.try_log(partition).await? != self.mirror.try_log(partition).await?;
-                let topics = status["topics"].as_array().into_iter().flatten();
-                let mut topic = topics.filter(|it| it["name"] == partition.0);
-                ensure!(!is_late || topic.any(|it| it["late_records"].is_i64()), "{status}");
+                let mut topic = status.topics.iter().filter(|it| it.name == partition.0);
+                ensure!(!is_late || topic.any(|it| it.late_records.is_some()), "{status:?}");
             }
             Ok(())
         })
@@ -315,22 +323,25 @@ impl Run {
 
     /// Works on the promoted cluster, returns to the source, and works there again.
     async fn go_back(self: &Rc<Self>) {
-        let status = self.mirror.await_state("writable").await;
-        let has_late_records =
-            status["topics"].as_array().into_iter().flatten().any(|it| it["late_records"].is_i64());
+        let status = self.mirror.await_state(CopyState::Writable).await;
+        let has_late_records = status.topics.iter().any(|it| it.late_records.is_some());
         if has_late_records || self.source.ends().await != self.mirror.ends().await {
             return;
         }
         let clients = Clients::start(&self.mirror, &self.ledger);
         if random::one_in(2) {
-            self.mirror.insist(json!({"op": "return", "is_final": false})).await;
+            self.mirror
+                .insist(Change::Return { is_final: false, topics: None, translates: false })
+                .await;
         }
         self.faults().await;
         self.heal().await;
         clients.await_pipeline().await;
         clients.stop().await;
         tracing::info!("SIM return");
-        self.mirror.insist(json!({"op": "return", "is_final": true})).await;
+        self.mirror
+            .insist(Change::Return { is_final: true, topics: None, translates: false })
+            .await;
         self.faults().await;
         self.heal().await;
         if !self.await_return().await {
@@ -351,15 +362,16 @@ impl Run {
         let mut has_returned = false;
         eventually("the return neither ends nor has a reason to stop", async || {
             let status = self.mirror.status().await?;
-            has_returned = partitions_in(&status).all(|(_, it)| it["state"] == "copying");
+            has_returned = status.partitions().all(|(_, it)| it.state == CopyState::Copying);
             let mut is_explained = has_returned;
-            for (topic, it) in partitions_in(&status).filter(|(_, it)| it["state"] == "stopped") {
-                let place = (OUTPUT, it["partition"].as_i64().ok_or("no index")?.try_into()?);
-                is_explained =
-                    topic == OUTPUT && self.source.has_double_marker(&self.mirror, place).await?;
-                ensure!(is_explained, "{status}");
+            for (topic, it) in status.partitions().filter(|(_, it)| it.state == CopyState::Stopped)
+            {
+                let place = (OUTPUT, it.partition);
+                is_explained = topic.name == OUTPUT
+                    && self.source.has_double_marker(&self.mirror, place).await?;
+                ensure!(is_explained, "{status:?}");
             }
-            ensure!(is_explained, "{status}");
+            ensure!(is_explained, "{status:?}");
             Ok(())
         })
         .await;
@@ -369,8 +381,8 @@ impl Run {
     /// The operator stays, and has lost nothing.
     async fn cancel_return(&self) {
         tracing::info!("SIM cancelled return");
-        self.mirror.insist(json!({"op": "cancel_return"})).await;
-        self.mirror.await_state("writable").await;
+        self.mirror.insist(Change::CancelReturn { topics: None }).await;
+        self.mirror.await_state(CopyState::Writable).await;
         let clients = Clients::start(&self.mirror, &self.ledger);
         clients.await_pipeline().await;
         clients.stop().await;
@@ -390,20 +402,23 @@ impl Run {
         let cut = self.disconnect();
         random::pause(0..2000).await;
         clients.stop().await;
-        let mut report = Value::Null;
+        let mut report = MirrorStatus::default();
         eventually("no report", async || {
             report = self.mirror.status().await?;
-            ensure!(partitions_in(&report).all(|(_, it)| it["state"] != "offline"), "{report}");
+            ensure!(
+                report.partitions().all(|(_, it)| it.state != CopyState::Offline),
+                "{report:?}"
+            );
             Ok(())
         })
         .await;
-        self.mirror.insist(json!({"op": "failover"})).await;
-        self.mirror.await_state("writable").await;
+        self.mirror.insist(Change::Failover).await;
+        self.mirror.await_state(CopyState::Writable).await;
         for lost in self.ledger.missing_in(&self.mirror).await {
-            let mut reported = partitions_in(&report).filter(|(topic, it)| {
-                *topic == lost.partition.0 && it["partition"] == lost.partition.1
+            let mut reported = report.partitions().filter(|(topic, it)| {
+                topic.name == lost.partition.0 && it.partition == lost.partition.1
             });
-            let cut = reported.next().and_then(|(_, it)| it["high_watermark"].as_i64());
+            let cut = reported.next().map(|(_, it)| it.high_watermark);
             assert!(cut <= Some(lost.offset), "the failover's report hides the loss of {lost:?}");
         }
         for partition in PARTITIONS {
@@ -438,8 +453,8 @@ impl Run {
         if random::one_in(4) {
             // The operator changes their mind at any step of the resync.
             random::pause(0..3000).await;
-            copy.insist(json!({"op": "failover"})).await;
-            copy.await_state("writable").await;
+            copy.insist(Change::Failover).await;
+            copy.await_state(CopyState::Writable).await;
             reader.check(copy).await;
             copy.resync(&[INPUT, OUTPUT, UNCLEAN]).await;
         }

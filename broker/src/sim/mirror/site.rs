@@ -7,20 +7,19 @@ use std::path::Path;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use controller::mirror::{Change, SettingsChange};
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use kafka_protocol::messages::delete_records_request::{
     DeleteRecordsPartition, DeleteRecordsTopic,
 };
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::{
-    CreateTopicsRequest, DeleteRecordsRequest, DescribeClusterRequest, ListOffsetsRequest,
-    TopicName,
+    CreateTopicsRequest, DeleteRecordsRequest, ListOffsetsRequest, TopicName,
 };
 use kelda_client::client::text;
-use kelda_client::report::MIRROR_TAG;
+use kelda_client::mirror::{CopyState, MirrorStatus, Query};
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::{BrokerId, LeaderEpoch, PartitionIndex, TopicId};
-use serde_json::{Value, json};
 use storage::disk::{FileSystem, OpenMode};
 
 use super::clients::{INPUT, OUTPUT, PARTITIONS};
@@ -51,49 +50,65 @@ pub(super) struct Site {
     pub(super) starts: RefCell<BTreeMap<Place, i64>>,
 }
 
-/// The partitions in a link's status, with their topics.
-pub(super) fn partitions_in(status: &Value) -> impl Iterator<Item = (&str, &Value)> {
-    status["topics"].as_array().into_iter().flatten().flat_map(|topic| {
-        let partitions = topic["partitions"].as_array().into_iter().flatten();
-        partitions.map(|it| (topic["name"].as_str().unwrap_or_default(), it))
-    })
-}
+/// The timestamp with which ListOffsets asks for the end of a log.
+pub(super) const LATEST: i64 = -1;
 
 /// Fails while a new leader's Fetch responses may have an outdated high watermark.
-async fn confirm_high_watermark(
+pub(super) async fn list_offset(
     client: &mut Client,
     (leader, epoch): (BrokerId, LeaderEpoch),
     place: Place,
-) -> Outcome {
+    (timestamp, isolation_level): (i64, i8),
+) -> Outcome<i64> {
     let partition = ListOffsetsPartition::default()
         .with_partition_index(place.1)
         .with_current_leader_epoch(epoch.0)
-        .with_timestamp(-1);
+        .with_timestamp(timestamp);
     let topic = ListOffsetsTopic::default()
         .with_name(TopicName(text(place.0)))
         .with_partitions(vec![partition]);
     let request =
         ListOffsetsRequest::default().with_replica_id((-1).into()).with_topics(vec![topic]);
-    let response = client.call(leader, 7, &request).await?;
-    Ok(check(response.topics[0].partitions[0].error_code, &[])?)
+    let response = client.call(leader, 7, &request.with_isolation_level(isolation_level)).await?;
+    let partition = &response.topics[0].partitions[0];
+    check(partition.error_code, &[])?;
+    Ok(partition.offset)
 }
 
 impl Site {
     /// Its nodes have the file for a link to site `other`.
     pub(super) fn start(number: u8, other: u8) -> Rc<Self> {
-        let settings = [
+        Self::start_with((number, other), &[LINK], false, &[])
+    }
+
+    /// As [`Self::start`], with a file for each of the `links`.
+    pub(super) fn start_with(
+        (number, other): (u8, u8),
+        links: &[&str],
+        is_tiered: bool,
+        overrides: &[&str],
+    ) -> Rc<Self> {
+        let mut settings = vec![
             "kelda.mirror.dir=/".to_owned(),
             format!("kelda.cluster.id={number}kU3OEVBNTcwNTJENDM2Qg"),
         ];
-        let cluster = Cluster::untiered_site(number, &settings);
+        settings.extend(overrides.iter().map(ToString::to_string));
+        let cluster = match is_tiered {
+            true => Cluster::site(number, &settings, None),
+            false => Cluster::untiered_site(number, &settings),
+        };
         let servers = [1, 2, 3].map(|id| address(other * 3 + id, BROKER_PORT).to_string());
         let content = Bytes::from(format!("bootstrap.servers={}\n", servers.join(",")));
-        for disk in cluster.nodes.iter().map(|node| node.disk()) {
-            let file = disk
-                .open(Path::new(&format!("/{LINK}.properties")), OpenMode::Create)
-                .expect("a file");
-            file.write_all_at(std::slice::from_ref(&content), 0).expect("a working disk");
-            file.sync_data().and_then(|()| disk.sync_dir(Path::new("/"))).expect("a working disk");
+        for link in links {
+            for disk in cluster.nodes.iter().map(|node| node.disk()) {
+                let file = disk
+                    .open(Path::new(&format!("/{link}.properties")), OpenMode::Create)
+                    .expect("a file");
+                file.write_all_at(std::slice::from_ref(&content), 0).expect("a working disk");
+                file.sync_data()
+                    .and_then(|()| disk.sync_dir(Path::new("/")))
+                    .expect("a working disk");
+            }
         }
         Rc::new(Self { cluster, number, starts: RefCell::default() })
     }
@@ -128,29 +143,37 @@ impl Site {
         }
     }
 
-    pub(super) async fn change(&self, change: Value) -> Outcome {
-        let response =
-            self.client().call_any(1, &controller::mirror::request(LINK, &change)).await?;
+    pub(super) async fn change_link(&self, link: &str, change: &Change) -> Outcome {
+        let response = self.client().call_any(1, &change.request(link)).await?;
         let row = &response.responses[0];
-        check(row.error_code, &[ErrorCode::InvalidRequest])
-            .map_err(|_| format!("{:?}", row.error_message).into())
+        check(row.error_code, &[ErrorCode::InvalidRequest, ErrorCode::ResourceNotFound])
+            .map_err(|code| format!("{code}: {:?}", row.error_message).into())
     }
 
-    pub(super) async fn insist(&self, change: Value) {
-        eventually("a change fails", async || self.change(change.clone()).await).await;
+    pub(super) async fn change(&self, change: &Change) -> Outcome {
+        self.change_link(LINK, change).await
+    }
+
+    pub(super) async fn insist(&self, change: Change) {
+        eventually("a change fails", async || self.change(&change).await).await;
     }
 
     pub(super) async fn create_link(&self) {
-        let rate = random::pick(&[None, None, Some(1_000_000)]);
-        let configs = json!({"internal.segment.bytes": "400000"});
-        let settings = json!({"topics": ".*", "groups": ".*", "rate": rate, "configs": configs});
+        let mut settings = SettingsChange::default();
+        settings.topics = Some(".*".to_owned());
+        settings.rate = Some(random::pick(&[None, None, Some(1_000_000)]));
+        settings.configs.insert("internal.segment.bytes".to_owned(), "400000".to_owned());
+        self.create_named_link(LINK, settings).await;
+    }
+
+    /// The link selects all groups.
+    pub(super) async fn create_named_link(&self, link: &str, mut settings: SettingsChange) {
+        settings.groups = Some(".*".to_owned());
+        let change = Change::Create { settings };
         eventually("no link", async || {
-            let created = self.change(json!({"op": "create", "settings": settings})).await;
-            if controller::mirror::link(&self.cluster.metadata.image(), LINK).is_some() {
-                Ok(())
-            } else {
-                created
-            }
+            let created = self.change_link(link, &change).await;
+            let exists = controller::mirror::link(&self.cluster.metadata.image(), link).is_some();
+            if exists { Ok(()) } else { created }
         })
         .await;
     }
@@ -176,26 +199,27 @@ impl Site {
 
     pub(super) async fn resync(&self, topics: &[&str]) {
         self.expect_truncation();
-        self.insist(json!({"op": "resync", "topics": topics})).await;
+        self.insist(Change::Resync { topics: topics.iter().map(ToString::to_string).collect() })
+            .await;
     }
 
-    pub(super) async fn status(&self) -> Outcome<Value> {
-        let query = json!({"op": "status", "name": LINK}).to_string();
-        let request =
-            DescribeClusterRequest::default().with_unknown_tagged_field(MIRROR_TAG, query.into());
-        let response = self.client().call_any(1, &request).await?;
-        let mut all: Vec<Value> =
-            serde_json::from_slice(&response.unknown_tagged_fields[&MIRROR_TAG])?;
+    pub(super) async fn ask(&self, query: &Query) -> Outcome<MirrorStatus> {
+        let response = self.client().call_any(1, &query.request()).await?;
+        let mut all: Vec<MirrorStatus> = Query::result(&response).ok_or("no status")?;
         Ok(all.pop().ok_or("no link")?)
     }
 
+    pub(super) async fn status(&self) -> Outcome<MirrorStatus> {
+        self.ask(&Query::Status { name: Some(LINK.to_owned()), refresh: false }).await
+    }
+
     /// Waits until all partitions are in one state.
-    pub(super) async fn await_state(&self, state: &str) -> Value {
-        let mut status = Value::Null;
+    pub(super) async fn await_state(&self, state: CopyState) -> MirrorStatus {
+        let mut status = MirrorStatus::default();
         eventually(&format!("the mirror is not {state}"), async || {
             status = self.status().await?;
-            let count = partitions_in(&status).filter(|(_, it)| it["state"] == state).count();
-            ensure!(count == PARTITIONS.len(), "{status}");
+            let count = status.partitions().filter(|(_, it)| it.state == state).count();
+            ensure!(count == PARTITIONS.len(), "{status:?}");
             Ok(())
         })
         .await;
@@ -216,7 +240,7 @@ impl Site {
     async fn read(&self, place: Place, from: Option<BrokerId>) -> Outcome<(Vec<Entry>, i64, i64)> {
         let (leader, key, epoch) = self.leader(place)?;
         let (mut client, mut entries) = (self.client(), Vec::new());
-        confirm_high_watermark(&mut client, (leader, epoch), place).await?;
+        list_offset(&mut client, (leader, epoch), place, (LATEST, 0)).await?;
         let mut offset = self.starts.borrow().get(&place).copied().unwrap_or(0);
         loop {
             let fetched = client.fetch(from.unwrap_or(leader), key, epoch, offset).await?;

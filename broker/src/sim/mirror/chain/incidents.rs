@@ -1,0 +1,108 @@
+//! What happens to a mirror between its operator's plans: outages, pauses, and changes at the source.
+
+use controller::mirror::Phase;
+
+use super::Chain;
+use super::commands::{Command, Link};
+use super::contents::Contents;
+use super::topics::{self, Names, ORDERS, Topic};
+use crate::sim::checks::eventually;
+use crate::sim::random;
+
+const PARTITIONS_MAX: i32 = 3;
+
+fn one_of(names: Names) -> Option<Topic> {
+    (!names.is_empty()).then(|| random::pick(&Vec::from_iter(names)))
+}
+
+impl Chain {
+    pub(super) async fn create_at_source(&mut self, topic: Topic) {
+        topics::create(&self.run.source, topic, if topic == ORDERS { 2 } else { 1 }).await;
+        if topics::phase(&self.run.mirror, topic).is_some() {
+            self.recreated.insert(topic);
+        }
+        self.observe(topic).await;
+    }
+
+    /// An outage or a pause, which often outlasts the short retentions.
+    pub(super) async fn interrupt(&mut self, link: &mut Link) -> bool {
+        let cut = random::one_in(2).then(|| self.run.disconnect());
+        tracing::info!(link = link.name, is_outage = cut.is_some(), "SIM interruption");
+        self.note_interruption();
+        if cut.is_none() {
+            link.set_paused(true).await;
+        }
+        self.work().await;
+        if cut.is_none() {
+            let command = random::pick(&[Command::Wait, Command::Verify]);
+            let exit = self.attempt(link, &command, false).await;
+            assert!(exit.result.is_err(), "{command:?} succeeds on a paused mirror");
+        }
+        if !random::one_in(4) {
+            self.outlast_retentions().await;
+        }
+        match cut {
+            Some(cut) => drop(cut),
+            None => link.set_paused(false).await,
+        }
+        if random::one_in(2) {
+            self.look_at(link).await;
+        }
+        true
+    }
+
+    /// The source deletes a topic, and mostly creates it again.
+    pub(super) async fn remove_topic(&mut self, link: &mut Link) -> bool {
+        let mut candidates = link.topics_in(|it| !it.is_writing_back());
+        candidates.retain(|it| topics::exists(&link.source, it));
+        let Some(topic) = one_of(candidates) else { return false };
+        let is_recreated = !random::one_in(3);
+        tracing::info!(topic, is_recreated, "SIM source deletes a topic");
+        topics::delete(&link.source, topic).await;
+        if is_recreated {
+            random::pause(random::pick(&[0..1, 0..2000])).await;
+            self.create_at_source(topic).await;
+        }
+        self.observe(topic).await;
+        self.work().await;
+        if is_recreated || random::one_in(4) {
+            self.await_other_offsets(link, topic).await;
+        }
+        true
+    }
+
+    /// While one topic is broken, the groups' offsets in the others still follow the source.
+    async fn await_other_offsets(&self, link: &Link, broken: Topic) {
+        let others = &(&link.topics_in(Phase::is_copying) - &self.maybe_stale) - &self.recreated;
+        for topic in others.into_iter().filter(|it| *it != broken) {
+            let Some(expected) = self.expected.get(topic) else { continue };
+            eventually(&format!("one topic blocks the group offsets of {topic}"), async || {
+                Contents::read(&link.copy, topic).await.expect("a copy").has_offsets_of(expected)
+            })
+            .await;
+        }
+    }
+
+    /// The source adds a partition or changes a config, right before a command.
+    pub(super) async fn change_topic(&mut self, link: &mut Link) -> bool {
+        let mut candidates = &link.selected - &self.moved;
+        candidates.retain(|it| topics::exists(&link.source, it));
+        let Some(topic) = one_of(candidates) else { return false };
+        let count = topics::partition_count(&link.source, topic) + 1;
+        tracing::info!(topic, "SIM source changes a topic");
+        if count <= PARTITIONS_MAX && random::one_in(2) {
+            topics::grow(&link.source, topic, count).await;
+        } else {
+            let bytes = random::within(100_000..1_000_000).to_string();
+            topics::configure(&link.source, topic, ("max.message.bytes", &bytes)).await;
+        }
+        self.observe(topic).await;
+        match random::within(0..4) {
+            0 => self.achieve(link, &Command::Wait).await,
+            1 => self.achieve(link, &Command::Verify).await,
+            2 => drop(self.promote(link).await),
+            _ => {}
+        }
+        true
+    }
+}

@@ -1,0 +1,176 @@
+//! An operator chains random operations over two mirrors of one source. Whenever a command succeeds,
+//! a comparison of both clusters must confirm what it claims.
+//!
+//! ```text
+//! migration  waves, promotions and returns
+//! standby    drills and failbacks
+//! incidents  outages, pauses, and changes of the source's topics
+//! progress   repeats a command, and repairs what it has truly failed for
+//! claims     what each command promises with its success
+//! commands   drives the rules of `kelda mirror`
+//! contents   reads and compares topics as a client
+//! traffic    producers and groups, which work only between the commands
+//! topics     the topics and groups, and their administration
+//! ```
+
+mod claims;
+mod commands;
+mod contents;
+mod incidents;
+mod migration;
+mod progress;
+mod standby;
+mod topics;
+mod traffic;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+use self::commands::{Command, Link};
+use self::contents::Contents;
+use self::topics::{ARCHIVE, EVENTS, EXTRA, Names, ORDERS, Topic, USERS};
+use super::Run;
+use super::site::Site;
+use crate::sim::random;
+
+const OPERATIONS: usize = 10;
+const MIRRORS: [(&str, &[Topic]); 2] =
+    [("first", &[ORDERS, USERS, EVENTS]), ("second", &[ARCHIVE, EXTRA])];
+/// The mirror of the standby on the main site, during a failback.
+const REVERSE: &str = "reverse";
+
+/// Prompt compaction and retention, and little other background work.
+const SETTINGS: &[&str] = &[
+    "kelda.cores=1",
+    "kelda.scrub.interval.ms=600000",
+    "log.cleaner.backoff.ms=700",
+    "log.roll.ms=600000",
+];
+
+/// What the operator knows without the mirrors' status.
+struct Chain {
+    run: Rc<Run>,
+    /// Each topic as its clients have left it, on the site that they use.
+    expected: BTreeMap<Topic, Contents>,
+    /// The topics whose clients use the standby.
+    moved: Names,
+    /// Those that the source has created again since they were copied.
+    recreated: Names,
+    /// The compacted topics whose copies may have been behind for `delete.retention.ms`.
+    maybe_stale: Names,
+    /// The promoted topics whose offsets after the cut may be taken at the source.
+    maybe_unequal: Names,
+    /// Those for which the operator has allowed a translation.
+    maybe_translated: Names,
+    /// The number of records that the clients have sent.
+    sent: usize,
+}
+
+/// Returns the number of records that the clients have sent.
+pub(in crate::sim) async fn chained_operations() -> usize {
+    let mut chain = Chain::start().await;
+    let mut links = Vec::new();
+    for (name, topics) in MIRRORS {
+        links.push(chain.create_mirror(name, topics).await);
+    }
+    let mut done = 0;
+    while done < OPERATIONS {
+        let link = &mut links[random::pick(&[0, 0, 1])];
+        done += usize::from(chain.operate(link).await);
+    }
+    for link in &mut links {
+        chain.achieve(link, &Command::Wait).await;
+    }
+    chain.check_clients_sites().await;
+    chain.sent
+}
+
+/// At least one of some names, unless there is none.
+fn some_of(names: &Names) -> Names {
+    let all = Vec::from_iter(names.iter().copied());
+    let mut some = BTreeSet::from_iter(all.iter().copied().filter(|_| random::one_in(2)));
+    some.extend((some.is_empty() && !all.is_empty()).then(|| random::pick(&all)));
+    some
+}
+
+impl Chain {
+    async fn start() -> Self {
+        let run = Rc::new(Run {
+            source: Site::start_with((0, 1), &[REVERSE], false, SETTINGS),
+            mirror: Site::start_with((1, 0), &MIRRORS.map(|it| it.0), true, SETTINGS),
+            ledger: Rc::default(),
+        });
+        run.heal().await;
+        // Resyncs remove committed records on both sites.
+        [&run.source, &run.mirror].into_iter().for_each(|it| it.expect_truncation());
+        let (expected, moved, recreated, maybe_stale, maybe_unequal, maybe_translated) =
+            Default::default();
+        let mut chain = Self {
+            run,
+            expected,
+            moved,
+            recreated,
+            maybe_stale,
+            maybe_unequal,
+            maybe_translated,
+            sent: 0,
+        };
+        for topic in MIRRORS.iter().flat_map(|it| it.1) {
+            chain.create_at_source(topic).await;
+        }
+        chain.work().await;
+        chain
+    }
+
+    /// Performs a random operation. False if it does not fit the link's state.
+    async fn operate(&mut self, link: &mut Link) -> bool {
+        let fits = match random::within(0..20) {
+            0..3 => self.next_wave(link).await,
+            3 => self.inspect(link, &Command::Wait).await,
+            4 => self.inspect(link, &Command::Verify).await,
+            5..8 => self.promote(link).await,
+            8..13 => self.go_back(link).await,
+            13 => self.drill(link).await,
+            14 => self.fail_back(link).await,
+            15 => self.interrupt(link).await,
+            16 | 17 => self.remove_topic(link).await,
+            _ => self.change_topic(link).await,
+        };
+        if fits && !random::one_in(4) {
+            self.work().await;
+        }
+        fits
+    }
+
+    /// The site that a topic's clients use.
+    fn site_of(&self, topic: Topic) -> Rc<Site> {
+        Rc::clone(if self.moved.contains(topic) { &self.run.mirror } else { &self.run.source })
+    }
+
+    /// Takes a topic's current contents as the expected ones.
+    async fn observe(&mut self, topic: Topic) {
+        match Contents::settled(&self.site_of(topic), topic).await {
+            Some(contents) => self.expected.insert(topic, contents),
+            None => self.expected.remove(topic),
+        };
+    }
+
+    /// The topic's clients use the source from now on.
+    async fn move_to_source(&mut self, topic: Topic) {
+        for names in [&mut self.moved, &mut self.maybe_unequal, &mut self.maybe_translated] {
+            names.remove(topic);
+        }
+        self.observe(topic).await;
+    }
+
+    /// Notes what an interruption of the mirrors may cause.
+    fn note_interruption(&mut self) {
+        self.maybe_stale.insert(USERS);
+        for topic in &self.moved {
+            // A transaction coordinator may write a marker twice.
+            if topics::phase(&self.run.mirror, topic).is_some_and(|it| it.is_writing_back()) {
+                self.maybe_unequal.insert(topic);
+            }
+        }
+    }
+}
