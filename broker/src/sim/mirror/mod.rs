@@ -11,7 +11,7 @@ mod site;
 use std::rc::Rc;
 use std::time::Duration;
 
-use controller::mirror::{Change, Phase};
+use controller::mirror::{Cause, Change, Phase};
 use kafka_protocol::messages::ElectLeadersRequest;
 use kelda_client::mirror::{CopyState, MirrorStatus};
 use protocol_compat::ids::PartitionIndex;
@@ -430,12 +430,18 @@ impl Run {
                 .all(|(a, b)| (a.offset, &a.value) == (b.offset, &b.value));
             assert!(is_prefix, "the copy of {partition:?} is no prefix of its source");
         }
-        eventually("no service", async || clients::check_pipeline(&self.mirror, false).await).await;
+        // Only the report still names an output that the offsets have passed over.
+        let is_awaited = !report.topics_with(|it| *it == Cause::Unawaited).contains(OUTPUT);
+        let check_pipeline = async || match is_awaited {
+            true => clients::check_pipeline(&self.mirror, false).await,
+            false => Ok(()),
+        };
+        eventually("no service", &check_pipeline).await;
         let ledger = Rc::default();
         let clients = Clients::start(&self.mirror, &ledger);
         clients.await_pipeline().await;
         clients.stop().await;
-        eventually("no service", async || clients::check_pipeline(&self.mirror, false).await).await;
+        eventually("no service", &check_pipeline).await;
         assert_eq!(
             ledger.missing_in(&self.mirror).await,
             [],

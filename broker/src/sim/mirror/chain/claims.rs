@@ -1,6 +1,8 @@
 //! What each command claims with its success, checked against both clusters. The status counts only
 //! for what it names as an exception.
 
+use std::rc::Rc;
+
 use controller::mirror::{Cause, Phase};
 use kelda_client::mirror::MirrorStatus;
 
@@ -10,10 +12,6 @@ use super::contents::Contents;
 use super::topics::{self, Topic};
 use super::traffic::is_stray;
 use crate::sim::client::{Outcome, ensure};
-
-fn names(status: &MirrorStatus, topic: Topic, is_meant: fn(&Cause) -> bool) -> bool {
-    status.topics_with(is_meant).contains(topic)
-}
 
 impl Chain {
     /// The clusters must be disconnected, so that the mirror cannot make a claim true afterwards.
@@ -48,7 +46,7 @@ impl Chain {
 
     /// Whether the link's own cluster was already the one that counts before the command.
     pub(super) fn is_cut(&self, link: &Link, topic: Topic) -> bool {
-        std::rc::Rc::ptr_eq(&self.site_of(topic), &link.copy)
+        Rc::ptr_eq(&self.site_of(topic), &link.copy)
     }
 
     async fn confirm_copy(
@@ -58,9 +56,7 @@ impl Chain {
         topic: Topic,
     ) -> Outcome {
         let phase = topics::phase(&link.copy, topic);
-        if self.is_cut(link, topic)
-            || phase.is_none() && names(status, topic, |it| *it == Cause::AfterPromotion)
-        {
+        if self.is_cut(link, topic) {
             return Ok(());
         }
         let Some(source) = Contents::read(&link.source, topic).await else {
@@ -95,7 +91,8 @@ impl Chain {
         };
         let Some(phase) = topics::phase(&link.copy, topic) else {
             // The mirror need not have seen a topic that the source has created lately.
-            let is_named = names(status, topic, |_| true) || !topics::exists(&link.copy, topic);
+            let is_named =
+                status.topics_with(|_| true).contains(topic) || !topics::exists(&link.copy, topic);
             ensure!(is_named, "it leaves out the topic");
             return Ok(());
         };
