@@ -39,6 +39,9 @@ pub(crate) struct BrokerReport {
     pub(super) verification: Option<i64>,
     /// The source has selected partitions that do not exist here yet.
     pub(super) lacks_partitions: bool,
+    /// After a refresh on the active controller's node, the offset of its last decision. Unlike the
+    /// other nodes, it does not apply the NoOpRecords that follow.
+    pub(super) decided_offset: Option<i64>,
     pub(crate) topics: BTreeMap<String, Vec<PartitionStatus>>,
 }
 
@@ -203,7 +206,10 @@ pub(crate) async fn of_broker(
     name: &str,
     refresh_at: Option<i64>,
 ) -> Option<BrokerReport> {
-    if let Some(offset) = refresh_at {
+    let controller = &core.shared.controller;
+    let decided_offset =
+        (refresh_at.is_some() && controller.is_here()).then(|| controller.image().offset().0);
+    if let Some(offset) = decided_offset.or(refresh_at) {
         let _ = timeout(METADATA_TIME, core.shared.wait_applied(offset)).await;
     }
     let link = core.mirrors.link(name)?;
@@ -214,8 +220,13 @@ pub(crate) async fn of_broker(
     let health = lock(&link.source.health).clone();
     let lacks_partitions = health.differences().any(|it| it.cause == Cause::NotCreated);
     let verification = link.definition().verification;
-    let mut report =
-        BrokerReport { health, lacks_partitions, verification, topics: BTreeMap::new() };
+    let mut report = BrokerReport {
+        health,
+        lacks_partitions,
+        verification,
+        decided_offset,
+        topics: BTreeMap::new(),
+    };
     let cores = core.shared.placement.cores().map(|id| (id, name.to_owned()));
     let parts = core.on_owners(cores, |core, name| {
         let link = core.mirrors.link(&name)?;

@@ -35,8 +35,9 @@ pub(crate) async fn of_links(
     for link in links {
         // The reports must be of this metadata, or newer.
         let offset = core.image().offset().0;
-        let mut status =
-            of_link(core, &link, &report::collect_refreshing(core, &link, decided).await);
+        let cluster = report::collect_refreshing(core, &link, decided).await;
+        let mut status = of_link(core, &link, &cluster);
+        let decided = cluster.responses().filter_map(|it| it.decided_offset).chain(decided).min();
         (status.metadata_offset, status.decided_offset) =
             (Some(offset), decided.filter(|it| *it >= 0));
         all.push(status);
