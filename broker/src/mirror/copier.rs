@@ -258,17 +258,18 @@ impl Copier {
 
     /// Takes the offsets of a response whose records have been appended.
     pub(super) fn heard(&self, core: &Rc<Core>, link: &LocalLink, start: Offset, end: Offset) {
-        let (position, now_ms) = (self.position(), core.wall_clock().0);
+        let asked_ms = self.route.borrow().feed.as_ref().map(|it| it.asked_ms.get());
+        let (position, asked_ms) = (self.position(), asked_ms.unwrap_or(core.wall_clock().0));
         self.source.set(Some((start, end.max(position))));
         self.problem.take();
         self.awaited.take();
         let target = self.target.take();
         if position >= end {
-            self.complete_ms.set(Some(now_ms));
+            self.complete_ms.set(Some(asked_ms));
         } else if let Some((_, time_ms)) = target.filter(|(offset, _)| position >= *offset) {
             self.complete_ms.update(|it| it.max(Some(time_ms)));
         } else {
-            self.target.set(target.or(Some((end, now_ms))));
+            self.target.set(target.or(Some((end, asked_ms))));
         }
         if !self.settle(core, link) {
             link.dispatcher.settle_later(self.key);

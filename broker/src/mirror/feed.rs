@@ -44,7 +44,9 @@ const THROTTLE_MAX: Duration = Duration::from_secs(60);
 pub(super) struct Feed {
     pub(super) address: Address,
     pub(super) lane: Lane,
-    /// When the last response arrived. It vouches for the partitions that it omits.
+    /// When the last request was sent. Its response may be that old, however late it arrives.
+    pub(super) asked_ms: Cell<i64>,
+    /// That time for the last response, which vouches for the partitions that it omits.
     pub(super) heard_ms: Cell<i64>,
     members: RefCell<BTreeMap<Key, Rc<Copier>>>,
     keys: RefCell<BTreeMap<Named, Key>>,
@@ -60,6 +62,7 @@ impl Feed {
         Self {
             address,
             lane,
+            asked_ms: Cell::new(0),
             heard_ms: Cell::new(0),
             members: RefCell::default(),
             keys: RefCell::default(),
@@ -178,6 +181,7 @@ impl Fetcher<'_> {
             locating.iter().map(|(it, _)| (it.name.clone(), it.route.borrow().epoch)),
         );
         let (version, mut bounds) = (self.connection.version::<ListOffsetsRequest>(6)?, Vec::new());
+        self.feed.asked_ms.set(self.core.wall_clock().0);
         for timestamp in [EARLIEST, LATEST] {
             let request = requests::foreign_offsets(&partitions, timestamp);
             bounds.push(offsets_of(self.connection.call(version, &request).await?.0));
@@ -220,6 +224,7 @@ impl Fetcher<'_> {
         let max_bytes = RESPONSE_BYTES.min(by_rate).min(by_memory).max(16 << 10);
         let version = self.connection.version::<FetchRequest>(FOREIGN_FETCH_VERSION)?;
         let request = self.request(version, max_bytes);
+        self.feed.asked_ms.set(self.core.wall_clock().0);
         let (response, charge) = self.connection.call(version, &request).await?;
         self.core.read_clocks();
         if response.error_code != 0 {
@@ -234,7 +239,7 @@ impl Fetcher<'_> {
         self.feed.session.borrow_mut().answered(response.session_id);
         let bytes = self.take(response, charge).await;
         if throttle_ms == 0 {
-            self.feed.heard_ms.set(self.core.wall_clock().0);
+            self.feed.heard_ms.set(self.feed.asked_ms.get());
             self.look(bytes == 0, bytes <= max_bytes / 2);
         }
         let pause = self.link.source.charge(rate, bytes, self.core.now());
