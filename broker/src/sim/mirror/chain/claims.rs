@@ -9,7 +9,7 @@ use kelda_client::mirror::MirrorStatus;
 use super::Chain;
 use super::commands::{Command, Exit, Link};
 use super::contents::Contents;
-use super::topics::{self, Topic};
+use super::topics::{self, Topic, USERS};
 use super::traffic::is_stray;
 use crate::sim::client::{Outcome, ensure};
 
@@ -103,6 +103,13 @@ impl Chain {
         let copy = Contents::settled(&link.copy, topic).await.expect("a copy");
         for (_, it) in status.partitions().filter(|(of, _)| of.name == topic) {
             let (index, cut) = (it.partition as usize, it.cut.ok_or("it reports no cut")?);
+            if topics::has_earlier_cut(&link.copy, (topic, it.partition)) {
+                // The records beyond it are this cluster's own, and may have replaced live keys.
+                if topic != USERS {
+                    copy.equals_below(source, index, cut)?;
+                }
+                continue;
+            }
             // A transaction that was open at the cut is aborted, and its marker follows the cut.
             let log = &copy.logs[index];
             let after_last = log.records.last().map_or(0, |it| it.offset + 1);

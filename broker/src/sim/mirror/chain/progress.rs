@@ -32,6 +32,12 @@ impl Chain {
             self.note_interruption();
         }
         let (exit, has_faults) = (link.run(command, None).await, !faults.is_empty());
+        let has_stalled = matches!(exit.result, Err(Error::Failed(Failure::NoProgress(_))));
+        assert!(
+            has_faults || !has_stalled,
+            "{command:?} stalls without a fault; {:?}",
+            exit.status
+        );
         let cut = exit.result.is_ok().then(|| self.run.disconnect());
         faults.join_all().await;
         self.run.heal().await;
@@ -57,10 +63,15 @@ impl Chain {
         );
         let covered =
             link.selected.iter().copied().filter(|it| blames_topics && command.covers(it));
-        covered.filter(|it| self.is_truly_blamed(link, &exit.status, it)).collect()
+        covered.filter(|it| self.is_truly_blamed(link, (command, &exit.status), it)).collect()
     }
 
-    fn is_truly_blamed(&self, link: &Link, status: &MirrorStatus, topic: Topic) -> bool {
+    fn is_truly_blamed(
+        &self,
+        link: &Link,
+        (command, status): (&Command, &MirrorStatus),
+        topic: Topic,
+    ) -> bool {
         let [theirs, ours] =
             [&link.source, &link.copy].map(|it| topics::partition_count(it, topic));
         let (phase, is_recreated) =
@@ -70,6 +81,9 @@ impl Chain {
             Cause::Deleted => theirs == 0,
             Cause::ExtraPartitions | Cause::NoWayBack => theirs < ours,
             Cause::Recreated => is_recreated,
+            Cause::LateRecords { .. } if self.maybe_unequal.contains(topic) => {
+                matches!(command, Command::Wait)
+            }
             _ if cause.severity() < Severity::Problem => false,
             // Only the records and partitions of another topic can be late.
             _ => is_recreated && phase.is_some_and(|it| !it.is_copying()),

@@ -10,10 +10,11 @@ use kafka_protocol::messages::incremental_alter_configs_request::{
 };
 use kafka_protocol::messages::{self as m, TopicName};
 use kelda_client::client::text;
+use protocol_compat::ids::PartitionIndex;
 
 use crate::sim::checks::eventually;
 use crate::sim::client::{TIMEOUT_MS, check, ensure};
-use crate::sim::mirror::site::Site;
+use crate::sim::mirror::site::{Place, Site};
 
 pub(super) type Topic = &'static str;
 pub(super) type Names = BTreeSet<Topic>;
@@ -60,6 +61,13 @@ pub(super) fn phase(site: &Site, topic: Topic) -> Option<Phase> {
     let image = site.cluster.metadata.image();
     let mirrored = controller::mirror::topic(&image, image.topics().by_name(topic)?.id())?;
     (!mirrored.link.is_empty()).then_some(mirrored.phase)
+}
+
+/// Whether a failover has ended a resync of the partition, whose earlier cut then stays.
+pub(super) fn has_earlier_cut(site: &Site, (topic, index): Place) -> bool {
+    let image = site.cluster.metadata.image();
+    let note = |id| controller::mirror::note(&image, id, PartitionIndex(index));
+    image.topics().by_name(topic).is_some_and(|it| note(it.id()).cut_epoch.is_some())
 }
 
 pub(super) async fn create(site: &Site, topic: Topic, partitions: i32) {
