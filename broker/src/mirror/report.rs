@@ -5,12 +5,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use controller::MetadataImage;
 use controller::mirror::{self, Cause, Phase};
 use futures_util::future::join_all;
 use kafka_protocol::messages::{DescribeClusterRequest, DescribeClusterResponse};
 use kafka_protocol::protocol::Request;
 use kelda_client::mirror::{CopyState, PartitionStatus, Query};
 use protocol_compat::ids::{BrokerId, PartitionIndex, TopicId};
+use protocol_compat::system_topics::OFFSETS;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
@@ -303,5 +305,22 @@ pub(super) async fn collect_refreshing(
             }
         }
     }
+    discard_partial_rounds(&image, &mut brokers);
     ClusterReport { brokers, partitions }
+}
+
+/// A round says nothing of the groups whose coordinator has changed since, or that have none.
+fn discard_partial_rounds(
+    image: &MetadataImage,
+    brokers: &mut BTreeMap<BrokerId, Option<BrokerReport>>,
+) {
+    let Some(offsets) = image.topics().by_name(OFFSETS.name) else { return };
+    for (id, report) in brokers {
+        let Some(BrokerReport { health, .. }) = report else { continue };
+        let Some(covered) = &health.round_shards else { continue };
+        let mut due = offsets.partitions().filter(|(_, it)| it.leader.is_none_or(|it| it == *id));
+        if due.any(|(index, _)| !covered.contains(&index.0)) {
+            (health.round_ms, health.round_promotion) = (None, None);
+        }
+    }
 }

@@ -26,6 +26,7 @@ use super::rules::homes::{self, Topics};
 use super::rules::marks::{self, Marks, Named, Reports};
 use super::source::{Compared, GroupLists, GroupOffsets, Job, SourceView};
 use super::{groups, hand_back, report, rewind};
+use crate::coordination::host;
 use crate::core::Core;
 use crate::kraft::auto_create::create_own;
 use crate::net::peer::requests::LATEST;
@@ -73,6 +74,8 @@ struct Rounds {
     /// Of the topics, when those offsets were committed.
     epochs: BTreeMap<TopicId, i32>,
     refreshes: watch::Receiver<u64>,
+    /// The partitions of the offsets topic that this broker led when the round began.
+    shards: Option<Vec<i32>>,
     next_full: Instant,
     cost: Duration,
 }
@@ -89,6 +92,7 @@ pub(super) async fn run(core: Rc<Core>, link: Rc<LocalLink>) {
         committed,
         epochs,
         refreshes,
+        shards: None,
         next_full,
         cost,
     };
@@ -149,7 +153,7 @@ impl Rounds {
             topics_ms: topics.values().map(|(_, it)| it.since_ms).max(),
         };
         if !link.selection()?.has_groups() || definition.has_failed_over || topics.is_empty() {
-            (self.round, self.committed) = Default::default();
+            (self.round, self.committed, self.shards) = Default::default();
             groups::release_all(core, link).await?;
             self.publish(start, Vec::new());
             self.finish(start, &Topics::new());
@@ -159,6 +163,11 @@ impl Rounds {
         if core.image().topics().by_name(OFFSETS.name).is_none() {
             self.publish(start, Vec::new());
             return Err(Failure::NoOffsetsTopic.into());
+        }
+        let shards = Some(Vec::from_iter(host::shards(core).iter().map(|it| it.0)));
+        if self.shards != shards {
+            (self.round, self.committed) = Default::default();
+            (self.shards, self.next_full) = (shards, Instant::now());
         }
         self.round.take_if(|round| !round.follow(&topics));
         let is_promoting = start.promotion.is_some()
@@ -196,6 +205,7 @@ impl Rounds {
         let mut health = lock(&self.link.source.health);
         (health.round_ms, health.passed) =
             (Some(start.time_ms), passed.iter().map(ToString::to_string).collect());
+        health.round_shards.clone_from(&self.shards);
         health.round_topics_ms = Some(start.topics_ms.unwrap_or(i64::MIN));
         health.round_promotion = start.promotion.filter(|_| !passed.iter().any(is_promoting));
     }

@@ -46,6 +46,8 @@ pub(crate) struct LinkHealth {
     pub(crate) round_promotion: Option<i64>,
     /// This round has covered the topics that had begun to be copied by this time.
     pub(crate) round_topics_ms: Option<i64>,
+    /// The partitions of the offsets topic whose groups this round has covered, if it has read any.
+    pub(crate) round_shards: Option<Vec<i32>>,
     /// The topics that this round has passed over.
     pub(crate) passed: Vec<String>,
     /// The partitions of the offsets topic whose groups have returned with these topics and epochs.
