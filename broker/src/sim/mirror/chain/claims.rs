@@ -3,7 +3,7 @@
 
 use std::rc::Rc;
 
-use controller::mirror::{Cause, Phase};
+use controller::mirror::{Cause, GroupHome, Phase};
 use kelda_client::mirror::MirrorStatus;
 
 use super::Chain;
@@ -79,7 +79,9 @@ impl Chain {
         for (key, offset) in copy.offsets.iter().filter(|it| !source.offsets.contains_key(it.0)) {
             let extra = Cause::ExtraOffsets { topic: topic.to_owned() }.of_group(key.0);
             let skips = copy.logs[key.1].records.first().is_some_and(|it| it.offset < *offset);
-            let is_named = status.differences.contains(&extra);
+            // A group that has moved here keeps what it has read here.
+            let is_named = status.differences.contains(&extra)
+                || status.groups.get(key.0) == Some(&GroupHome::Here);
             ensure!(!skips || is_named, "{key:?} skips to {offset}, which the source lacks");
         }
         Ok(())

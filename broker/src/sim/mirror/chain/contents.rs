@@ -54,8 +54,10 @@ pub(super) struct Contents {
 async fn read_log(site: &Site, client: &mut Client, place: Place) -> Outcome<Log> {
     let (leader, key, epoch) = site.leader(place)?;
     let mut list = async |what| list_offset(client, (leader, epoch), place, what).await;
-    let (start, stable) = (list((EARLIEST, 0)).await?, list((LATEST, 1)).await?);
-    let end = list((LATEST, 0)).await?;
+    let (start, end) = (list((EARLIEST, 0)).await?, list((LATEST, 0)).await?);
+    // In this order, an append in between does not look like an open transaction.
+    let stable = list((LATEST, 1)).await?;
+    let end = end.max(stable);
     let (mut records, mut offset) = (Vec::<Record>::new(), start);
     while offset < stable {
         let fetched = client.fetch(leader, key, epoch, offset).await?;

@@ -32,7 +32,7 @@ impl Chain {
         if cut.is_none() {
             link.set_paused(true).await;
         }
-        self.work().await;
+        self.work_apart().await;
         if cut.is_none() {
             let command = random::pick(&[Command::Wait, Command::Verify]);
             let exit = self.attempt(link, &command, false).await;

@@ -17,7 +17,7 @@ impl Chain {
     async fn fail_over(&mut self, link: &Link, is_long: bool) -> Names {
         let is_abrupt = random::one_in(2);
         let early_cut = is_abrupt.then(|| self.run.disconnect());
-        self.work().await;
+        self.work_apart().await;
         let _cut = early_cut.unwrap_or_else(|| self.run.disconnect());
         self.note_interruption();
         self.insist(link, &Command::Failover).await.expect("a failover needs no topic");
@@ -27,7 +27,7 @@ impl Chain {
             self.observe(topic).await;
         }
         if is_long || !random::one_in(3) {
-            self.work().await;
+            self.work_apart().await;
         }
         if is_long {
             self.outlast_retentions().await;

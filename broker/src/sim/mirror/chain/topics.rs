@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use controller::mirror::Phase;
+use controller::mirror::{self, GroupHome, Phase};
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use kafka_protocol::messages::incremental_alter_configs_request::{
@@ -59,14 +59,22 @@ pub(super) fn exists(site: &Site, topic: Topic) -> bool {
 /// The committed phase of a topic that belongs to one of the site's links.
 pub(super) fn phase(site: &Site, topic: Topic) -> Option<Phase> {
     let image = site.cluster.metadata.image();
-    let mirrored = controller::mirror::topic(&image, image.topics().by_name(topic)?.id())?;
+    let mirrored = mirror::topic(&image, image.topics().by_name(topic)?.id())?;
     (!mirrored.link.is_empty()).then_some(mirrored.phase)
+}
+
+/// Whether the group can commit only after a link has heard from its source.
+pub(super) fn is_held(site: &Site, group: &str) -> bool {
+    let image = site.cluster.metadata.image();
+    let is_away = |link| mirror::home(&image, link, group).is_some_and(|it| it != GroupHome::Here);
+    mirror::links(&image).any(|(link, _)| is_away(link))
+        || image.topics().iter().any(|it| mirror::follows(&image, it.id(), group))
 }
 
 /// Whether a failover has ended a resync of the partition, whose earlier cut then stays.
 pub(super) fn has_earlier_cut(site: &Site, (topic, index): Place) -> bool {
     let image = site.cluster.metadata.image();
-    let note = |id| controller::mirror::note(&image, id, PartitionIndex(index));
+    let note = |id| mirror::note(&image, id, PartitionIndex(index));
     image.topics().by_name(topic).is_some_and(|it| note(it.id()).cut_epoch.is_some())
 }
 

@@ -94,6 +94,17 @@ impl Chain {
 
     /// One burst of all clients.
     pub(super) async fn work(&mut self) {
+        self.produce().await;
+        self.commit_offsets(false).await;
+    }
+
+    /// As [`Self::work`], while a mirror cannot reach its source to release a group.
+    pub(super) async fn work_apart(&mut self) {
+        self.produce().await;
+        self.commit_offsets(true).await;
+    }
+
+    async fn produce(&mut self) {
         self.check_clients_sites().await;
         let all = Names::from_iter(self.expected.keys().copied());
         tracing::info!(moved = ?self.moved, "SIM clients work");
@@ -111,14 +122,15 @@ impl Chain {
         for &topic in &all {
             self.observe(topic).await;
         }
-        self.commit_offsets().await;
     }
 
     /// A group rests while its topics are on different sites.
-    async fn commit_offsets(&mut self) {
+    async fn commit_offsets(&mut self, is_apart: bool) {
         for (group, topics) in GROUPS {
             let site = self.site_of(topics[0]);
-            if topics.iter().any(|it| !Rc::ptr_eq(&site, &self.site_of(it))) {
+            if topics.iter().any(|it| !Rc::ptr_eq(&site, &self.site_of(it)))
+                || is_apart && topics::is_held(&site, group)
+            {
                 continue;
             }
             for (topic, contents) in self.expected.iter_mut().filter(|it| topics.contains(it.0)) {
