@@ -48,9 +48,7 @@ pub(crate) fn place(
         None | Some(GroupHome::Here) if !new.is_empty() => Placement::Follow(new),
         None if is_followed => Placement::Follow(group.following.clone()),
         None => Placement::Home(Some(GroupHome::Here)),
-        Some(GroupHome::Here) if !group.following.is_empty() && !is_followed => {
-            Placement::Home(Some(GroupHome::Here))
-        }
+        // A follower stays one while the source lacks its offsets, as after a topic's deletion.
         _ => Placement::Unchanged,
     }
 }
@@ -127,7 +125,7 @@ mod tests {
             (group(Some(Here), "promoted", "", "m"), "copy promoted", Follow(topics("copy"))),
             (group(Some(Here), "copy", "", ""), "copy", Unchanged),
             (group(Some(Here), "", "copy", ""), "copy", Unchanged),
-            (group(Some(Here), "", "copy", ""), "", Home(Some(Here))),
+            (group(Some(Here), "copy", "copy", ""), "", Unchanged),
             (group(Some(Source), "copy", "", ""), "", Home(None)),
             (group(Some(Leaving), "", "", ""), "copy", Unchanged),
         ] {
