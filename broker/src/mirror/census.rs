@@ -179,7 +179,7 @@ impl Pass<'_> {
                 .topics
                 .iter()
                 .filter_map(|name| Some((Arc::clone(name), self.topics.get(name)?.1.phase)));
-            let (theirs, home) = (Vec::from_iter(own), self.local.home(&group.id));
+            let (mut theirs, home) = (Vec::from_iter(own), self.local.home(&group.id));
             let local = match home {
                 None if theirs.is_empty() => continue,
                 Some(GroupHome::Here) if !is_full => continue,
@@ -188,6 +188,14 @@ impl Pass<'_> {
                 }
                 _ => self.local.describe(&group.id).await?,
             };
+            if home.is_none() {
+                // Offsets from before a resync must follow too, once the source has some.
+                let only_here = local.topics.difference(&group.topics);
+                theirs.extend(only_here.filter_map(|name| {
+                    let phase = self.topics.get(name)?.1.phase;
+                    phase.is_copying().then(|| (Arc::clone(name), phase))
+                }));
+            }
             let is_taken =
                 mirror::group(&image, &group.id).is_some_and(|it| it.0 != self.link.name);
             match homes::place(&local, &theirs, group.is_listed) {
