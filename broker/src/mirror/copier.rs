@@ -394,8 +394,10 @@ impl Copier {
         }
         // The records that a resync has kept are older than its start.
         let topic = partition.topic.mirrored();
-        let topic = topic
-            .filter(|it| !(it.has_old_records && log.reaches_back_to(LeaderEpoch(it.epoch - 1))));
+        let topic = topic.filter(|it| {
+            !(it.has_old_records && log.reaches_back_to(LeaderEpoch(it.epoch - 1)))
+                || Protection::FreshTombstones.is_disabled()
+        });
         let known = [
             topic.map(|it| it.since_ms),
             self.began_ms.get(),

@@ -19,8 +19,8 @@ use crate::sim::random;
 
 /// The key of the records that only this site has, outside of the mirror's account.
 const STRAY: &[u8] = b"stray";
-/// Long enough for the cleaner to find a tombstone, and to remove it later.
-const AGING_TIME: Duration = Duration::from_millis(DELETE_RETENTION_MS as u64 + 3500);
+/// After a failover the cleaner waits for `delete.retention.ms`, and then keeps a tombstone that long.
+const AGING_TIME: Duration = Duration::from_millis(2 * DELETE_RETENTION_MS as u64 + 3500);
 const TRANSACTION_TIMEOUT_MS: i32 = 600_000;
 
 pub(super) fn is_stray(record: &Record) -> bool {
