@@ -5,12 +5,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use controller::MetadataImage;
 use controller::mirror::{self, Cause, Phase};
 use futures_util::future::join_all;
 use kafka_protocol::messages::{DescribeClusterRequest, DescribeClusterResponse};
 use kafka_protocol::protocol::Request;
 use kelda_client::mirror::{CopyState, PartitionStatus, Query};
 use protocol_compat::ids::{BrokerId, PartitionIndex, TopicId};
+use protocol_compat::system_topics::OFFSETS;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
@@ -39,6 +41,9 @@ pub(crate) struct BrokerReport {
     pub(super) verification: Option<i64>,
     /// The source has selected partitions that do not exist here yet.
     pub(super) lacks_partitions: bool,
+    /// After a refresh on the active controller's node, the offset of its last decision. Unlike the
+    /// other nodes, it does not apply the NoOpRecords that follow.
+    pub(super) decided_offset: Option<i64>,
     pub(crate) topics: BTreeMap<String, Vec<PartitionStatus>>,
 }
 
@@ -203,7 +208,10 @@ pub(crate) async fn of_broker(
     name: &str,
     refresh_at: Option<i64>,
 ) -> Option<BrokerReport> {
-    if let Some(offset) = refresh_at {
+    let controller = &core.shared.controller;
+    let decided_offset =
+        (refresh_at.is_some() && controller.is_here()).then(|| controller.image().offset().0);
+    if let Some(offset) = decided_offset.or(refresh_at) {
         let _ = timeout(METADATA_TIME, core.shared.wait_applied(offset)).await;
     }
     let link = core.mirrors.link(name)?;
@@ -214,8 +222,13 @@ pub(crate) async fn of_broker(
     let health = lock(&link.source.health).clone();
     let lacks_partitions = health.differences().any(|it| it.cause == Cause::NotCreated);
     let verification = link.definition().verification;
-    let mut report =
-        BrokerReport { health, lacks_partitions, verification, topics: BTreeMap::new() };
+    let mut report = BrokerReport {
+        health,
+        lacks_partitions,
+        verification,
+        decided_offset,
+        topics: BTreeMap::new(),
+    };
     let cores = core.shared.placement.cores().map(|id| (id, name.to_owned()));
     let parts = core.on_owners(cores, |core, name| {
         let link = core.mirrors.link(&name)?;
@@ -292,5 +305,22 @@ pub(super) async fn collect_refreshing(
             }
         }
     }
+    discard_partial_rounds(&image, &mut brokers);
     ClusterReport { brokers, partitions }
+}
+
+/// A round says nothing of the groups whose coordinator has changed since, or that have none.
+fn discard_partial_rounds(
+    image: &MetadataImage,
+    brokers: &mut BTreeMap<BrokerId, Option<BrokerReport>>,
+) {
+    let Some(offsets) = image.topics().by_name(OFFSETS.name) else { return };
+    for (id, report) in brokers {
+        let Some(BrokerReport { health, .. }) = report else { continue };
+        let Some(covered) = &health.round_shards else { continue };
+        let mut due = offsets.partitions().filter(|(_, it)| it.leader.is_none_or(|it| it == *id));
+        if due.any(|(index, _)| !covered.contains(&index.0)) {
+            (health.round_ms, health.round_promotion) = (None, None);
+        }
+    }
 }
