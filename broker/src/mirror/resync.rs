@@ -70,6 +70,9 @@ pub(super) fn remove(
     let (name, end, is_remote) =
         (partition.name(), log.staged(), to.is_ok() && first < log.local_log_start_offset());
     tracing::warn!(partition = %name, from = %first, %end, "setting aside the records that the mirror's source lacks");
+    if let Some(end) = Some(log.local_log_start_offset()).filter(|start| first < *start) {
+        tracing::warn!(partition = %name, from = %first, %end, "only the bucket has these of the replaced records, until retention deletes them");
+    }
     drop(replica);
     if !is_remote {
         place::truncate_as_leader(core, &partition, to);

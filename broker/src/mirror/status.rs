@@ -85,6 +85,8 @@ fn of_link(core: &Core, link: &LocalLink, cluster: &ClusterReport) -> MirrorStat
             .get(&**name)
             .filter(|_| matches!(topic.phase, Phase::Promoted | Phase::FailedOver));
         entry.late_records = late.and_then(|it| u64::try_from(*it).ok());
+        entry.is_tiered =
+            core.partitions.topic_by_id(*id).is_some_and(|it| it.tiered.get().is_enabled);
         entry.return_limit = return_limit(core, (*id, topic), &entry.partitions);
         if topic.phase.is_copying() {
             let is_new =

@@ -46,6 +46,20 @@ pub enum Cause {
     Deleted,
     #[error("was deleted and created again at the source")]
     Recreated,
+    #[error(
+        "exists on both sides, but is no part of the mirror: `resync --topics` makes it a copy"
+    )]
+    OwnAfterCut,
+    #[error(
+        "is a copy on both sides, each of the other, so no client can write to it: promote one"
+    )]
+    Circular,
+    #[error(
+        "has {name}={ours} here, but {theirs} at the source, which would delete records after a return: change it there"
+    )]
+    ShorterAtSource { name: String, theirs: String, ours: String },
+    #[error("has {name}={ours} here, which a return replaces with the source's {theirs}")]
+    ChangedHere { name: String, theirs: String, ours: String },
     #[error("has more partitions here than at the source")]
     ExtraPartitions,
     #[error("has partitions at the source that were added after the cut")]
@@ -64,7 +78,9 @@ pub enum Cause {
         "has other offsets at the source after the cut, so only `return --translate` takes it back"
     )]
     UnequalOffsets,
-    #[error("cannot return: the source has deleted the topic, or lacks some of its partitions")]
+    #[error(
+        "cannot return: the source has deleted it, or has fewer partitions, which you can add there"
+    )]
     NoWayBack,
     #[error(
         "no longer holds back the group offsets: after a failover, it may lack results of records that a group has passed"
@@ -133,7 +149,7 @@ impl Cause {
         match self {
             NotCreated | StaleConfigs | StaleAcls | StaleOffsets => Severity::Pending,
             LatePartitions | LateRecords { .. } | UnreadableConfigs { .. } => Severity::Problem,
-            CommitsAtSource | Unknown => Severity::Problem,
+            CommitsAtSource | Circular | Unknown => Severity::Problem,
             ExistsHere { .. } | OtherSource { .. } | Refused { .. } | Deleted | Recreated => {
                 Severity::Loss
             }

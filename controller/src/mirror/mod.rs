@@ -528,7 +528,10 @@ pub fn read_only_message(name: &str, topic: &MirroredTopic) -> String {
     let link = &topic.link;
     match topic.phase {
         Phase::Returning => {
-            format!("Topic {name} is read-only: it is returning to the source of mirror {link}.")
+            format!(
+                "Topic {name} is read-only: it is returning to the source of mirror {link}. \
+                 `kelda mirror return {link} --cancel` makes it writable."
+            )
         }
         _ => format!(
             "Topic {name} is a read-only copy of mirror {link}. Change it at the source, or run \

@@ -210,3 +210,19 @@ fn only_a_commit_for_a_copy_moves_a_group_and_later_commits_at_the_source_are_re
     mirror.await_copy();
     assert_eq!(offset_of(&mirror, "readers"), Some(1));
 }
+
+#[test]
+fn a_failback_includes_a_new_topic_and_names_two_clusters_that_follow_each_other() {
+    let (main, standby) = pair(&["orders"]);
+    standby.run("mirror create old");
+    standby.await_copy();
+    standby.run("mirror failover old --apply");
+    create_named(&mut standby.client(), "new", 1, &[]);
+    main.run("mirror create old");
+    main.run("mirror resync old --apply");
+    main.await_copy();
+    assert!(standby.run("mirror resync old --topics .* --apply").contains("Resynced 2 topics"));
+    assert!(standby.fail("mirror status old --wait", 6).contains("each of the other"));
+    main.run("mirror promote old --quiet 0.1s");
+    standby.await_copy();
+}

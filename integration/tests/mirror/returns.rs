@@ -230,3 +230,16 @@ fn a_return_of_64_partitions_keeps_24_batches_in_flight() -> Result<()> {
     assert!(2 * in_full_trips > trips.iter().sum(), "batches per round trip: {trips:?}");
     Ok(())
 }
+
+#[test]
+fn a_return_refuses_a_source_that_would_keep_less() {
+    let (source, mirror) = promoted(&["orders"]);
+    mirror.run("topic alter orders -c retention.ms=-1 -c max.message.bytes=12345");
+    let said = mirror.fail("mirror return old", 1);
+    assert!(
+        said.contains("retention.ms=-1 here") && said.contains("nothing has changed"),
+        "{said}"
+    );
+    source.run("topic alter orders -c retention.ms=-1");
+    assert!(mirror.run("mirror return old").contains("max.message.bytes=12345 here"));
+}

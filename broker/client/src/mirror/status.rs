@@ -93,6 +93,9 @@ pub struct TopicStatus {
     /// What ends the return of a promoted topic at equal offsets, and the least time until then.
     #[serde(default, skip_serializing_if = "is_default")]
     pub return_limit: Option<(ReturnLimit, Option<u64>)>,
+    /// The bucket may have records that no disk has.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_tiered: bool,
     /// By index.
     pub partitions: Vec<PartitionStatus>,
 }
@@ -201,8 +204,8 @@ impl TopicStatus {
     /// A topic without partitions.
     #[must_use]
     pub fn new(name: &str, phase: Phase) -> Self {
-        let (late_records, return_limit, partitions) = Default::default();
-        Self { name: name.to_owned(), phase, late_records, return_limit, partitions }
+        let (late_records, return_limit, is_tiered, partitions) = Default::default();
+        Self { name: name.to_owned(), phase, late_records, return_limit, is_tiered, partitions }
     }
 
     /// `None` unless all partitions know their lag.

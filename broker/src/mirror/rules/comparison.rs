@@ -13,6 +13,8 @@ use storage::mutation::Protection;
 
 pub(crate) type Configs = BTreeMap<String, String>;
 
+/// The uncopied topics that are named for one group.
+const UNCOPIED_MAX: usize = 10;
 pub(crate) const MIN_ISR: &str = "min.insync.replicas";
 
 /// The configs of a topic at the source.
@@ -53,6 +55,7 @@ pub(crate) fn of_topic(
             return Vec::new();
         }
         (Some(source), Some((local, Owner::Link(phase)))) => (source, local, phase),
+        (_, Some((_, Owner::Cluster))) if link.is_closed => return vec![Cause::OwnAfterCut],
         _ if link.has_failed_over => return vec![Cause::AfterFailover],
         _ if link.is_closed => return vec![Cause::AfterPromotion],
         (Some(_), None) => return vec![Cause::NotCreated],
@@ -121,6 +124,33 @@ pub(crate) fn of_configs(
     causes
 }
 
+/// The configs of a promoted topic. After a return, the source's count again on both sides.
+pub(crate) fn of_promoted_configs(
+    settings: &LinkSettings,
+    theirs: &Configs,
+    ours: &Configs,
+) -> Vec<Cause> {
+    let limit = |value: &str| value.parse::<u64>().unwrap_or(u64::MAX);
+    let deletes =
+        theirs.get("cleanup.policy").is_some_and(|it| it.contains("delete")) && !settings.keep;
+    let wanted = settings.followed_configs(theirs);
+    let compare = |(name, value): (&String, &String)| {
+        let own = ours.get(name).filter(|own| *own != value)?;
+        let is_shorter = match name.as_str() {
+            "retention.ms" | "retention.bytes" => deletes && limit(value) < limit(own),
+            "cleanup.policy" => value.split(',').any(|policy| !own.contains(policy.trim())),
+            _ => false,
+        };
+        let is_replaced = wanted.get(name).is_some_and(|wanted| wanted != own);
+        let (name, theirs, ours) = (name.clone(), value.clone(), own.clone());
+        match is_shorter {
+            true => Some(Cause::ShorterAtSource { name, theirs, ours }),
+            false => is_replaced.then_some(Cause::ChangedHere { name, theirs, ours }),
+        }
+    };
+    theirs.iter().filter_map(compare).collect()
+}
+
 /// The offset ranges of a topic that is being copied, as its leaders know them.
 pub(crate) fn of_records(
     topic: &MirroredTopic,
@@ -187,10 +217,11 @@ pub(crate) fn of_group(
     if !is_selected {
         return Vec::from_iter(reads_copy.then_some(Cause::UnselectedGroup));
     }
-    let uncopied = first(theirs, Coverage::Uncopied).filter(|_| reads_copy);
+    let uncopied = theirs.iter().filter(|it| reads_copy && coverage(it) == Coverage::Uncopied);
+    let uncopied =
+        uncopied.take(UNCOPIED_MAX).map(|it| Cause::ReadsUncopied { topic: it.to_string() });
     let extra = first(&(ours - theirs), Coverage::Copied);
-    let uncopied = uncopied.map(|topic| Cause::ReadsUncopied { topic });
-    uncopied.into_iter().chain(extra.map(|topic| Cause::ExtraOffsets { topic })).collect()
+    uncopied.chain(extra.map(|topic| Cause::ExtraOffsets { topic })).collect()
 }
 
 #[cfg(test)]
@@ -212,6 +243,7 @@ mod tests {
             (Some(("a", 2)), None, false, "NotCreated"),
             (Some(("a", 2)), None, true, "AfterPromotion"),
             (Some(("a", 2)), Some(Owner::Cluster), false, "ExistsHere"),
+            (Some(("a", 2)), Some(Owner::Cluster), true, "OwnAfterCut"),
             (Some(("a", 1)), Some(Owner::Cluster), false, "ExistsHere ExtraPartitions"),
             (Some(("a", 2)), Some(other(true)), false, ""),
             (Some(("a", 2)), Some(other(false)), false, "OtherSource"),
@@ -242,6 +274,31 @@ mod tests {
         assert_eq!(compare(&both, 2), "");
         assert_eq!(compare(&both, 1), "OtherConfig");
         assert_eq!(compare(&none, 2), "StaleConfigs OtherConfig");
+    }
+
+    #[test]
+    fn a_return_must_not_shorten_what_a_topic_keeps() {
+        let configs = |policy: &str, ms: &str| {
+            Configs::from(
+                [("cleanup.policy", policy), ("retention.ms", ms)]
+                    .map(|(k, v)| (k.to_owned(), v.to_owned())),
+            )
+        };
+        for (policy, ms, expected) in [
+            ("delete", "5", ""),
+            ("delete", "4", "ChangedHere"),
+            ("delete", "6", "ShorterAtSource"),
+            ("delete", "-1", "ShorterAtSource"),
+            ("compact", "5", "ShorterAtSource"),
+            ("compact,delete", "5", "ChangedHere"),
+        ] {
+            let causes = of_promoted_configs(
+                &LinkSettings::default(),
+                &configs("delete", "5"),
+                &configs(policy, ms),
+            );
+            assert_eq!(kinds(&causes), expected, "{policy} {ms}");
+        }
     }
 
     #[test]

@@ -13,6 +13,7 @@ use kafka_protocol::messages::offset_commit_request::{
 };
 use kafka_protocol::messages::{self as m, GroupId, TopicName};
 use kelda_client::client::text;
+use kelda_client::mirror::{MirrorStatus, Query};
 use protocol_compat::ErrorCode;
 
 use super::{Address, SourceClient, SourceView};
@@ -288,6 +289,25 @@ impl SourceClient {
             (result.resource_name.to_string(), if code == 0 { Ok(configs) } else { Err(code) })
         });
         Ok(results.collect())
+    }
+
+    /// The topics that a Kelda source copies from a cluster. Other brokers ignore the query.
+    pub(crate) async fn copies_of(&self, via: &Address, cluster_id: &str) -> Vec<String> {
+        let request = |_| Query::Status { name: None, refresh: false }.request();
+        let links = self
+            .call(via, 1, request)
+            .await
+            .ok()
+            .and_then(|it| Query::result::<Vec<MirrorStatus>>(&it));
+        let links = links
+            .into_iter()
+            .flatten()
+            .filter(|it| it.settings.cluster_id.as_deref() == Some(cluster_id));
+        links
+            .flat_map(|it| it.topics)
+            .filter(|it| it.phase.is_copying())
+            .map(|it| it.name)
+            .collect()
     }
 
     pub(crate) async fn acls(&self, via: &Address) -> Result<Vec<AccessControlEntry>, Failure> {

@@ -45,6 +45,10 @@ pub(super) fn overrides(image: &MetadataImage, topic: &str) -> Configs {
     all.map(|(name, value)| (name.to_string(), value.to_string())).collect()
 }
 
+pub(super) fn may_return(phase: Phase) -> bool {
+    matches!(phase, Phase::Promoted | Phase::PreparingReturn)
+}
+
 /// Whether a link's topic follows neither the source's partitions nor its configs.
 pub(super) fn is_frozen(
     image: &MetadataImage,
@@ -128,6 +132,16 @@ impl Sides<'_> {
             if let Some((id, topic)) = own.get(name).filter(|_| source.is_some()) {
                 if is_frozen(&image, self.view, name, (*id, topic)) {
                     causes.retain(|it| it.severity() != Severity::Pending);
+                    if let Some(Ok(theirs)) =
+                        described.get(name).filter(|_| may_return(topic.phase))
+                    {
+                        let ours = self.promoted_configs(&image, name, (*id, topic));
+                        causes.extend(comparison::of_promoted_configs(
+                            &self.link.1.settings,
+                            &theirs.copied,
+                            &ours,
+                        ));
+                    }
                 } else if let Some(theirs) = described.get(name) {
                     let min_isr = self
                         .core
@@ -154,6 +168,29 @@ impl Sides<'_> {
             };
         differences.extend(schemas.map(|it| it.of_topic(SCHEMAS.name)));
         differences
+    }
+
+    /// The overrides, and the effective retention unless a return has suspended it.
+    fn promoted_configs(
+        &self,
+        image: &MetadataImage,
+        name: &str,
+        (id, topic): (TopicId, &MirroredTopic),
+    ) -> Configs {
+        let mut configs = overrides(image, name);
+        if let Some(local) =
+            self.core.partitions.topic_by_id(id).filter(|_| topic.phase == Phase::Promoted)
+        {
+            let ms = local.config().log.retention_ms.unwrap_or(-1);
+            configs.entry("retention.ms".to_owned()).or_insert_with(|| ms.to_string());
+            let bytes = local
+                .config()
+                .log
+                .retention_bytes
+                .map_or_else(|| "-1".to_owned(), |it| it.to_string());
+            configs.entry("retention.bytes".to_owned()).or_insert(bytes);
+        }
+        configs
     }
 
     fn of_configs(

@@ -36,6 +36,7 @@ impl Surveyor {
         for (name, source) in &view.topics {
             let count = image.topics().by_name(name).map(|it| it.partition_count());
             let is_new = match (topics.get(name), count) {
+                (Some((_, topic)), _) if facts::may_return(topic.phase) => false,
                 // A stopped copy may be of another topic, whose configs could compact it.
                 (Some((id, topic)), _) if facts::is_frozen(&image, view, name, (*id, topic)) => {
                     continue;
@@ -71,6 +72,10 @@ impl Surveyor {
                     .extend(count.is_none().then(|| ("retention.ms".into(), "-1".into()))),
             }
             self.described.insert(Arc::clone(name), configs);
+            if topics.get(name).is_some_and(|(_, it)| facts::may_return(it.phase)) {
+                self.refusals.remove(name);
+                continue;
+            }
             let (source, own) = (&view.topics[name], facts::overrides(&image, name));
             let wanted = definition.settings.followed_configs(&topic.configs);
             if is_new || wanted.iter().any(|(name, value)| own.get(name) != Some(value)) {

@@ -49,6 +49,8 @@ pub(super) struct Surveyor {
     acls: Option<Result<Vec<AccessControlEntry>, Failure>>,
     of_acls: Vec<Difference>,
     of_cuts: Vec<Difference>,
+    /// The topics that the source copies from this cluster.
+    circular: Vec<String>,
     /// The time and the metadata offset at which the last full survey began.
     began: Option<(i64, i64)>,
     /// Selects the source's broker that is asked.
@@ -145,6 +147,9 @@ impl Surveyor {
             return topics;
         }
         self.compare_cuts(core, link, view).await;
+        if depth == Depth::Asked || !self.circular.is_empty() {
+            self.circular = link.client.copies_of(via, &core.shared.cluster_id).await;
+        }
         topics.and(self.follow_acls(core, link, via, depth).await)
     }
 
@@ -203,6 +208,11 @@ impl Surveyor {
                 .is_some_and(|(_, it)| is_cut(it.phase))
         };
         differences.extend(self.of_cuts.iter().filter(is_current).chain(&self.of_acls).cloned());
+        let circular = self
+            .circular
+            .iter()
+            .filter(|it| topics.get(it.as_str()).is_some_and(|it| it.1.phase.is_copying()));
+        differences.extend(circular.map(|it| Cause::Circular.of_topic(it)));
         let (mut conflicts, mut late) = (Vec::new(), BTreeMap::new());
         for (name, cause) in
             differences.iter().filter_map(|it| Some((it.topic.clone()?, &it.cause)))

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use controller::mirror::{Change, GroupHome, LinkSettings, SettingsChange};
+use controller::mirror::{Cause, Change, Difference, GroupHome, LinkSettings, SettingsChange};
 use kelda_client::admin::Cluster;
 use kelda_client::connect::ConnectArgs;
 use kelda_client::error::CliError;
@@ -350,6 +350,11 @@ impl Mirror {
                 )
                 .join(", ");
                 session.change(&Change::Delete)?;
+                let late = status
+                    .differences
+                    .iter()
+                    .filter(|it| matches!(it.cause, Cause::LateRecords { .. }));
+                print::lines("Warning", &Difference::lines(late));
                 if status.partitions().any(|(_, it)| it.is_closing) {
                     errln!(
                         "kelda: a cancelled return may have left transactions open, which the source aborts after 15 minutes"

@@ -100,10 +100,18 @@ impl Session {
     }
 
     fn explain(&self, status: &MirrorStatus, failure: &Failure) -> CliError {
-        use Failure::{NeedsTranslation, NoProgress, NoSource, NotClosed, Offline, Stopped};
+        use Failure::{
+            NeedsTranslation, NoProgress, NoSource, NotBegun, NotClosed, Offline, Stopped,
+        };
         if matches!(
             failure,
-            NoSource | NoProgress(_) | Stopped | NeedsTranslation(_) | Offline | NotClosed
+            NoSource
+                | NotBegun(_)
+                | NoProgress(_)
+                | Stopped
+                | NeedsTranslation(_)
+                | Offline
+                | NotClosed
         ) {
             print::lines("Waiting", status.awaited.as_slice());
             print::lines("Problem", &status.problems());
@@ -125,7 +133,7 @@ impl Session {
         print::omissions(&status, |_| true);
         let count = status.partitions().filter(|(topic, _)| topic.phase.is_copying()).count();
         say!(
-            "Verified {}: the source has no other record at any offset of the copy, and no selected topic is missing.",
+            "Verified {}: the source has no other record at any of their offsets, and no selected topic is missing.",
             counted(count, "partition")
         );
         Ok(())
@@ -158,7 +166,7 @@ impl Session {
         let groups = Vec::from_iter(BTreeSet::from_iter(
             status.groups_at(GroupHome::Source).into_iter().chain(following),
         ));
-        if !groups.is_empty() {
+        if !groups.is_empty() && is_whole {
             say!(
                 "Each of these groups moves here when its last member leaves the source: {}",
                 print::some_of(&groups)
@@ -236,7 +244,7 @@ impl Session {
         let ended = self.run(&mut operation, |session, operation, status| {
             print::resync_plan(status, operation.topics());
             if !applies {
-                say!("These topics would become read-only copies, and their records that the source lacks would be set aside.");
+                say!("These topics would become read-only copies, and their records that the source lacks would be set aside, or stay in the bucket.");
                 say!("Nothing has changed. Repeat the command with --apply.");
                 return Ok(false);
             }
@@ -244,7 +252,18 @@ impl Session {
             errln!("Resyncing. Ctrl-C does not cancel this; `kelda mirror failover {} --apply` does.", session.name);
             Ok(true)
         })?;
-        match (ended, operation.topics().len()) {
+        let own = ended
+            .iter()
+            .flat_map(|it| &it.topics)
+            .filter(|it| operation.topics().contains(&it.name));
+        let tiered = Vec::from_iter(own.filter(|it| it.is_tiered).map(|it| it.name.as_str()));
+        if !tiered.is_empty() {
+            say!(
+                "Note: replaced records that had left the disks are not set aside, and stay in the bucket until retention. The brokers log their offsets for: {}",
+                print::some_of(&tiered)
+            );
+        }
+        match (&ended, operation.topics().len()) {
             (None, _) => {}
             (_, 0) => say!(
                 "No topic needs a resync. --topics also selects those that were promoted or failed over."
@@ -292,8 +311,18 @@ impl Session {
         mut operation: Operation,
         is_final: bool,
     ) -> Result<(), CliError> {
-        let mut late = Vec::new();
-        self.run(&mut operation, |_, operation, status| {
+        let (mut late, mut notes) = (Vec::new(), Vec::new());
+        self.run(&mut operation, |session, operation, status| {
+            if is_final {
+                errln!("Returning. Ctrl-C does not cancel this; `kelda mirror return {} --cancel` does.", session.name);
+            }
+            let is_named = |it: &&Difference| {
+                matches!(it.cause, Cause::ChangedHere { .. }) && it.concerns(|name| operation.topics().contains(name))
+            };
+            notes = Difference::lines(status.differences.iter().filter(is_named));
+            let expired = status.topics_with(|it| *it == Cause::ExpiredAfterCut).into_iter();
+            let expired = expired.filter(|it| operation.topics().contains(*it));
+            notes.extend(expired.map(|it| format!("retention has deleted records of topic {it} after the cut, which neither side has")));
             let own = status.topics.iter().filter(|it| operation.topics().contains(&it.name));
             late.extend(own.filter(|it| it.late_records.is_some()).map(|it| it.name.clone()));
             Ok(true)
@@ -301,6 +330,7 @@ impl Session {
         let names = |all: &mut dyn Iterator<Item = &String>| {
             print::some_of(&Vec::from_iter(all.map(String::as_str)))
         };
+        print::lines("Note", &notes);
         if !is_final {
             say!(
                 "The source follows this cluster. Stop the clients here, and repeat the command without --prepare."

@@ -170,15 +170,20 @@ pub(super) fn way_back(mirror: &MirrorStatus) {
     });
     let promoted = Vec::from_iter(mirror.topics.iter().filter(|it| it.phase == Phase::Promoted));
     closed.retain(|name| promoted.iter().any(|it| it.name == *name));
-    if !closed.is_empty() {
+    let gone =
+        &closed & &mirror.topics_with(|it| matches!(it, Cause::NoWayBack | Cause::Recreated));
+    if !gone.is_empty() {
+        say!("Return: not possible: {}", some_of(&Vec::from_iter(gone.iter().copied())));
+    }
+    if closed != gone {
         let by = if mirror.topics_with(|it| *it == Cause::ExpiredAfterCut).is_empty() {
             ""
         } else {
             ", as after retention"
         };
         say!(
-            "Return: no longer at equal offsets{by}: {}",
-            some_of(&Vec::from_iter(closed.iter().copied()))
+            "Return: only with --translate{by}: {}",
+            some_of(&Vec::from_iter(closed.difference(&gone).copied()))
         );
     }
     let open = Vec::from_iter(promoted.iter().filter(|it| !closed.contains(it.name.as_str())));

@@ -215,10 +215,15 @@ impl Editor<'_, '_> {
     fn delete(&mut self) -> Decided {
         let (image, link) = (self.context.image, self.name);
         for (name, (id, mut topic)) in mirror::topics_of(image, link) {
-            if topic.phase.is_read_only() || topic.phase.is_writing_back() {
+            if topic.phase.is_writing_back() {
                 return Err(invalid(format!(
-                    "Mirror {link} still has topic {name}. Promote it or fail over to keep the \
-                     topic, or pause the mirror and delete the topic."
+                    "Mirror {link} still has topic {name}, which is returning. Finish the return, or cancel it."
+                )));
+            }
+            if topic.phase.is_copying() {
+                return Err(invalid(format!(
+                    "Mirror {link} still has topic {name}. Promote it to keep the topic, or fail over if \
+                     the source lacks it, or pause the mirror and delete the topic."
                 )));
             }
             topic.link.clear();

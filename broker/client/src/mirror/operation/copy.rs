@@ -73,7 +73,11 @@ impl Operation {
             return self.wait_for(Activity::Comparing, (0, 0), now);
         }
         self.select(status, |it| it.phase.is_copying());
-        match self.of_severity(status, Severity::Loss) {
+        let is_loss = |it: &Cause| {
+            it.severity() == Severity::Loss
+                || matches!(it, Cause::LateRecords { .. } | Cause::LatePartitions)
+        };
+        match self.differences(status, is_loss) {
             losses if losses.is_empty() => Ok(Step::Done),
             losses => Err(Failure::Differs(losses)),
         }

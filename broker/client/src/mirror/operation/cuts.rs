@@ -40,7 +40,7 @@ impl Operation {
         if !losses.is_empty() {
             return Err(Failure::NotPromoted(Difference::lines(&losses).join("; ")));
         }
-        if self.topics.is_empty() && self.filter.is_some() {
+        if self.topics.is_empty() {
             return Err(Failure::NoMatch("being copied"));
         }
         let ms = |it: Duration| u64::try_from(it.as_millis()).unwrap_or(u64::MAX);

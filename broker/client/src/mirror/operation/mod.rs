@@ -213,6 +213,9 @@ impl Operation {
         }
         match now.saturating_sub(self.progress.1) < self.patience {
             true => Ok(Step::Wait(activity, left)),
+            false if self.stage == Stage::Start && !matches!(self.command, Command::Await) => {
+                Err(Failure::NotBegun(self.patience))
+            }
             false => Err(Failure::NoProgress(self.patience)),
         }
     }

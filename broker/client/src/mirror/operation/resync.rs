@@ -23,6 +23,8 @@ impl Operation {
         });
         let conflicts = Vec::from_iter(status.conflicts.iter().filter(|it| self.is_selected(it)));
         self.topics.extend(conflicts.into_iter().cloned());
+        let own = self.differences(status, |it| has_filter && *it == Cause::OwnAfterCut);
+        self.topics.extend(own.into_iter().filter_map(|it| it.topic));
         let mut absent = self.differences(status, is_absent);
         absent.retain(|it| it.topic.as_ref().is_some_and(|name| self.topics.contains(name)));
         if !absent.is_empty() && absent.len() >= self.topics.len() {

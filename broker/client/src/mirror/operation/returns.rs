@@ -28,6 +28,7 @@ impl Operation {
         let mut lasting =
             self.differences(status, |it| matches!(it, Cause::NoWayBack | Cause::Recreated));
         lasting.retain(|it| it.topic.as_deref().is_some_and(is_promoted));
+        lasting.extend(self.differences(status, |it| matches!(it, Cause::ShorterAtSource { .. })));
         if !is_refused && !lasting.is_empty() {
             return Err(Failure::CannotReturn(lasting));
         }

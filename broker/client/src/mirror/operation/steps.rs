@@ -54,13 +54,15 @@ pub enum Failure {
     NoSource,
     #[error("the command gives up, because nothing has progressed for {} s; the brokers keep trying", .0.as_secs())]
     NoProgress(Duration),
+    #[error("the command could not begin within {} s, so nothing has changed", .0.as_secs())]
+    NotBegun(Duration),
     #[error("the mirror has stopped partitions: see docs/mirror.md")]
     Stopped,
     #[error("the copy differs from its source: {}", Difference::lines(.0).join("; "))]
     Differs(Vec<Difference>),
     #[error("a pause or a failover has cancelled the verification")]
     VerificationCancelled,
-    #[error("--topics matches no topic that is {0}")]
+    #[error("no selected topic is {0}, so nothing has changed")]
     NoMatch(&'static str),
     #[error("nothing was promoted: {0}")]
     NotPromoted(String),
@@ -74,7 +76,7 @@ pub enum Failure {
     CannotReturn(Vec<Difference>),
     #[error(
         "equal offsets have become impossible in {}. `return --translate` finishes with all records and \
-         translated group offsets, --topics selects the other topics, and --cancel stays here",
+         translated group offsets, and --topics selects the other topics",
         few(.0)
     )]
     NeedsTranslation(Vec<String>),
