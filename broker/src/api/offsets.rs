@@ -196,7 +196,9 @@ async fn fetch_group(
     let image = core.image();
     let by_id = context.version >= 10;
     // Versions 0 and 1 have no code for the whole: each partition carries it.
-    let to_blame = group.topics.clone().filter(|_| context.version < 2);
+    // Some clients read only those, and would take a mirror's wait for a missing offset.
+    let has_mirror = !core.shared.sources.is_empty();
+    let to_blame = group.topics.clone().filter(|_| context.version < 2 || has_mirror);
     let mut unknown = Vec::new();
     let topics = group.topics.map(|topics| {
         let topics = topics.into_iter().filter_map(|topic| {
@@ -235,6 +237,7 @@ async fn fetch_group(
     };
     let fetched = expected!(response, OffsetFetch, undone);
     if fetched.error != ErrorCode::None {
+        let to_blame = to_blame.filter(|_| context.version < 2 || waits);
         let topics = to_blame.into_iter().flatten().map(|topic| failed(topic, fetched.error));
         return o::OffsetFetchResponseGroup {
             group_id: group.group_id,

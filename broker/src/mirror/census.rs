@@ -85,7 +85,9 @@ impl Census {
         let found = pass.read_source(is_full).await?;
         pass.place(&found, is_full).await?;
         if is_full {
-            let newest = pass.topics.values().map(|(_, it)| it.since_ms).max();
+            // A group that could not be read may have offsets in the new topics.
+            let topics = pass.topics.values().filter(|_| pass.count.failure.is_none());
+            let newest = topics.map(|(_, it)| it.since_ms).max();
             link.source.examined_ms.fetch_max(newest.unwrap_or(i64::MIN), Ordering::Relaxed);
             pass.compare(&found).await?;
             self.watch_moved(&mut pass, &found);

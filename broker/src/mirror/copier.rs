@@ -317,9 +317,16 @@ impl Copier {
         let current = || if is_current() { Ok(()) } else { Err(Halt::Done) };
         let uncompared = self.cursor.borrow().uncompared();
         if let Some(range) = uncompared {
-            let returned_epoch = self.leader()?.topic.mirrored().map_or(0, |it| it.returned_epoch);
-            // A record that a return has written differs in its producer, so a resync replaces it.
-            let returned_epoch = returned_epoch.min(self.note.cut_epoch.unwrap_or(i32::MAX));
+            // A record that a return has written differs in its producer, so a resync replaces it. One
+            // that a resync has kept may have returned through a mirror in the other direction.
+            let returned_epoch =
+                self.leader()?.topic.mirrored().map_or(0, |it| match self.purpose {
+                    Purpose::Resync => {
+                        it.returned_epoch.min(self.note.cut_epoch.unwrap_or(i32::MAX))
+                    }
+                    _ if it.has_old_records => it.epoch,
+                    _ => it.returned_epoch,
+                });
             let compared =
                 local::compare(core, &self.partition, records, range.clone(), returned_epoch)
                     .await?;

@@ -92,31 +92,34 @@ pub(crate) async fn awaits_offsets(core: &Rc<Core>, group: &str, topics: &[Fetch
     let (image, links) = (core.image(), Vec::from_iter(core.mirrors.0.borrow().values().cloned()));
     let is_here =
         || links.iter().any(|it| mirror::home(&image, &it.name, group) == Some(GroupHome::Here));
-    let mut awaited = Vec::new();
+    let (mut followed, mut new) = (Vec::new(), Topics::new());
     for link in &links {
-        let (own, definition) = (link.topics(core), link.definition());
-        let can_look = || {
-            !(definition.settings.paused || link.source.is_lost())
-                && link.selection().is_ok_and(|it| it.has_group(group))
-        };
-        for (id, topic) in topics.iter().filter_map(|it| own.get(&it.name)) {
-            let is_new = topic.phase.is_copying()
-                && topic.since_ms > link.source.examined_ms.load(Ordering::Relaxed);
-            let follows = mirror::follows(&image, *id, group);
-            awaited
-                .extend((follows || is_new && can_look() && is_here()).then_some((link, follows)));
+        let (own, examined_ms) =
+            (link.topics(core), link.source.examined_ms.load(Ordering::Relaxed));
+        for (name, (id, topic)) in topics.iter().filter_map(|it| own.get_key_value(&it.name)) {
+            let is_selected = || link.selection().is_ok_and(|it| it.has_group(group));
+            if mirror::follows(&image, *id, group) {
+                followed.push(link);
+            } else if topic.phase.is_copying()
+                && topic.since_ms > examined_ms
+                && is_selected()
+                && is_here()
+            {
+                new.insert(Arc::clone(name));
+            }
         }
     }
-    let Some(shard) =
-        host::shard_of(core, group).filter(|_| !awaited.is_empty() && is_own(core, group))
-    else {
+    let is_concerned = !(followed.is_empty() && new.is_empty()) && is_own(core, group);
+    let Some(shard) = host::shard_of(core, group).filter(|_| is_concerned) else { return false };
+    if list(core, shard, false).await.is_ok_and(|it| it.get(group) != Some(&true)) {
         return false;
-    };
-    let has_members = list(core, shard, false).await.is_ok_and(|it| it.get(group) == Some(&true));
-    for (link, _) in awaited.into_iter().filter(|(_, follows)| has_members && *follows) {
-        want(core, link, group);
     }
-    has_members
+    if followed.iter().filter(|link| want(core, link, group)).count() > 0 {
+        return true;
+    }
+    // With offsets of its own, a group has consumed a topic here before.
+    let own = offsets(core, group, false, |(name, _)| new.contains(name)).await.unwrap_or_default();
+    Topics::from_iter(own.into_keys().map(|(name, _)| name)) != new
 }
 
 pub(super) fn is_own(core: &Core, group: &str) -> bool {

@@ -88,8 +88,6 @@ pub(crate) enum Wait {
     Offsets(BrokerId),
     #[error("the group offsets are being written back")]
     HandBack,
-    #[error("a transaction is open at the source")]
-    SourceTransaction,
     /// The line of a difference, or a problem that a broker has reported.
     #[error("{0}")]
     Reported(String),
@@ -132,6 +130,8 @@ pub(crate) enum Failure {
     NoBatch(Offset),
     #[error("the source does not complete a transaction")]
     UnendedTransaction,
+    #[error("a transaction of another producer is open at offset {0} of the source")]
+    ForeignTransaction(i64),
     #[error(transparent)]
     Batch(Arc<BatchError>),
     #[error("the ISR is smaller than min.insync.replicas")]
@@ -182,6 +182,10 @@ pub(crate) enum Stop {
         "the copy was behind for longer than delete.retention.ms, so compaction may have removed tombstones that it lacks"
     )]
     Stale,
+    #[error(
+        "the source has lost records below the cut at offset {0}, so no return can complete it: cancel the return"
+    )]
+    SourceLost(Offset),
     /// A failure that no retry has ended.
     #[error(transparent)]
     Lasting(Failure),

@@ -136,12 +136,8 @@ fn a_write_at_the_source_within_open_transactions_loses_and_repeats_nothing() ->
     assert_translates(&source, &mirror)
 }
 
-#[test]
-fn a_marker_that_the_source_writes_twice_needs_a_translation() -> Result<()> {
-    let (source, mirror) = promoted(&["orders"]);
-    begin(&mirror, "first").end(&mut mirror.client(), true);
-    prepare(&source, &mirror);
-    // What a coordinator does that has restarted before it could record the first marker.
+/// What a coordinator does that has restarted before it could record the first marker.
+fn repeat_last_marker(source: &Site) -> Result<()> {
     let last = source.client().read_all("orders", 0, 0).0.pop().context("a marker")?;
     let marker = Marker {
         producer_id: last.producer_id,
@@ -151,7 +147,42 @@ fn a_marker_that_the_source_writes_twice_needs_a_translation() -> Result<()> {
         transaction_version: 0,
     };
     assert_eq!(marker.write(&mut source.client(), 1, "orders", &[0]), [0]);
-    assert_eq!(ends(&source).1, last.next_offset() + 1);
+    assert_eq!(ends(source).1, last.next_offset() + 1);
+    Ok(())
+}
+
+#[test]
+fn a_repeated_marker_does_not_pass_for_that_of_another_transaction() -> Result<()> {
+    for reconnects in [false, true] {
+        let (source, mut mirror) = promoted(&["orders"]);
+        let [mut first, mut second] = ["first", "second"].map(|it| begin(&mirror, it));
+        first.end(&mut mirror.client(), true);
+        first.wait_for_state(&mut mirror.client(), "CompleteCommit");
+        prepare(&source, &mirror);
+        if reconnects {
+            mirror.run("mirror pause old");
+        }
+        repeat_last_marker(&source)?;
+        second.end(&mut mirror.client(), true);
+        second.wait_for_state(&mut mirror.client(), "CompleteCommit");
+        if reconnects {
+            mirror.broker.stop();
+            mirror.broker.start_again();
+            await_leaders(&mut mirror.client(), "orders", 1);
+            mirror.run("mirror resume old");
+        }
+        work(&mirror, "orders");
+        assert_translates(&source, &mirror)?;
+    }
+    Ok(())
+}
+
+#[test]
+fn a_marker_that_the_source_writes_twice_needs_a_translation() -> Result<()> {
+    let (source, mirror) = promoted(&["orders"]);
+    begin(&mirror, "first").end(&mut mirror.client(), true);
+    prepare(&source, &mirror);
+    repeat_last_marker(&source)?;
     begin(&mirror, "second").end(&mut mirror.client(), true);
     work(&mirror, "orders");
     assert_translates(&source, &mirror)

@@ -3,26 +3,44 @@
 //! The producers are recorded before they write and never initialized again, because that could abort
 //! a transaction, whose marker would take an offset.
 
+use std::collections::BTreeMap;
+
 use controller::mirror::PRODUCERS_MAX;
 use protocol_compat::ErrorCode;
 use protocol_compat::batch::produce::CheckedBatch;
-use protocol_compat::ids::{Offset, Uuid};
+use protocol_compat::ids::{Offset, ProducerId, Uuid};
 use storage::format::marker;
 use tokio::time::{Instant, sleep};
 
 use super::{IDLE_PAUSE, STEP_TIME_MAX, Writer, pause_within};
 use crate::mirror::halt::{Failure, Halt, Unequal};
 use crate::mirror::local;
+use crate::mirror::rules::batches;
 use crate::mirror::rules::replay::{Step, as_produced};
 use crate::net::peer::requests::EARLIEST;
 
 /// The offsets below the source's end that are compared when a return continues.
 const OVERLAP: i64 = 16;
 
+/// The producer of a marker, and whether it commits. A coordinator may repeat a marker after a
+/// failure, which then takes the offset of another one.
+type Ending = (ProducerId, bool);
+
+/// The batches of a response by their offsets, each with its ending if it is a marker.
+fn endings(records: bytes::Bytes) -> Result<BTreeMap<Offset, Option<Ending>>, Failure> {
+    Ok(batches::all_plain(records)?.iter().map(|it| (it.header.base_offset, ending(it))).collect())
+}
+
+fn ending(batch: &CheckedBatch) -> Option<Ending> {
+    let is_control = batch.header.attributes.is_control();
+    let marker = is_control.then(|| marker::parse(&batch.header, &batch.bytes))?.ok()??;
+    Some((batch.header.producer_id, !marker.aborted))
+}
+
 impl Writer {
     /// Succeeds only for a cancelled return, once it has reached a point without an open transaction.
     pub(super) async fn write_exactly(&mut self) -> Result<(), Halt> {
-        let written = self.find_written().await?;
+        let (written, last) = self.find_written().await?;
         // An earlier attempt may have begun the transaction of the next batch.
         let (mut may_have_begun, mut drained_by) = (true, None);
         loop {
@@ -46,7 +64,7 @@ impl Writer {
                     }
                 }
                 let Some(batch) = batches.next() else { break };
-                may_have_begun &= !self.replay_batch(batch, written).await?;
+                may_have_begun &= !self.replay_batch(batch, (written, &last)).await?;
             }
             if self.replay.position() == position {
                 self.reached(position);
@@ -55,19 +73,30 @@ impl Writer {
         }
     }
 
-    /// Returns whether the source lacked the batch.
-    async fn replay_batch(&mut self, batch: &CheckedBatch, written: Offset) -> Result<bool, Halt> {
+    /// Returns whether the source lacked the batch. `last` has the source's last batches.
+    async fn replay_batch(
+        &mut self,
+        batch: &CheckedBatch,
+        (written, last): (Offset, &BTreeMap<Offset, Option<Ending>>),
+    ) -> Result<bool, Halt> {
         let (header, position) = (batch.header, self.replay.position());
         let step = self.replay.plan(&header).ok_or(Unequal::Compacted(position))?;
         if position >= written {
             self.local_end()?;
             self.write(batch, step).await?;
-        } else if header.next_offset() > written {
+        } else if header.next_offset() > written
+            || last.get(&position).is_some_and(|it| *it != self.ending_of(batch, step))
+        {
             return Err(Unequal::Taken(position).into());
         }
         self.replay.advance(&header, step);
         self.reached(self.replay.position().max(written));
         Ok(position >= written)
+    }
+
+    /// What a local marker is at the source.
+    fn ending_of(&self, batch: &CheckedBatch, step: Step) -> Option<Ending> {
+        Some((ProducerId(self.note.producers.get(step.producer)?.1), ending(batch)?.1))
     }
 
     /// The local high watermark.
@@ -76,8 +105,8 @@ impl Writer {
         if start > self.replay.position() { Err(Unequal::Expired.into()) } else { Ok(end) }
     }
 
-    /// The source's end offset, if the records below it are the local ones.
-    async fn find_written(&self) -> Result<Offset, Halt> {
+    /// The source's end offset, if the records below it are the local ones, and its last batches.
+    async fn find_written(&self) -> Result<(Offset, BTreeMap<Offset, Option<Ending>>), Halt> {
         // An outdated leader would make this writer end a transaction a second time, which ends the next one.
         if self.note.producers.len() > 1 {
             self.target.await_metadata(&self.core).await?;
@@ -100,12 +129,13 @@ impl Writer {
             })
             .into());
         }
-        let mut from = position.max(Offset(end.0 - OVERLAP));
+        let (mut from, mut last) = (position.max(Offset(end.0 - OVERLAP)), BTreeMap::new());
         if from < end {
             from = from.max(self.target.offset(EARLIEST).await?);
         }
         while from < end {
             let records = self.target.fetch(from, false).await?.records.unwrap_or_default();
+            last.append(&mut endings(records.clone())?);
             let compared =
                 local::compare(&self.core, &self.partition, records, from..end, i32::MAX).await?;
             if let Some(offset) = compared.mismatch {
@@ -116,7 +146,7 @@ impl Writer {
             }
             from = compared.end;
         }
-        Ok(end)
+        Ok((end, last))
     }
 
     async fn write(&mut self, batch: &CheckedBatch, step: Step) -> Result<(), Halt> {
@@ -128,9 +158,11 @@ impl Writer {
             self.add_producer().await?;
         }
         if attributes.is_control() {
-            let marker = marker::parse(&batch.header, &batch.bytes).ok().flatten();
-            let marker = marker.ok_or(Failure::Read(offset, ErrorCode::CorruptMessage))?;
-            return self.write_marker(offset, step, !marker.aborted).await;
+            let expected = self
+                .ending_of(batch, step)
+                .ok_or(Failure::Read(offset, ErrorCode::CorruptMessage))?;
+            self.write_marker(offset, step, expected.1).await?;
+            return self.await_marker(offset, expected).await;
         }
         let producer = &self.note.producers[step.producer];
         if step.begins_transaction {
@@ -177,11 +209,19 @@ impl Writer {
             }
             self.target.begin_transaction(producer).await?;
         }
-        self.target.end_transaction(producer, commits).await?;
+        Ok(self.target.end_transaction(producer, commits).await?)
+    }
+
+    async fn await_marker(&self, offset: Offset, expected: Ending) -> Result<(), Halt> {
         let start = Instant::now();
-        while self.target.end().await? <= offset {
-            pause_within(start, Failure::UnendedTransaction).await?;
+        loop {
+            match endings(self.target.fetch(offset, false).await?.records.unwrap_or_default())?
+                .pop_first()
+            {
+                Some(found) if found == (offset, Some(expected)) => return Ok(()),
+                Some(_) => return Err(Unequal::Taken(offset).into()),
+                None => pause_within(start, Failure::UnendedTransaction).await?,
+            }
         }
-        Ok(())
     }
 }

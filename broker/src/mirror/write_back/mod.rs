@@ -212,7 +212,7 @@ impl Writer {
                 Halt::Retriable(it)
                     if failing_since.is_some_and(|at| at.elapsed() >= LASTING_TIME) =>
                 {
-                    Some(target::lasting(it))
+                    Some(target::lasting(it, self.cut))
                 }
                 Halt::Retriable(it) => {
                     self.progress.problem.replace(Some(it.to_string())).and(None)

@@ -238,9 +238,11 @@ pub(super) fn is_fenced(failure: &Failure) -> bool {
 }
 
 /// What follows from a failure that no retry has ended.
-pub(super) fn lasting(failure: Failure) -> Stop {
-    match is_fenced(&failure) || matches!(failure, Failure::Shorter(..)) {
-        true => Unequal::Fenced(failure).into(),
-        false => Stop::Lasting(failure),
+pub(super) fn lasting(failure: Failure, cut: Offset) -> Stop {
+    match failure {
+        Failure::Shorter(end, _) if end < cut => Stop::SourceLost(cut),
+        Failure::Shorter(..) => Unequal::Fenced(failure).into(),
+        _ if is_fenced(&failure) => Unequal::Fenced(failure).into(),
+        _ => Stop::Lasting(failure),
     }
 }

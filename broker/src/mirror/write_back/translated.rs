@@ -5,6 +5,7 @@ use std::convert::Infallible;
 use std::ops::Range;
 
 use controller::mirror::Translation;
+use protocol_compat::ErrorCode;
 use protocol_compat::batch::BatchHeader;
 use protocol_compat::batch::produce::CheckedBatch;
 use protocol_compat::ids::{Offset, ProducerId};
@@ -13,7 +14,7 @@ use tokio::time::sleep;
 
 use super::target::is_fenced;
 use super::{Chunk, IDLE_PAUSE, Writer};
-use crate::mirror::halt::{Failure, Halt, Wait};
+use crate::mirror::halt::{Failure, Halt, Stop, Wait};
 use crate::mirror::local;
 use crate::mirror::rules::batches;
 use crate::mirror::rules::replay::as_produced;
@@ -52,6 +53,15 @@ impl Translated {
 fn is_abort(batch: &CheckedBatch) -> bool {
     batch.header.attributes.is_control()
         && marker::parse(&batch.header, &batch.bytes).ok().flatten().is_some_and(|it| it.aborted)
+}
+
+/// Only the source's memory of deleted records explains a wrong sequence for a producer's first batch.
+fn needs_new_producer(failure: &Failure, count: i64) -> bool {
+    let is_sequence = matches!(
+        failure.source_code(),
+        Some(ErrorCode::OutOfOrderSequenceNumber | ErrorCode::DuplicateSequenceNumber)
+    );
+    is_sequence || is_fenced(failure) && count > 0
 }
 
 impl Chunk {
@@ -121,6 +131,7 @@ impl Writer {
     async fn find_start(&mut self) -> Result<Translation, Halt> {
         self.target.fence(&self.note.producers).await?;
         let (source_start, end) = (self.target.offset(EARLIEST).await?, self.target.end().await?);
+        self.check_prefix(source_start..end).await?;
         let producers = BTreeSet::from_iter(self.note.producers.iter().map(|it| ProducerId(it.1)));
         let has_transactions = producers.len() > 1;
         let tail = self
@@ -135,6 +146,23 @@ impl Writer {
             next = headers.find(|it| !it.attributes.is_control()).map(|it| it.next_offset());
         }
         Ok(tail.begin((self.cut, log_start), next, self.is_cut_exact && source_start <= self.cut))
+    }
+
+    /// The resync after a translation replaces the local records with the source's, so that must have
+    /// those below the cut.
+    async fn check_prefix(&self, source: Range<Offset>) -> Result<(), Halt> {
+        let from = source.start.max(self.log()?.0).max(Offset(self.cut.0 - WINDOW));
+        if source.end < self.cut && self.is_cut_exact {
+            return Err(Stop::SourceLost(self.cut).into());
+        }
+        if from < self.cut {
+            let records = self.target.fetch(from, false).await?.records.unwrap_or_default();
+            let compared =
+                local::compare(&self.core, &self.partition, records, from..self.cut, i32::MAX)
+                    .await?;
+            compared.mismatch.map_or(Ok(()), |_| Err(Stop::SourceLost(self.cut)))?;
+        }
+        Ok(())
     }
 
     /// Reads ever more of the end of a range, until that has `count` batches of the producers.
@@ -163,9 +191,9 @@ impl Writer {
                     batches::all_plain(data.records.unwrap_or_default()).map_err(Failure::from)?;
                 let is_held = has_transactions && data.last_stable_offset <= from.0;
                 let missing = if is_held {
-                    Wait::SourceTransaction.into()
+                    Failure::ForeignTransaction(data.last_stable_offset)
                 } else {
-                    Halt::from(Failure::NoBatch(from))
+                    Failure::NoBatch(from)
                 };
                 from = batches
                     .last()
@@ -217,7 +245,7 @@ impl Writer {
                     self.log()?;
                     match self.append(batch, &state.translation, walk.count()).await {
                         Err(Halt::Retriable(it))
-                            if is_first && is_fenced(&it) && walk.count() > 0 =>
+                            if is_first && needs_new_producer(&it, walk.count()) =>
                         {
                             return Ok(walk.position());
                         }

@@ -101,7 +101,8 @@ impl Session {
 
     fn explain(&self, status: &MirrorStatus, failure: &Failure) -> CliError {
         use Failure::{
-            NeedsTranslation, NoProgress, NoSource, NotBegun, NotClosed, Offline, Stopped,
+            NeedsTranslation, NoProgress, NoSource, NotBegun, NotClosed, Offline, ReturnStopped,
+            Stopped,
         };
         if matches!(
             failure,
@@ -109,6 +110,7 @@ impl Session {
                 | NotBegun(_)
                 | NoProgress(_)
                 | Stopped
+                | ReturnStopped(_)
                 | NeedsTranslation(_)
                 | Offline
                 | NotClosed

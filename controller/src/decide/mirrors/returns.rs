@@ -31,9 +31,6 @@ impl Editor<'_, '_> {
         (is_final, translates): (bool, bool),
     ) -> Decided {
         self.check_idle()?;
-        if translates || names.is_some() {
-            self.check_upgraded()?;
-        }
         let (image, link) = (self.context.image, self.name);
         let topics = self.selected(names, (|phase| !phase.is_copying(), "have a promoted"))?;
         if topics.iter().any(|(_, it)| it.phase == Phase::FailedOver) {
@@ -44,6 +41,11 @@ impl Editor<'_, '_> {
         }
         if topics.is_empty() {
             return Err(invalid(format!("Mirror {link} has no promoted topic.")));
+        }
+        // The last step makes the topics read-only, and could not end without every broker.
+        let stops_writes = is_final && topics.iter().any(|(_, it)| it.phase != Phase::Returning);
+        if stops_writes || translates || names.is_some() {
+            self.check_upgraded()?;
         }
         for (id, topic) in topics {
             // Only a cancellation makes a topic writable again, because it also admits the groups.

@@ -273,6 +273,7 @@ fn format_6_is_written_only_once_every_broker_knows_it() {
     promote_all(&mut bed);
     for new in [
         json!({"op": "return", "is_final": true, "translates": true}),
+        json!({"op": "return", "is_final": true}),
         json!({"op": "groups_follow", "groups": [["g", ["t"]]]}),
         json!({"op": "compared", "omissions": []}),
     ] {

@@ -96,7 +96,9 @@ impl Operation {
         let unequal = stopped.iter().filter(|it| self.translated.contains(&it.name) && !translates);
         match Vec::from_iter(unequal.map(|it| it.name.clone())) {
             names if !names.is_empty() => Err(Failure::NeedsTranslation(names)),
-            _ if !stopped.is_empty() => Err(Failure::Stopped),
+            _ if !stopped.is_empty() => {
+                Err(Failure::ReturnStopped(stopped.iter().map(|it| it.name.clone()).collect()))
+            }
             _ if is_final && self.stage == Stage::Preparing => {
                 Ok(self.submit_return(status, (true, translates), now))
             }

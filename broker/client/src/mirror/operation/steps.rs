@@ -58,6 +58,8 @@ pub enum Failure {
     NotBegun(Duration),
     #[error("the mirror has stopped partitions: see docs/mirror.md")]
     Stopped,
+    #[error("the return has stopped in {}. Repeat it once the cause is removed; --topics selects the other topics, and --cancel stays here", few(.0))]
+    ReturnStopped(Vec<String>),
     #[error("the copy differs from its source: {}", Difference::lines(.0).join("; "))]
     Differs(Vec<Difference>),
     #[error("a pause or a failover has cancelled the verification")]

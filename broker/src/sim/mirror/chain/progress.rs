@@ -55,11 +55,13 @@ impl Chain {
 
     /// The topics for which a command has failed, as far as the operator can confirm the reasons.
     pub(super) fn true_reasons(&self, link: &Link, command: &Command, exit: &Exit) -> Names {
-        use Failure::{CannotReturn, Differs, NotPromoted, Stopped};
+        use Failure::{CannotReturn, Differs, NotPromoted, ReturnStopped, Stopped};
         let blames_topics = matches!(
             exit.result,
             Err(Error::Problems(_)
-                | Error::Failed(Stopped | Differs(_) | NotPromoted(_) | CannotReturn(_)))
+                | Error::Failed(
+                    Stopped | ReturnStopped(_) | Differs(_) | NotPromoted(_) | CannotReturn(_)
+                ))
         );
         let covered =
             link.selected.iter().copied().filter(|it| blames_topics && command.covers(it));
