@@ -265,6 +265,7 @@ fn a_return_of_64_partitions_keeps_24_batches_in_flight() -> Result<()> {
 #[test]
 fn a_return_refuses_a_source_that_would_keep_less() {
     let (source, mirror) = promoted(&["orders"]);
+    source.run("topic alter orders -c retention.ms=1d");
     mirror.run("topic alter orders -c retention.ms=-1 -c max.message.bytes=12345");
     let said = mirror.fail("mirror return old", 1);
     assert!(

@@ -197,6 +197,9 @@ impl Editor<'_, '_> {
         // The next id of the source's topic counts, so no partition may keep the old topic's records.
         let is_recreated =
             notes.iter().any(|it| matches!(it.1.stopped, Some((StopCause::Recreated, _))));
+        // A leader may have stopped at the records of a new topic before it has seen its id.
+        let is_stopped =
+            is_recreated || was_copying && notes.iter().any(|it| it.1.stopped.is_some());
         for (index, _) in topic.partitions() {
             let old = mirror::note(self.context.image, id, index);
             let mut note = PartitionNote::of_resync(before.as_ref().and_then(|it| it.cut));
@@ -215,7 +218,7 @@ impl Editor<'_, '_> {
             link: self.name.to_owned(),
             phase: Phase::Mirroring,
             first_epoch: before.as_ref().map_or(0, |it| it.first_epoch),
-            source_id: before.and_then(|it| it.source_id).filter(|_| !is_recreated),
+            source_id: before.and_then(|it| it.source_id).filter(|_| !is_stopped),
             epoch,
             since_ms: self.now_ms,
             cut: None,

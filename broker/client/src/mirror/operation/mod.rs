@@ -22,6 +22,8 @@ const SOURCE_TIME: Duration = Duration::from_secs(15);
 /// How long a failover or a cancellation, which have taken effect, wait for their last partitions.
 const SETTLING_TIME: Duration = Duration::from_secs(30);
 
+const REFRESH_TIME: Duration = Duration::from_millis(200);
+
 /// Selects topics by their names. `None` selects the command's default.
 pub type Filter = Option<Box<dyn Fn(&str) -> bool>>;
 
@@ -55,6 +57,9 @@ pub struct Operation {
     since: Duration,
     /// A status with older metadata may be from before the last change.
     floor: Option<i64>,
+    /// A comparison that begins with the command may seem older than it, by the time of a query. So
+    /// the command asks for a second one: `Some(true)` with the next query.
+    refreshes_again: Option<bool>,
     /// The last measure of progress, and when it changed.
     progress: (u64, Duration),
     topics: BTreeSet<String>,
@@ -76,9 +81,22 @@ fn is_absent(cause: &Cause) -> bool {
 
 impl Operation {
     fn new(command: Command, filter: Filter) -> Self {
-        let (since, floor, progress, topics, translated, ends) = Default::default();
+        let (since, floor, refreshes_again, progress, topics, translated, ends) =
+            Default::default();
         let (patience, stage) = (Duration::from_secs(300), Stage::Start);
-        Self { command, filter, patience, stage, since, floor, progress, topics, translated, ends }
+        Self {
+            command,
+            filter,
+            patience,
+            stage,
+            since,
+            floor,
+            refreshes_again,
+            progress,
+            topics,
+            translated,
+            ends,
+        }
     }
 
     /// Waits until the copy has all that the source has now, or needs an operator.
@@ -144,7 +162,10 @@ impl Operation {
     /// The next query for the status of a link.
     #[must_use]
     pub fn query(&self, link: &str) -> Query {
-        Query::Status { name: Some(link.to_owned()), refresh: self.floor.is_none() }
+        Query::Status {
+            name: Some(link.to_owned()),
+            refresh: self.floor.is_none() || self.refreshes_again == Some(true),
+        }
     }
 
     /// Takes the result of the query. `now` is the time from the command's start to that query.
@@ -152,6 +173,9 @@ impl Operation {
     /// # Errors
     /// The command has failed.
     pub fn step(&mut self, status: &MirrorStatus, now: Duration) -> Decided {
+        let is_late = || now >= REFRESH_TIME && !self.is_compared(status, now);
+        self.refreshes_again =
+            self.refreshes_again.map(|_| false).or_else(|| is_late().then_some(true));
         // A broker of an earlier release reports neither offset.
         let known = status.metadata_offset.unwrap_or(i64::MAX);
         self.floor =

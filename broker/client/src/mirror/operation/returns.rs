@@ -15,7 +15,7 @@ impl Operation {
         if self.topics.is_empty() {
             self.select(status, |it| !it.phase.is_copying());
         }
-        if self.topics.is_empty() && self.filter.is_some() {
+        if self.topics.is_empty() {
             return Err(Failure::NoMatch("promoted"));
         }
         let own = self.own(status);
