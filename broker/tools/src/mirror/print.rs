@@ -274,7 +274,7 @@ pub(super) fn loss(mirror: &MirrorStatus, unset: &[&str]) {
     }
     if copied().any(|(_, it)| it.state == CopyState::Resyncing) {
         say!(
-            "A resync is unfinished: the records that it has not set aside yet stay, and the source lacks them."
+            "A resync is unfinished: the records that it has not set aside yet stay, and the source lacks them. LOST omits what the source has at their offsets."
         );
     }
     let moved = mirror.groups_at(GroupHome::Here);

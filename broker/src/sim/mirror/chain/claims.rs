@@ -107,7 +107,8 @@ impl Chain {
             let (index, cut) = (it.partition as usize, it.cut.ok_or("it reports no cut")?);
             if topics::has_earlier_cut(&link.copy, (topic, it.partition)) {
                 // The records beyond it are this cluster's own, and may have replaced live keys.
-                if topic != USERS {
+                // Once retention has passed it, the cut is too high and nothing below it is left.
+                if topic != USERS && cut > it.log_start {
                     copy.equals_below(source, index, cut)?;
                 }
                 continue;
