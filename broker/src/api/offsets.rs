@@ -195,9 +195,9 @@ async fn fetch_group(
 ) -> o::OffsetFetchResponseGroup {
     let image = core.image();
     let by_id = context.version >= 10;
-    // Versions 0 and 1 have no code for the whole: each partition carries it.
-    // Some clients read only those, and would take a mirror's wait for a missing offset.
     let has_mirror = !core.shared.sources.is_empty();
+    // Versions 0 and 1 have no code for the whole: each partition carries it. So it does for a
+    // mirror's wait, which a client that reads only those codes would take for a missing offset.
     let to_blame = group.topics.clone().filter(|_| context.version < 2 || has_mirror);
     let mut unknown = Vec::new();
     let topics = group.topics.map(|topics| {
@@ -229,7 +229,7 @@ async fn fetch_group(
         topics: Vec::new(),
     };
     let named = fetch.topics.as_deref().unwrap_or_default();
-    let waits = Box::pin(awaits_offsets(core, &group.group_id, named)).await;
+    let waits = has_mirror && Box::pin(awaits_offsets(core, &group.group_id, named)).await;
     let asked = request(context, GroupRequestBody::OffsetFetch(fetch));
     let response = match waits {
         true => kelda_coordinator::group::api::refuse(asked, ErrorCode::CoordinatorLoadInProgress),

@@ -259,7 +259,8 @@ impl Copier {
     /// Takes the offsets of a response whose records have been appended.
     pub(super) fn heard(&self, core: &Rc<Core>, link: &LocalLink, start: Offset, end: Offset) {
         let asked_ms = self.route.borrow().feed.as_ref().map(|it| it.asked_ms.get());
-        let (position, asked_ms) = (self.position(), asked_ms.unwrap_or(core.wall_clock().0));
+        let (position, asked_ms) =
+            (self.position(), asked_ms.unwrap_or_else(|| core.wall_clock().0));
         self.source.set(Some((start, end.max(position))));
         self.problem.take();
         self.awaited.take();
