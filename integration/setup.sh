@@ -86,7 +86,7 @@ download_jars() {
   if wants apps downloads; then
     # `make test-all` does not run the applications that have a check.py.
     for folder in apps/*/; do
-      [ -e "$folder/check.py" ] || ./java.sh "$(basename "$folder")" --version
+      [ -e "$folder/check.py" ] || [ ! -e "$folder/pom.xml" ] || ./java.sh "$(basename "$folder")" --version
     done
   fi
 }
