@@ -71,6 +71,18 @@ pub fn elements(api_key: i16, version: i16, body: &[u8]) -> usize {
     reader.elements().min(ELEMENTS_MAX)
 }
 
+/// As [`elements`], for a response.
+#[must_use]
+pub fn response_elements(api_key: i16, version: i16, body: &[u8]) -> usize {
+    let flexible = api_table::find(api_key).is_some_and(|row| row.is_flexible(version));
+    let mut reader = Reader::new(body, version, flexible).untrusted();
+    if let Some(fields) = schema::answers().get(&api_key) {
+        // The decoder reports errors.
+        let _ = Walk::default().fields(&mut reader, fields, "message");
+    }
+    reader.elements().min(ELEMENTS_MAX)
+}
+
 /// Looks through the body of an answer.
 ///
 /// # Errors

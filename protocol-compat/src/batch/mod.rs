@@ -22,6 +22,7 @@ mod record;
 mod restamp;
 mod retain;
 mod skim;
+pub mod stored;
 
 pub use builder::{BatchBuilder, BatchOptions, NewRecord};
 pub use error::{BatchError, RecordError};

@@ -23,7 +23,7 @@ const RECORD_ERRORS_MAX: usize = 10_000;
 
 /// Bytes of records up to which a compressed batch is looked into on a core, which takes 100 µs or so. A few hundred kilobytes
 /// can hold gigabytes.
-fn in_place_max(codec: Codec) -> usize {
+pub(super) fn in_place_max(codec: Codec) -> usize {
     match codec {
         Codec::None | Codec::Snappy | Codec::Lz4 => 256 << 10,
         Codec::Zstd => 128 << 10,
