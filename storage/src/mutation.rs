@@ -123,6 +123,14 @@ pub enum Protection {
     FreshTombstones,
     /// A mirror's group offsets pass over a topic that has stopped or stalled.
     IndependentTopics,
+    /// A mirror skips offsets only if the source sends a later batch.
+    ProvenGaps,
+    /// A mirror copies a topic's ACLs before its records.
+    AclsFirst,
+    /// A mirror holds back the ALLOWs that a DENY without effect would have limited.
+    HeldAllows,
+    /// A mirror checks the numbers and the records of its source as a client's.
+    SourceBounds,
 }
 
 thread_local! {

@@ -6,6 +6,7 @@ use controller::MetadataImage;
 use controller::image::configs::{ConfigResource, ConfigResourceKind};
 use controller::mirror::{self, MirrorChanges};
 use kelda_config::topic::{EffectiveConfigs, TopicConfig, is_topic_default, min_insync_racks};
+use storage::log::LocalRetention;
 
 use crate::core::Core;
 use crate::partition::{self, Topic};
@@ -72,6 +73,8 @@ impl<'a> TopicConfigs<'a> {
             let keeps = || mirror::link(self.image, &it.link).is_some_and(|it| it.settings.keep);
             it.phase.is_writing_back() || it.phase.is_copying() && !keeps()
         });
+        let limits = LocalRetention::new(config.log.retention_ms, config.log.retention_bytes);
+        topic.suspended_retention.set(suspends_retention.then_some(limits));
         if suspends_retention {
             let log = &mut Rc::make_mut(&mut config).log;
             (log.retention_ms, log.retention_bytes) = (None, None);

@@ -12,9 +12,12 @@ use tokio::time::Instant;
 use super::groups::{self, LocalGroups};
 use super::halt::{Failure, Halt, Subject, Wait};
 use super::link::{LinkTopics, LocalLink};
+use super::rules::bounds::{Allowance, ENTRY_BYTES};
 use super::rules::comparison;
 use super::rules::homes::{self, Placement, Topics};
-use super::source::{Address, GroupLists, GroupOffsets, Listed};
+use super::rules::selection::Selection;
+use super::rules::services::Service;
+use super::source::{Address, GroupList, GroupOffsets, Interest, Listed, SourceClient, SourceView};
 use super::survey::facts::Sides;
 use crate::core::Core;
 use crate::runtime::{concurrent, lock};
@@ -56,9 +59,41 @@ struct Pass<'a> {
     core: &'a Rc<Core>,
     link: &'a LocalLink,
     topics: Rc<LinkTopics>,
-    lists: GroupLists,
+    list: GroupList,
+    /// For the offsets.
+    allowance: Allowance,
     local: LocalGroups<'a>,
     count: Count,
+}
+
+/// Lists the groups of all brokers. A selection that names its groups needs no list.
+pub(super) async fn list_selected(
+    client: &SourceClient,
+    (view, selection): (&SourceView, &Selection),
+    interest: impl Fn(&str) -> Interest,
+) -> Result<GroupList, Failure> {
+    let mut list = client.list_groups(view.brokers.values(), interest).await;
+    match list.failure.take() {
+        Some(Failure::Unsupported(_)) if selection.names_all_groups() => Ok(list),
+        Some(Failure::Unsupported(_)) => Err(Failure::NoGroupList),
+        failure if list.responders.is_empty() => Err(failure.unwrap_or(Failure::Unreachable)),
+        failure => Ok(GroupList { failure, ..list }),
+    }
+}
+
+/// What a list may lack. `has_unlisted` says that a group outside of it has offsets.
+pub(super) fn omissions(
+    (view, selection): (&SourceView, &Selection),
+    list: &GroupList,
+    has_unlisted: bool,
+) -> impl Iterator<Item = Difference> + use<> {
+    let hides =
+        has_unlisted && list.failure.is_none() || view.service() == Some(Service::EventHubs);
+    let unlisted = (hides && !selection.names_all_groups()).then_some(Cause::UnlistedGroups);
+    unlisted
+        .into_iter()
+        .chain(list.lacks_optional.then_some(Cause::UncomparedGroups))
+        .map(Cause::of_link)
 }
 
 impl Census {
@@ -70,15 +105,24 @@ impl Census {
         is_full: bool,
         moves: bool,
     ) -> Result<Count, Halt> {
-        let (topics, lists) =
-            (link.topics(core), link.client.group_lists(link.source.view().brokers.values()).await);
-        let failure = lists.values().find_map(|it| it.as_ref().err()).cloned();
-        if lists.values().all(Result::is_err) {
-            return Err(failure.unwrap_or(Failure::Unreachable).into());
-        }
-        let count = Count { failure, ..Count::default() };
-        let mut pass =
-            Pass { core, link, topics, lists, local: LocalGroups::new(core, link), count };
+        let (topics, selection) = (link.topics(core), link.selection()?);
+        let interest = |id: &str| match groups::is_own(core, id) {
+            true if selection.has_group(id) => Interest::Required,
+            true if is_full => Interest::Optional,
+            _ => Interest::Never,
+        };
+        let list = list_selected(&link.client, (&link.source.view(), &selection), interest).await?;
+        let (count, allowance) =
+            (Count { failure: list.failure.clone(), ..Count::default() }, link.client.allowance());
+        let mut pass = Pass {
+            core,
+            link,
+            topics,
+            list,
+            allowance,
+            local: LocalGroups::new(core, link),
+            count,
+        };
         if is_full {
             pass.release_deleted().await?;
         }
@@ -119,35 +163,55 @@ impl Census {
     }
 }
 
+/// The offsets in the link's topics.
+fn keep_offsets(
+    mut offsets: GroupOffsets,
+    topics: &LinkTopics,
+    allowance: &Allowance,
+) -> Result<GroupOffsets, Failure> {
+    offsets.retain(|(name, _), _| topics.contains_key(name));
+    allowance.take(offsets.values().map(|it| ENTRY_BYTES + it.1.len()).sum(), "group offsets")?;
+    Ok(offsets)
+}
+
 impl Pass<'_> {
     async fn read_source(&mut self, is_full: bool) -> Result<Vec<Found>, Failure> {
         let (link, selection, view) = (self.link, self.link.selection()?, self.link.source.view());
         let mut groups = BTreeMap::from_iter(self.local.held().map(|id| (id.clone(), None)));
-        for (broker, list) in
-            self.lists.iter().filter_map(|(broker, it)| Some((broker, it.as_ref().ok()?)))
-        {
-            for (id, listed) in list.iter().filter(|(id, _)| groups::is_own(self.core, id)) {
-                let is_selected = selection.has_group(id);
-                if *listed == Listed::Share {
-                    self.count
-                        .differences
-                        .extend(is_selected.then(|| Cause::ShareGroup.of_group(id)));
-                } else if is_full
-                    || groups.contains_key(id)
-                    || is_selected && self.local.home(id).is_none()
-                {
-                    groups.insert(id.clone(), Some(broker));
+        let named = selection.named_groups().filter(|id| is_full && groups::is_own(self.core, id));
+        groups.extend(named.map(|id| (id.clone(), None)));
+        for (id, (broker, listed)) in &self.list.groups {
+            let is_selected = selection.has_group(id);
+            if *listed == Listed::Share {
+                if !self.local.is_held(id) {
+                    groups.remove(id);
                 }
+                self.count.differences.extend(is_selected.then(|| Cause::ShareGroup.of_group(id)));
+            } else if is_full
+                || groups.contains_key(id)
+                || is_selected && self.local.home(id).is_none()
+            {
+                groups.insert(id.clone(), Some(broker));
             }
         }
+        // The unselected groups must not take the memory of the others.
+        let unselected = self.allowance.share(8);
         let read = async |(id, listed_by): (&String, &Option<&Address>)| {
-            let coordinator = match listed_by {
-                Some(broker) => Address::clone(broker),
-                None => link.client.group_coordinator(&view, id).await?,
+            let (coordinator, mut offsets) =
+                link.client.find_offsets((&view, *listed_by), id).await?;
+            let known = |name| {
+                view.topics
+                    .get_key_value(name)
+                    .map(|it| it.0)
+                    .or_else(|| Some(self.topics.get_key_value(name)?.0))
             };
-            let mut offsets = link.client.group_offsets(&coordinator, id, false).await?;
-            let topics = offsets.keys().map(|(name, _)| Arc::clone(name)).collect();
-            offsets.retain(|(name, _), _| self.topics.contains_key(name));
+            let topics =
+                Topics::from_iter(offsets.keys().filter_map(|(name, _)| known(name)).cloned());
+            let is_selected = selection.has_group(id);
+            offsets.retain(|_, _| is_selected);
+            let allowance = if is_selected { &self.allowance } else { &unselected };
+            allowance.take(topics.len() * ENTRY_BYTES / 4, "group offsets")?;
+            let offsets = keep_offsets(offsets, &self.topics, allowance)?;
             let (id, is_listed) = (id.clone(), listed_by.is_some());
             Ok::<_, Failure>(Found {
                 id,
@@ -159,13 +223,19 @@ impl Pass<'_> {
             })
         };
         let (results, mut found) = (concurrent::map(&groups, read).await, Vec::new());
-        for (id, result) in groups.keys().zip(results) {
+        for ((id, listed_by), result) in groups.iter().zip(results) {
+            // A source that lists its groups, and cannot be asked for others, has no others.
+            let is_guess =
+                listed_by.is_none() && !self.local.is_held(id) && !self.list.responders.is_empty();
             match result {
                 Ok(group) => found.push(group),
                 Err(_) if !selection.has_group(id) => {}
+                Err(Failure::Unsupported(_)) if is_guess => {}
                 Err(failure) => self.count.failure = Some(failure.of(Subject::Group(id.clone()))),
             }
         }
+        let has_unlisted = found.iter().any(|it| !it.is_listed && !it.topics.is_empty());
+        self.count.differences.extend(omissions((&view, &selection), &self.list, has_unlisted));
         self.count.groups_read = groups.len();
         Ok(found)
     }
@@ -282,16 +352,24 @@ impl Pass<'_> {
         };
         let (is_copying, view) =
             (topics.values().any(|(_, it)| it.phase.is_copying()), link.source.view());
+        let (image, definition) = (self.core.image(), link.definition());
+        let copies_acls = definition.settings.acls && !definition.is_closed;
         found.retain(|it| local.is_held(&it.id));
+        let allowance = link.client.allowance();
         let settle = async |mut group: Found| {
             let phases =
                 Vec::from_iter(group.topics.iter().filter_map(|it| Some(topics.get(it)?.1.phase)));
-            if moves && homes::wants_to_move(wanted.contains(&group.id), is_copying, &phases) {
+            let awaits_acls = copies_acls && mirror::awaits_acls(&image, &link.name, &group.id);
+            if moves
+                && !awaits_acls
+                && homes::wants_to_move(wanted.contains(&group.id), is_copying, &phases)
+            {
                 let read = async {
                     let coordinator = link.client.group_coordinator(&view, &group.id).await?;
-                    if !link.client.has_members(&coordinator, &self.lists, &group.id).await? {
-                        group.offsets =
+                    if !link.client.has_members(&coordinator, &self.list, &group.id).await? {
+                        let offsets =
                             link.client.group_offsets(&coordinator, &group.id, true).await?;
+                        group.offsets = keep_offsets(offsets, topics, &allowance)?;
                         (group.coordinator, group.is_moving) = (coordinator, true);
                     }
                     Ok(())

@@ -1,21 +1,23 @@
 //! Tries what a link would do from this broker, and changes nothing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use controller::acl::WILDCARD_PRINCIPAL;
 use controller::config_defs::is_topic_config;
 use controller::mirror::{self, Cause, Difference, LinkSettings, Severity};
 use kelda_client::mirror::Findings;
 use protocol_compat::ids::Offset;
 
+use super::census;
 use super::halt::{Failure, Subject};
 use super::rules::acls::Resources;
 use super::rules::comparison;
 use super::rules::homes::Topics;
 use super::rules::marks::{Marks, Named};
 use super::rules::selection::Selection;
-use super::source::{Address, Listed, Source, SourceClient, SourceView};
+use super::source::{Address, Interest, Listed, Source, SourceClient, SourceView};
 use super::survey::facts::{self, Sides};
 use crate::core::Core;
 use crate::net::peer::requests::{EARLIEST, FOREIGN_FETCH_VERSION, ForeignFetch};
@@ -60,7 +62,7 @@ async fn check_source(
     findings.warnings.extend(source.warnings());
     let client = SourceClient::new(core, &source);
     let view = client.view_of(&client.bootstrap()).await?;
-    let selected = Vec::from_iter(view.topics.keys().filter(|it| selection.has_topic(it)));
+    let selected = Vec::from_iter(view.topics.keys().filter(|it| view.selects(&selection, it)));
     (findings.cluster_id, findings.brokers, findings.topics) =
         (view.cluster_id.clone(), view.brokers.len(), selected.len());
     let mut link = mirror::MirrorLink::default();
@@ -74,7 +76,7 @@ async fn check_source(
     }
     let (via, partitions) = (
         view.brokers.values().next().ok_or(Failure::Unreachable)?,
-        view.partitions(|it| selection.has_topic(it)),
+        view.partitions(|it| view.selects(&selection, it)),
     );
     let (starts, failure) = client.offsets_at(&view, partitions.clone(), EARLIEST).await;
     let ends = failure.map_or(Ok(()), Err).and(client.marks(&view, partitions).await)?;
@@ -87,8 +89,9 @@ async fn check_source(
     findings
         .differences
         .extend(sides.predict(&facts::describe(&client, via, selected.iter().copied()).await?));
-    let topics = selected.iter().map(ToString::to_string).collect();
-    let resources = Resources { topics, groups: findings.groups.clone(), ..Resources::default() };
+    let topics = BTreeSet::from_iter(selected.iter().map(ToString::to_string));
+    let (new_topics, groups) = (topics.clone(), findings.groups.clone());
+    let resources = Resources { topics, groups, new_topics, ..Resources::default() };
     check_acls(&client, (via, &sides), &resources, findings).await
 }
 
@@ -100,27 +103,32 @@ async fn check_groups(
     if !sides.selection.has_groups() {
         return Ok(());
     }
-    for (broker, list) in client.group_lists(sides.view.brokers.values()).await {
-        let compare = async |(id, listed): (&String, &Listed)| {
-            let is_selected = sides.selection.has_group(id);
-            if *listed == Listed::Share {
-                return Vec::from_iter(is_selected.then(|| Cause::ShareGroup.of_group(id)));
-            }
-            // A group may move to another coordinator meanwhile. A link's status has its offsets' errors.
-            let offsets = client.group_offsets(&broker, id, false).await.unwrap_or_default();
-            let topics = Topics::from_iter(offsets.into_keys().map(|(name, _)| name));
-            let causes = comparison::of_group(is_selected, (&topics, &Topics::new()), |it| {
-                sides.coverage(it)
-            });
-            causes.into_iter().map(|it| it.of_group(id)).collect()
-        };
-        let list = list?;
-        findings.differences.extend(concurrent::map(&list, compare).await.into_iter().flatten());
-        let selected = list
-            .into_iter()
-            .filter(|(id, listed)| *listed != Listed::Share && sides.selection.has_group(id));
-        findings.groups.extend(selected.map(|(id, _)| id));
+    let (view, selection) = (sides.view, sides.selection);
+    let interest =
+        |id: &str| if selection.has_group(id) { Interest::Required } else { Interest::Optional };
+    let list = census::list_selected(client, (view, selection), interest).await?;
+    list.failure.clone().map_or(Ok(()), Err)?;
+    let mut groups = BTreeMap::from_iter(selection.named_groups().map(|id| (id, None)));
+    groups.extend(list.groups.iter().map(|(id, it)| (id, Some(it))));
+    let compare = async |(id, listed): (&&String, &Option<&(Address, Listed)>)| {
+        let is_selected = selection.has_group(id);
+        if listed.is_some_and(|it| it.1 == Listed::Share) {
+            return (false, Vec::from_iter(is_selected.then_some(Cause::ShareGroup)));
+        }
+        // A group may move to another coordinator meanwhile. A link's status has its offsets' errors.
+        let found = client.find_offsets((view, listed.map(|it| &it.0)), id).await;
+        let names = found.into_iter().flat_map(|it| it.1.into_keys()).map(|(name, _)| name);
+        let topics = Topics::from_iter(names.filter(|it| view.topics.contains_key(it)));
+        let causes =
+            comparison::of_group(is_selected, (&topics, &Topics::new()), |it| sides.coverage(it));
+        (is_selected && (listed.is_some() || !topics.is_empty()), causes)
+    };
+    for (id, (is_copied, causes)) in groups.keys().zip(concurrent::map(&groups, compare).await) {
+        findings.groups.extend(is_copied.then(|| id.to_string()));
+        findings.differences.extend(causes.into_iter().map(|it| it.of_group(id)));
     }
+    let has_unlisted = findings.groups.iter().any(|id| !list.groups.contains_key(id));
+    findings.differences.extend(census::omissions((view, selection), &list, has_unlisted));
     if findings.groups.is_empty() {
         findings
             .warnings
@@ -151,7 +159,8 @@ async fn check_reads(
             .await?
             .responses
         {
-            let failed = topic.partitions.iter().filter(|it| it.error_code != 0);
+            let is_asked = view.topics.contains_key(topic.topic.as_str());
+            let failed = topic.partitions.iter().find(|it| is_asked && it.error_code != 0);
             let subject = || Subject::Topic(topic.topic.as_str().into());
             findings.errors.extend(
                 failed.map(|it| Failure::Source(it.error_code, "READ").of(subject()).to_string()),
@@ -172,9 +181,10 @@ async fn check_acls(
         Err(failure) if is_selected => return Err(failure.of(Subject::Acls)),
         acls => acls.unwrap_or_default(),
     };
-    findings.principals = theirs.iter().map(|it| it.principal.clone()).collect();
+    let users = theirs.iter().map(|it| &it.principal).filter(|it| it.starts_with("User:"));
+    findings.principals = users.filter(|it| *it != WILDCARD_PRINCIPAL).cloned().collect();
     let plan =
-        facts::compare_acls(&sides.core.image(), sides.link.0, (resources, is_selected), &theirs);
+        facts::compare_acls((sides.core, client), sides.link, (resources, sides.view), &theirs);
     findings
         .differences
         .extend(plan.differences.into_iter().filter(|it| it.cause.severity() != Severity::Pending));

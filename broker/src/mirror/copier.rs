@@ -18,18 +18,22 @@ use super::halt::{Failure, Halt, Stop, Wait};
 use super::link::LocalLink;
 use super::rules::batches::{self, Compared, Plain};
 use super::rules::cursor::{Cursor, Purpose, Verdict};
+use super::rules::lacking::Lacking;
 use super::rules::marks::Named;
 use super::rules::resync::{Resync, Start};
 use super::{local, resync};
 use crate::core::Core;
 use crate::partition::origin::MirrorRefusal;
 use crate::partition::{Partition, mirrored, origin, scan_bound};
+use crate::runtime::budget::Kind;
 use crate::runtime::lock;
 
 /// Outdated metadata and leaders of the source are replaced within this time.
 const LASTING_TIME: Duration = Duration::from_secs(30);
-/// A source that has returned nothing in so many looks has no batch below its end.
-const EMPTY_LOOKS_MAX: u8 = 3;
+/// The compressed batches that a core checks before its other tasks run again.
+const STEP_CHECKS: usize = 8;
+/// The memory for one record that a verification has not explained yet.
+const SUSPECT_BYTES: usize = 32;
 
 impl From<MirrorRefusal> for Halt {
     fn from(refusal: MirrorRefusal) -> Self {
@@ -62,8 +66,9 @@ pub(super) struct Copier {
     /// When the copier began to fill an empty log.
     began_ms: Cell<Option<i64>>,
     failing_since: Cell<Option<Instant>>,
-    /// The position and the source's end at the first of these looks.
-    empty_looks: Cell<(Offset, Offset, u8)>,
+    /// A position for which the source has sent no record for a while.
+    withheld: Cell<Option<Offset>>,
+    lacking: RefCell<Lacking>,
 }
 
 impl Copier {
@@ -89,7 +94,8 @@ impl Copier {
             target: Cell::new(None),
             began_ms: Cell::new(None),
             failing_since: Cell::new(None),
-            empty_looks: Cell::default(),
+            withheld: Cell::default(),
+            lacking: RefCell::default(),
         })
     }
 
@@ -130,6 +136,14 @@ impl Copier {
         } else {
             Err(Wait::Commit.into())
         }
+    }
+
+    /// A topic's ACLs arrive before its records.
+    pub(super) fn check_acls(&self, link: &LocalLink) -> Result<(), Halt> {
+        let awaits = self.leader()?.topic.mirrored().is_some_and(|it| it.awaits_acls)
+            && self.purpose == Purpose::Copy
+            && link.definition().settings.acls;
+        if awaits && !Protection::AclsFirst.is_disabled() { Err(Wait::Acls.into()) } else { Ok(()) }
     }
 
     /// Takes the offset range of the source's log.
@@ -182,7 +196,12 @@ impl Copier {
             |from| resync::remove(core, link, self, resync::facts(core, link, self)?.remove(from));
         match verdict {
             Verdict::Fetch => Ok(()),
-            Verdict::Confirmed if self.purpose == Purpose::Verify => Err(Halt::Done),
+            Verdict::Confirmed if self.purpose == Purpose::Verify => {
+                let new = self.position()..self.leader()?.replica.borrow().log().high_watermark();
+                let next = self.lacking.borrow_mut().next_pass(new).ok_or(Halt::Done)?;
+                self.cursor.borrow_mut().revisit(next);
+                Ok(())
+            }
             Verdict::Confirmed => self.confirmed(core, link),
             Verdict::Shorter => {
                 link.source.outdated.notify_one();
@@ -313,9 +332,9 @@ impl Copier {
         core: &Rc<Core>,
         link: &Rc<LocalLink>,
         (mut records, source_end): (Bytes, Offset),
-        is_current: impl Fn() -> bool,
+        is_current: impl Fn() -> bool + Copy,
     ) -> Result<(), Halt> {
-        let current = || if is_current() { Ok(()) } else { Err(Halt::Done) };
+        let current = move || if is_current() { Ok(()) } else { Err(Halt::Done) };
         let uncompared = self.cursor.borrow().uncompared();
         if let Some(range) = uncompared {
             // A record that a return has written differs in its producer, so a resync replaces it. One
@@ -328,9 +347,12 @@ impl Copier {
                     _ if it.has_old_records => it.epoch,
                     _ => it.returned_epoch,
                 });
-            let compared =
+            let compared = if self.purpose == Purpose::Verify {
+                self.verify(core, link, ((records, range.clone()), returned_epoch), current).await?
+            } else {
                 local::compare(core, &self.partition, records, range.clone(), returned_epoch)
-                    .await?;
+                    .await?
+            };
             current()?;
             if compared.end == range.start {
                 return Err(Failure::NoBatch(range.start).into());
@@ -357,7 +379,11 @@ impl Copier {
                     }
                 };
             batches::check_gaps(&batches, position, source_end).map_err(Failure::from)?;
+            let (batches, checked) = check_all(core, batches).await;
+            current()?;
+            self.note_hidden_offsets(link, &batches)?;
             self.append(core, batches)?;
+            checked?;
             if !records.is_empty() {
                 tokio::task::yield_now().await;
                 current()?;
@@ -367,6 +393,40 @@ impl Copier {
             true => Err(Failure::NoBatch(from).into()),
             false => Ok(()),
         }
+    }
+
+    /// Compares a response's records, and finds those that the copy lacks.
+    async fn verify(
+        &self,
+        core: &Rc<Core>,
+        link: &LocalLink,
+        (response, returned_epoch): ((Bytes, Range<Offset>), i32),
+        current: impl Fn() -> Result<(), Halt>,
+    ) -> Result<Compared, Halt> {
+        let rules = (returned_epoch, self.lacking.borrow().has_suspects());
+        let (compared, seen) = local::verify(core, &self.partition, response, rules).await?;
+        current()?;
+        let partition = self.leader()?;
+        let may_be_cleaned = partition.topic.config().log.cleanup_policy.compact
+            || partition.replica.borrow().log().first_dirty_offset().is_some();
+        let partitions = link.work.borrow().len().max(1) * core.shared.placement.cores().count();
+        let capacity =
+            (core.shared.memory.limit(Kind::Mirror) / SUSPECT_BYTES / partitions).max(64);
+        let mut lacking = self.lacking.borrow_mut();
+        let mut seen = seen.into_iter().filter(|_| compared.mismatch.is_none());
+        let lost = seen.find(|it| !lacking.take(*it, may_be_cleaned, capacity));
+        lost.map_or(Ok(compared), |it| Err(Stop::Lacks(it.offset).into()))
+    }
+
+    fn note_hidden_offsets(&self, link: &LocalLink, batches: &[CheckedBatch]) -> Result<(), Halt> {
+        let ends = std::iter::once(self.position())
+            .chain(batches.iter().map(|it| it.header.next_offset()));
+        if ends.zip(batches).any(|(end, it)| batches::hides_offset(end, &it.header))
+            && !self.leader()?.topic.config().log.cleanup_policy.compact
+        {
+            link.note_hidden_offsets();
+        }
+        Ok(())
     }
 
     fn append(&self, core: &Rc<Core>, batches: Vec<CheckedBatch>) -> Result<(), Halt> {
@@ -419,42 +479,42 @@ impl Copier {
         Err(Stop::Stale.into())
     }
 
-    /// The source has sent no records at all, although it could have. Compaction of old message
-    /// formats can leave no batch at the end of a log.
-    pub(super) fn found_nothing(
-        self: &Rc<Self>,
-        core: &Rc<Core>,
-        link: &Rc<LocalLink>,
-    ) -> Result<(), Halt> {
-        let ((start, source_end), position) =
-            (self.source.get().unwrap_or_default(), self.position());
-        let (end, looks) = match self.empty_looks.get() {
-            (before, end, looks) if before == position && end > position => {
-                (end, looks.saturating_add(1))
-            }
-            _ => (source_end, 1),
-        };
-        self.empty_looks.set((position, end, looks));
-        if end <= position || looks < EMPTY_LOOKS_MAX {
-            return Ok(());
-        }
-        self.empty_looks.take();
-        if !self.leader()?.topic.config().log.cleanup_policy.compact {
-            return Err(Failure::NoBatch(position).into());
-        }
-        let uncompared = self.cursor.borrow().uncompared();
-        let Some(range) = uncompared else {
+    /// The source has had room for records, and has sent none for a while. That proves no gap: only
+    /// a later batch does.
+    pub(super) fn found_nothing(&self, core: &Rc<Core>) -> Result<(), Halt> {
+        self.withheld.set(Some(self.position()));
+        if Protection::ProvenGaps.is_disabled() && self.cursor.borrow().is_copying() {
+            let end = self.source.get().unwrap_or_default().1;
             self.append(core, vec![batches::filler(end).map_err(Failure::from)?])?;
-            self.heard(core, link, start, source_end);
-            return Ok(());
-        };
-        let nothing = Compared {
-            end: range.end,
-            matched: None,
-            mismatch: None,
-            unmatched: Some(range.start),
-        };
-        let verdict = self.cursor.borrow_mut().compared(nothing);
-        self.follow(core, link, verdict)
+        }
+        Ok(())
     }
+
+    /// What the copier retries, or why it has stopped.
+    pub(super) fn problem(&self) -> Option<String> {
+        let withheld = self.withheld.get().filter(|it| *it == self.position() && self.is_behind());
+        self.problem.borrow().clone().or_else(|| Some(Failure::Withheld(withheld?).to_string()))
+    }
+}
+
+/// The batches before the first one that a client could not have written, and that one's failure.
+async fn check_all(
+    core: &Core,
+    mut batches: Vec<CheckedBatch>,
+) -> (Vec<CheckedBatch>, Result<(), Failure>) {
+    let mut decompressed = 0;
+    for at in (0..batches.len()).filter(|_| !Protection::SourceBounds.is_disabled()) {
+        match local::check(core, &batches[at]).await {
+            Ok(was_compressed) => decompressed += usize::from(was_compressed),
+            Err(failure) => {
+                batches.truncate(at);
+                return (batches, Err(failure));
+            }
+        }
+        if decompressed == STEP_CHECKS {
+            decompressed = 0;
+            tokio::task::yield_now().await;
+        }
+    }
+    (batches, Ok(()))
 }

@@ -33,8 +33,8 @@ pub(super) enum Lane {
     Tail,
     Bulk(u8),
     Verify,
-    /// For partitions that get no records although they are behind. Only a response without any
-    /// records shows that the source has none for them.
+    /// For partitions that get no records although they are behind. Their batches may be too large
+    /// for a response that others share.
     Probe,
 }
 
@@ -56,6 +56,8 @@ pub(super) struct Route {
     pub(super) behind_at: Option<Instant>,
     /// Its position at its feed's last look, if it was behind then.
     pub(super) looked_at: Option<Offset>,
+    /// When it was last sent to a leader.
+    pub(super) routed_at: Option<Instant>,
     pub(super) backoff: Duration,
     due: Option<Instant>,
 }
@@ -136,7 +138,10 @@ impl Dispatcher {
         self.restart_after(copier, pause);
     }
 
-    pub(super) fn bulk_lane(&self) -> Lane {
+    pub(super) fn bulk_lane(&self, link: &LocalLink) -> Lane {
+        if link.source.connections.is_crowded() {
+            return Lane::Bulk(0);
+        }
         Lane::Bulk(self.next_bulk_lane.replace((self.next_bulk_lane.get() + 1) % BULK_LANES))
     }
 
@@ -184,6 +189,7 @@ impl Dispatcher {
         copier: &Rc<Copier>,
     ) -> Result<(), Halt> {
         check_identity(view, copier)?;
+        copier.check_acls(link)?;
         copier.check_capacity(core)?;
         let (address, epoch) = view.leader(&copier.name).inspect_err(|_| {
             // A deleted topic must not cause requests for ever.
@@ -192,6 +198,7 @@ impl Dispatcher {
             }
         })?;
         copier.route.borrow_mut().epoch = epoch;
+        copier.route.borrow_mut().routed_at = Some(Instant::now());
         self.join(core, link, copier, (address.clone(), Lane::usual(copier)));
         Ok(())
     }
@@ -206,9 +213,8 @@ impl Dispatcher {
         for copier in copiers.flatten().filter(|it| !it.is_stopped.get()) {
             let Ok((address, epoch)) = view.leader(&copier.name) else { continue };
             let has_moved = match &*copier.route.borrow() {
-                Route { feed: Some(feed), epoch: known, .. } => {
-                    epoch > *known || epoch == *known && feed.address != *address
-                }
+                // A service may name another leader in each response. A feed follows that rarely.
+                Route { feed: Some(_), epoch: known, .. } => epoch > *known,
                 Route { due, .. } => {
                     due.is_some() && before.leader(&copier.name).ok() != Some((address, epoch))
                 }

@@ -19,6 +19,7 @@ use super::copier::Copier;
 use super::dispatcher::Lane;
 use super::halt::{Failure, Halt, Wait};
 use super::link::LocalLink;
+use super::rules::bounds;
 use super::rules::marks::Named;
 use super::source::{Address, offsets_of};
 use crate::core::Core;
@@ -39,6 +40,8 @@ const BULK_TIME: Duration = Duration::from_secs(5);
 const COMMIT_TIME_MAX: Duration = Duration::from_secs(2);
 /// The time between two looks for partitions that get no records although they are behind.
 const LOOK_INTERVAL: Duration = Duration::from_secs(10);
+/// The least time that a copier stays with a leader, unless that refuses it or has an older epoch.
+const LEADER_TIME: Duration = Duration::from_secs(60);
 const THROTTLE_MAX: Duration = Duration::from_secs(60);
 
 pub(super) struct Feed {
@@ -190,6 +193,8 @@ impl Fetcher<'_> {
             let missing = Err(ErrorCode::UnknownServerError.code());
             let outcome = match [0, 1].map(|at| *bounds[at].get(&asked.0.name).unwrap_or(&missing))
             {
+                // Event Hubs reports an end that is one short.
+                [Ok(start), Ok(end)] if start - 1 > end => Err(Failure::Range(start, end).into()),
                 [Ok(start), Ok(end)] => {
                     asked.0.located(self.core, self.link, Offset(start.min(end))..Offset(end))
                 }
@@ -240,7 +245,7 @@ impl Fetcher<'_> {
         let bytes = self.take(response, charge).await;
         if throttle_ms == 0 {
             self.feed.heard_ms.set(self.feed.asked_ms.get());
-            self.look(bytes == 0, bytes <= max_bytes / 2);
+            self.look(bytes <= max_bytes / 2);
         }
         let pause = self.link.source.charge(rate, bytes, self.core.now());
         let pause = pause.max(Duration::from_millis(throttle_ms).min(THROTTLE_MAX));
@@ -311,6 +316,9 @@ impl Fetcher<'_> {
             return Err(self.rejected(data.error_code, "READ"));
         }
         let (size, end) = (records.len(), Offset(data.high_watermark));
+        if !bounds::is_offset(end.0) {
+            return Err(Failure::Range(data.log_start_offset, end.0).into());
+        }
         if size > 0 {
             copier.take(self.core, self.link, (records, end), || is_current(asked)).await?;
             self.feed.session.borrow_mut().touch(copier.key);
@@ -329,7 +337,7 @@ impl Fetcher<'_> {
         {
             copier.route.borrow_mut().behind_at = Some(Instant::now());
             if self.feed.lane == Lane::Tail {
-                self.move_to(copier, self.link.dispatcher.bulk_lane());
+                self.move_to(copier, self.link.dispatcher.bulk_lane(self.link));
             }
         }
         Ok(())
@@ -340,25 +348,31 @@ impl Fetcher<'_> {
     }
 
     /// Visits all members, but rarely. A response without room leaves out partitions anyway.
-    fn look(&mut self, is_response_empty: bool, had_room: bool) {
+    fn look(&mut self, had_room: bool) {
         if had_room && self.looked.elapsed() >= LOOK_INTERVAL {
             self.looked = Instant::now();
+            let view = self.link.source.view();
             for asked in self.feed.asked().into_iter().map(asked) {
                 let (copier, position) = (&asked.0, asked.0.position());
                 let behind = copier.is_behind().then_some(position);
                 let before = std::mem::replace(&mut copier.route.borrow_mut().looked_at, behind);
                 let has_stalled = behind.is_some() && before == behind;
-                if self.feed.lane != Lane::Probe {
+                let has_other_leader = view.leader(&copier.name).is_ok_and(|(address, epoch)| {
+                    let route = copier.route.borrow();
+                    *address != self.feed.address
+                        && epoch == route.epoch
+                        && route.routed_at.is_none_or(|it| it.elapsed() >= LEADER_TIME)
+                });
+                if has_stalled && let Err(halt) = copier.found_nothing(self.core) {
+                    self.conclude(&asked, Err(halt));
+                } else if has_other_leader {
+                    self.link.dispatcher.restart(copier);
+                } else if self.feed.lane != Lane::Probe {
                     if has_stalled {
                         self.move_to(copier, Lane::Probe);
                     }
                 } else if behind.is_none() || before.is_some() && !has_stalled {
                     self.move_to(copier, Lane::usual(copier));
-                } else if is_response_empty {
-                    let outcome = copier.found_nothing(self.core, self.link);
-                    if outcome.is_err() || copier.position() != position {
-                        self.conclude(&asked, outcome);
-                    }
                 }
             }
         }

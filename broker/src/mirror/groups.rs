@@ -154,8 +154,8 @@ pub(super) struct LocalGroups<'a> {
     link: &'a LocalLink,
     homes: BTreeMap<String, GroupHome>,
     following: BTreeMap<String, Topics>,
-    /// The partitions of the offsets topic that were listed.
-    listed: BTreeMap<PartitionIndex, BTreeMap<String, bool>>,
+    /// The results of [`list`].
+    listed: BTreeMap<(PartitionIndex, bool), BTreeMap<String, bool>>,
 }
 
 impl<'a> LocalGroups<'a> {
@@ -221,17 +221,18 @@ impl<'a> LocalGroups<'a> {
     async fn of_shard(
         &mut self,
         shard: PartitionIndex,
+        is_share: bool,
     ) -> Result<&BTreeMap<String, bool>, Failure> {
-        if !self.listed.contains_key(&shard) {
-            self.listed.insert(shard, list(self.core, shard, false).await?);
+        if !self.listed.contains_key(&(shard, is_share)) {
+            self.listed.insert((shard, is_share), list(self.core, shard, is_share).await?);
         }
-        Ok(&self.listed[&shard])
+        Ok(&self.listed[&(shard, is_share)])
     }
 
     pub(super) async fn all(&mut self) -> Result<Vec<String>, Failure> {
         let mut all = Vec::new();
         for shard in host::shards(self.core) {
-            all.extend(self.of_shard(shard).await?.keys().cloned());
+            all.extend(self.of_shard(shard, false).await?.keys().cloned());
         }
         Ok(all)
     }
@@ -239,7 +240,12 @@ impl<'a> LocalGroups<'a> {
     /// `None` for a group that does not exist here.
     pub(super) async fn has_members(&mut self, id: &str) -> Result<Option<bool>, Failure> {
         let shard = host::shard_of(self.core, id).ok_or(Failure::NoOffsetsTopic)?;
-        Ok(self.of_shard(shard).await?.get(id).copied())
+        Ok(self.of_shard(shard, false).await?.get(id).copied())
+    }
+
+    async fn is_share_group(&mut self, id: &str) -> Result<bool, Failure> {
+        let shard = host::shard_of(self.core, id).ok_or(Failure::NoOffsetsTopic)?;
+        Ok(self.of_shard(shard, true).await?.contains_key(id))
     }
 
     pub(super) async fn describe(&mut self, id: &str) -> Result<LocalGroup, Failure> {
@@ -250,15 +256,16 @@ impl<'a> LocalGroups<'a> {
             GroupOffsets::new()
         };
         let topics = Topics::from_iter(own.into_keys().map(|(name, _)| name));
-        let mut mirrored =
-            topics.iter().filter_map(|it| mirror::topic(&image, image.topics().by_name(it)?.id()));
+        let mut mirrored = topics
+            .iter()
+            .filter_map(|it| Some(mirror::topic(&image, image.topics().by_name(it)?.id())));
         let mut others = mirror::links(&image).filter(|(name, _)| *name != self.link.name);
-        let is_settled = mirrored.any(|it| it.cut.is_some())
+        let is_settled = mirrored.any(|it| it.is_none_or(|it| it.cut.is_some()))
             || others.any(|(name, _)| mirror::home(&image, name, id) == Some(GroupHome::Here));
         Ok(LocalGroup {
             home: self.home(id),
             following: self.following(id),
-            has_members: members == Some(true),
+            has_members: members == Some(true) || self.is_share_group(id).await?,
             topics,
             is_settled,
         })

@@ -76,6 +76,8 @@ pub(crate) enum Wait {
     NewEpoch,
     #[error("the source's configs are not copied yet")]
     Configs,
+    #[error("the source's ACLs are not copied yet")]
+    Acls,
     #[error("this broker's metadata is behind")]
     Metadata,
     #[error("{}-{}: {}", .0.0, .0.1, .1)]
@@ -116,8 +118,33 @@ pub(crate) enum Failure {
     NoPartition,
     #[error("the partition has no leader at the source")]
     NoLeader,
-    #[error("its coordinator {0} is not in the source's metadata")]
-    UnknownCoordinator(Address),
+    /// Which API the source lacks.
+    #[error("{0}")]
+    Unsupported(String),
+    #[error(
+        "the source cannot list its groups: name all of them, as in --groups 'a|b', or none with --groups ''"
+    )]
+    NoGroupList,
+    #[error(
+        "the source's {0} need more than {1} bytes of memory: raise kelda.memory.bytes, or let the login see fewer"
+    )]
+    TooMany(&'static str, usize),
+    #[error("the source lists more than {0} brokers")]
+    Brokers(usize),
+    #[error(
+        "the mirror needs more than {0} connections, an eighth of the limit on open files: raise it"
+    )]
+    Connections(usize),
+    #[error("this cluster's kelda.memory.bytes allows no more than {0} replicas on each broker")]
+    Replicas(usize),
+    #[error("the source reports the impossible offsets {0} to {1}")]
+    Range(i64, i64),
+    #[error(
+        "the source sends no record from offset {0} on, although it reports more: it throttles, or compaction has removed them, which one new record there would prove"
+    )]
+    Withheld(Offset),
+    #[error("the source's batch at offset {0} would be refused from a client: {1}")]
+    Invalid(Offset, Box<Failure>),
     #[error("it has members at the source")]
     MembersAtSource,
     #[error("it still has members here: stop them")]
@@ -186,6 +213,8 @@ pub(crate) enum Stop {
         "the source has lost records below the cut at offset {0}, so no return can complete it: cancel the return"
     )]
     SourceLost(Offset),
+    #[error("the copy lacks the source's record at offset {0}")]
+    Lacks(Offset),
     /// A failure that no retry has ended.
     #[error(transparent)]
     Lasting(Failure),
@@ -204,6 +233,10 @@ pub(crate) enum Unequal {
     Compacted(Offset),
     #[error("another producer, or a repeated marker, has taken offset {0} at the source")]
     Taken(Offset),
+    #[error("the source has used offset {0} for itself, as Redpanda does in each transaction")]
+    Hidden(Offset),
+    #[error("the source has no transactions")]
+    NoTransactions,
     #[error("more than {PRODUCERS_MAX} transactions are open at offset {0}")]
     Transactions(Offset),
     #[error("the source no longer accepts the return's producer: {0}")]
@@ -251,7 +284,11 @@ impl Failure {
     /// Whether only outdated metadata, or an operator at the source, could end the failure.
     pub(crate) fn is_lasting(&self) -> bool {
         match self.cause() {
-            Self::NoTopic | Self::NoPartition | Self::Shorter(..) => true,
+            Self::NoTopic
+            | Self::NoPartition
+            | Self::Shorter(..)
+            | Self::Unsupported(_)
+            | Self::TooMany(..) => true,
             Self::Source(..) => self.source_code().is_none_or(|code| !code.is_retriable()),
             _ => false,
         }
@@ -263,7 +300,7 @@ impl Stop {
         match self {
             Self::Recreated => StopCause::Recreated,
             Self::Overtaken(_) | Self::Unequal(Unequal::Expired) => StopCause::Overtaken,
-            Self::Stale => StopCause::Stale,
+            Self::Stale | Self::Lacks(_) => StopCause::Stale,
             _ => StopCause::Diverged,
         }
     }

@@ -62,6 +62,8 @@ pub(super) struct LocalLink {
     rewinds: RefCell<Option<Rc<Rewinds>>>,
     notes: RefCell<Vec<NoteChange>>,
     has_notes: Notify,
+    /// A copier has found what the definition does not say yet.
+    has_hidden_offsets: Cell<bool>,
     tasks: RefCell<Vec<AbortHandle>>,
 }
 
@@ -84,6 +86,7 @@ impl LocalLink {
             rewinds: RefCell::default(),
             notes: RefCell::default(),
             has_notes: Notify::new(),
+            has_hidden_offsets: Cell::new(false),
             tasks: RefCell::default(),
         });
         link.redefine(definition);
@@ -247,6 +250,12 @@ impl LocalLink {
         self.has_notes.notify_one();
     }
 
+    pub(super) fn note_hidden_offsets(&self) {
+        if !self.definition().hides_offsets && !self.has_hidden_offsets.replace(true) {
+            self.has_notes.notify_one();
+        }
+    }
+
     /// Sends a change to the controller, and waits until this broker has applied it.
     pub(super) async fn submit(&self, core: &Core, change: &Change) -> Result<(), Failure> {
         let response = core.shared.controller.ask(change.request(&self.name)).await;
@@ -266,6 +275,11 @@ impl LocalLink {
 async fn send_notes(core: Rc<Core>, link: Rc<LocalLink>) {
     loop {
         tasks::idle(link.has_notes.notified()).await;
+        // The next transaction repeats a failure, and a return also finds out by itself.
+        if link.has_hidden_offsets.get() && mirror::is_upgraded(&core.image()) {
+            let _ = link.submit(&core, &Change::HidesOffsets).await;
+        }
+        link.has_hidden_offsets.set(false);
         for notes in link.notes.take().chunks(NOTES_MAX) {
             let change = Change::Notes { notes: notes.to_vec() };
             while link.submit(&core, &change).await.is_err() {

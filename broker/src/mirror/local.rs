@@ -5,12 +5,15 @@ use std::rc::{Rc, Weak};
 
 use bytes::Bytes;
 use protocol_compat::ErrorCode;
-use protocol_compat::batch::{BatchError, BatchIter};
+use protocol_compat::batch::produce::CheckedBatch;
+use protocol_compat::batch::{BatchError, BatchIter, stored};
+use protocol_compat::compression::Codec;
 use protocol_compat::ids::Offset;
 use storage::log::AbortedTransaction;
 
 use super::halt::Failure;
 use super::rules::batches::{self, Compared};
+use super::rules::lacking::Seen;
 use crate::core::Core;
 use crate::partition::{Partition, reader};
 use crate::remote_log;
@@ -83,8 +86,50 @@ pub(super) async fn compare(
         .await
 }
 
-/// Runs a job that decompresses records, on the pool and within the memory budget.
+/// As [`compare`], with the result of [`batches::observe`].
+pub(super) async fn verify(
+    core: &Rc<Core>,
+    partition: &Weak<Partition>,
+    (theirs, range): (Bytes, Range<Offset>),
+    (returned_epoch, wants_all): (i32, bool),
+) -> Result<(Compared, Vec<Seen>), Failure> {
+    let ours = read(core, partition, range.start, theirs.len() + (64 << 10)).await?;
+    let (size, sides) = (ours.len(), (theirs, ours));
+    let job = move |limit| {
+        let compared = batches::compare(sides.clone(), range.clone(), returned_epoch, limit)?;
+        let (seen, end) = batches::observe(sides, range.start..compared.end, wants_all, limit)?;
+        Ok((Compared { end, ..compared }, seen))
+    };
+    convert(core, size, job).await
+}
+
+/// Checks the records of a source's batch as those of a client's. Returns whether that has decompressed them.
+pub(super) async fn check(core: &Core, batch: &CheckedBatch) -> Result<bool, Failure> {
+    let (header, bytes) = (batch.header, &batch.bytes);
+    let invalid = |failure| Failure::Invalid(header.base_offset, Box::new(failure));
+    let is_checked = stored::check_in_place(&header, bytes, &mut core.unpacker.borrow_mut());
+    if !is_checked.map_err(|it| invalid(it.into()))? {
+        let (size, bytes) = (bytes.len(), bytes.clone());
+        convert(core, size, move |limit| stored::check(&header, &bytes, limit))
+            .await
+            .map_err(invalid)?;
+    }
+    Ok(header.attributes.codec() != Some(Codec::None))
+}
+
+/// Runs a job that decompresses a source's records, on the pool and within the limit of a client's.
 pub(super) async fn convert<T: Send + 'static>(
+    core: &Core,
+    input_bytes: usize,
+    job: impl FnOnce(usize) -> Result<T, BatchError> + Clone + Send + 'static,
+) -> Result<T, Failure> {
+    let (size, max_bytes) = (input_bytes.min(1 << 20), core.config().socket_request_max_bytes);
+    let converted = core.shared.memory.convert(&core.shared.pool, size, max_bytes, job).await;
+    Ok(converted.or(Err(Failure::Stopping))??)
+}
+
+/// As [`convert`], for records of the local log.
+pub(super) async fn convert_own<T: Send + 'static>(
     core: &Core,
     input_bytes: usize,
     job: impl FnOnce(usize) -> Result<T, BatchError> + Clone + Send + 'static,

@@ -187,7 +187,7 @@ async fn promoted_marks(
     for (name, source) in &view.topics {
         let is_missing = match image.topics().by_name(name) {
             Some(local) => is_promoting(name) && local.partition_count() < source.partitions.len(),
-            None => is_open && selection.has_topic(name),
+            None => is_open && view.selects(&selection, name),
         };
         if is_missing {
             link.source.outdated.notify_one();

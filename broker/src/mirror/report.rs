@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 use kafka_protocol::messages::{DescribeClusterRequest, DescribeClusterResponse};
 use kafka_protocol::protocol::Request;
 use kelda_client::mirror::{CopyState, PartitionStatus, Query};
-use protocol_compat::ids::{BrokerId, PartitionIndex, TopicId};
+use protocol_compat::ids::{BrokerId, Offset, PartitionIndex, TopicId};
 use protocol_compat::system_topics::OFFSETS;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -21,11 +21,13 @@ use super::copier::Copier;
 use super::halt::{Behind, Wait};
 use super::link::{LinkTopics, LocalLink, Work};
 use super::rules::cursor::Purpose;
+use super::rules::expiry;
 use super::rules::marks::Reports;
 use super::source::LinkHealth;
 use crate::core::Core;
 use crate::net::nodes;
 use crate::partition::{Partition, mirrored};
+use crate::remote_log;
 use crate::runtime::lock;
 
 /// How long a refresh waits for the metadata that it names.
@@ -138,7 +140,7 @@ impl ClusterReport {
 fn of_copier(core: &Core, link: &LocalLink, copier: &Copier, report: &mut PartitionStatus) {
     let (route, now_ms) = (copier.route.borrow(), core.wall_clock().0);
     let source_end = copier.source.get().map(|(_, end)| end);
-    report.problem.clone_from(&copier.problem.borrow());
+    report.problem = copier.problem();
     report.awaited.clone_from(&copier.awaited.borrow());
     (report.source_start, report.source_end) =
         (copier.source.get().map(|it| it.0.0), source_end.map(|it| it.0));
@@ -164,7 +166,29 @@ fn of_copier(core: &Core, link: &LocalLink, copier: &Copier, report: &mut Partit
     report.lag_ms = complete_ms.map(|it| now_ms.saturating_sub(it).try_into().unwrap_or(0));
 }
 
-fn of_partition(core: &Core, link: &LocalLink, partition: &Partition) -> PartitionStatus {
+/// The offsets of a copy that the topic's own retention would delete now, and whether any is overdue.
+fn expiring(core: &Rc<Core>, partition: &Rc<Partition>) -> (u64, bool) {
+    let (config, replica) = (&partition.topic.config().log, partition.replica.borrow());
+    let (log, limits) = (replica.log(), partition.topic.suspended_retention.get());
+    let Some(limits) = limits.filter(|_| config.cleanup_policy.delete) else { return (0, false) };
+    let count = |limits| {
+        let is_tiered = log.log_start_offset() < log.local_log_start_offset();
+        let start = is_tiered.then(|| remote_log::expired_under(core, partition, limits)).flatten();
+        let start = start.unwrap_or_default().max(log.log_start_offset());
+        let later = || log.local_segments().filter(|it| it.0.end > start && it.1 > 0);
+        let segments = later().map(|(_, size, newest)| (size, newest.0));
+        let local = match start >= log.local_log_start_offset() {
+            true => expiry::expired(limits, (segments, log.size_bytes()), core.wall_clock().0),
+            false => 0,
+        };
+        let end = later().take(local).last().map_or(start, |it| it.0.end);
+        u64::try_from(end.min(log.high_watermark()).0 - log.log_start_offset().0).unwrap_or(0)
+    };
+    let (all, segment) = (count(limits), (config.segment_ms, config.segment_bytes.into()));
+    (all, all > 0 && count(expiry::overdue(limits, segment)) > 0)
+}
+
+fn of_partition(core: &Rc<Core>, link: &LocalLink, partition: &Rc<Partition>) -> PartitionStatus {
     let replica = partition.replica.borrow();
     let (log, topic) = (replica.log(), partition.topic.mirrored());
     // The records of an earlier cut stay if a failover has ended their resync.
@@ -181,14 +205,14 @@ fn of_partition(core: &Core, link: &LocalLink, partition: &Partition) -> Partiti
     match link.work.borrow().get(&(partition.topic.id, partition.index)) {
         Some(Work::Copy(copier, verifier)) => {
             of_copier(core, link, copier, &mut report);
+            (report.expiring, report.is_overdue) = expiring(core, partition);
             // A verification of a partition begins after its resync.
             let is_due = link.definition().verification.is_some() && !copier.is_stopped.get();
             if is_due && verifier.as_ref().is_none_or(|it| !it.cursor.borrow().is_copying()) {
                 let from = verifier.as_ref().map_or(0, |it| it.position().0).max(report.log_start);
                 report.unverified =
                     Some(report.high_watermark.saturating_sub(from).try_into().unwrap_or(0));
-                report.problem =
-                    report.problem.take().or_else(|| verifier.as_ref()?.problem.borrow().clone());
+                report.problem = report.problem.take().or_else(|| verifier.as_ref()?.problem());
             }
         }
         Some(Work::WriteBack(work)) => {
@@ -197,7 +221,10 @@ fn of_partition(core: &Core, link: &LocalLink, partition: &Partition) -> Partiti
         None if topic.is_some_and(|it| it.phase.is_copying() || it.phase.is_writing_back()) => {
             report.state = CopyState::Checking;
         }
-        None => {}
+        None => {
+            report.has_transactions =
+                report.cut.is_some_and(|cut| log.has_transaction_from(Offset(cut)));
+        }
     }
     report
 }

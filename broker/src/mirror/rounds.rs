@@ -24,7 +24,7 @@ use super::link::{LinkTopics, LocalLink};
 use super::rules::barrier::{Barrier, Laggard, Verdict};
 use super::rules::homes::{self, Topics};
 use super::rules::marks::{self, Marks, Named, Reports};
-use super::source::{Compared, GroupLists, GroupOffsets, Job, SourceView};
+use super::source::{Compared, GroupList, GroupOffsets, Interest, Job, SourceView};
 use super::{groups, hand_back, report, rewind};
 use crate::coordination::host;
 use crate::core::Core;
@@ -315,7 +315,7 @@ impl Rounds {
         let is_open = !link.definition().is_closed;
         for name in round.view.topics.keys().filter(|it| is_open && !round.topics.contains_key(*it))
         {
-            if selection.has_topic(name)
+            if round.view.selects(&selection, name)
                 && (image.topics().by_name(name).is_none() || topics.contains_key(name))
             {
                 all.push(laggard(
@@ -356,8 +356,11 @@ impl Rounds {
     ) -> Result<(), Failure> {
         let commit = async |group| self.commit(group, (&round.marks, reports), passed).await;
         let results = concurrent::map(&round.groups, commit).await;
-        let moving = round.groups.iter().filter(|it| it.is_moving).map(|it| &it.coordinator);
-        let lists = self.link.client.group_lists(BTreeSet::from_iter(moving)).await;
+        let moving = round.groups.iter().filter(|it| it.is_moving);
+        let moving = BTreeMap::from_iter(moving.map(|it| (it.id.as_str(), &it.coordinator)));
+        let interest =
+            |id: &str| if moving.contains_key(id) { Interest::Required } else { Interest::Never };
+        let lists = self.link.client.list_groups(moving.values().copied(), interest).await;
         let can_move = async |(group, committed): (&Found, Result<GroupOffsets, Failure>)| {
             let committed = committed?;
             let is_whole = group.is_moving && committed == group.offsets;
@@ -413,7 +416,7 @@ impl Rounds {
     }
 
     /// Whether a group has neither got a member nor committed at the source since it was read.
-    async fn is_still_idle(&self, group: &Found, lists: &GroupLists) -> Result<bool, Failure> {
+    async fn is_still_idle(&self, group: &Found, lists: &GroupList) -> Result<bool, Failure> {
         let client = &self.link.client;
         if client.has_members(&group.coordinator, lists, &group.id).await? {
             return Ok(false);

@@ -92,7 +92,7 @@ fn of_link(core: &Core, link: &LocalLink, cluster: &ClusterReport) -> MirrorStat
             let is_new =
                 health().any(|it| it.round_topics_ms.is_some_and(|ms| ms < topic.since_ms));
             status.differences.extend(is_new.then(|| Cause::StaleOffsets.of_topic(name)));
-            let causes = comparison::of_records(topic, definition.settings.keep, &entry.partitions);
+            let causes = comparison::of_records(topic, &definition.settings, &entry.partitions);
             status.differences.extend(causes.into_iter().map(|it| it.of_topic(name)));
         }
         for (group, _) in mirror::followers(&image, *id).into_iter().filter(|it| it.1.is_none()) {

@@ -16,7 +16,7 @@ use crate::log_dirs::space::Need;
 use crate::replica::Acks;
 use crate::runtime::stats::counters::Flow;
 
-/// Only the records of a client are validated: this broker has built the others.
+/// Only the records of a client are validated on the way to the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum AppendOrigin {
     /// A Produce request, or a feature that writes as a producer does.
@@ -27,7 +27,7 @@ pub(crate) enum AppendOrigin {
     Marker,
     /// A feature that keeps its own state in a system topic.
     Internal,
-    /// A mirror, whose source has validated the records.
+    /// A mirror, which has checked its source's records.
     Mirror,
 }
 
@@ -149,14 +149,15 @@ pub(crate) enum MirrorRefusal {
     Log(AppendError),
 }
 
-/// Whether a mirror should fetch for a partition. With `grows`, the log directory must have space.
+/// Whether a mirror should fetch for a partition. With `grows`, the log directory must have
+/// twice its mark, so that no source takes the space of this cluster's producers.
 pub(crate) fn admit_mirrored(
     core: &Core,
     partition: &Partition,
     grows: bool,
 ) -> Result<(), MirrorRefusal> {
     admit(core, partition, AppendOrigin::Mirror, Acks::All).or(Err(MirrorRefusal::SmallIsr))?;
-    if grows && partition.space.is_low() { Err(MirrorRefusal::LowSpace) } else { Ok(()) }
+    if grows && partition.space.is_tight() { Err(MirrorRefusal::LowSpace) } else { Ok(()) }
 }
 
 /// Admits batches of a mirror's source, and takes their space.
@@ -165,7 +166,7 @@ pub(crate) fn reserve_mirrored<'a>(
     partition: &'a Rc<Partition>,
     bytes: usize,
 ) -> Result<Mirrored<'a>, MirrorRefusal> {
-    admit_mirrored(core, partition, false)?;
+    admit_mirrored(core, partition, true)?;
     let has_space =
         take_space(partition, AppendOrigin::Mirror.checks(partition.topic.rules).need, bytes);
     has_space.then_some(Mirrored(core, partition)).ok_or(MirrorRefusal::LowSpace)
@@ -175,7 +176,7 @@ pub(crate) fn reserve_mirrored<'a>(
 pub(crate) struct Mirrored<'a>(&'a Rc<Core>, &'a Rc<Partition>);
 
 impl Mirrored<'_> {
-    /// Appends a batch at its own offset, in this leader's epoch. Only its CRC has been checked.
+    /// Appends a batch at its own offset, in this leader's epoch.
     pub(crate) fn append(&self, mut batch: CheckedBatch) -> Result<(), MirrorRefusal> {
         let Self(core, partition) = self;
         let (size, count) = (batch.bytes.len() as u64, batch.header.records_count);

@@ -70,6 +70,8 @@ pub struct Topic {
     /// `kelda.min.insync.racks`.
     pub(crate) min_insync_racks: Cell<u32>,
     pub(crate) schema_ids: SchemaIds,
+    /// The retention that the topic has once no mirror suspends it.
+    pub(crate) suspended_retention: Cell<Option<LocalRetention>>,
     mirrored: RefCell<Option<Rc<MirroredTopic>>>,
     resyncing: RefCell<BTreeSet<PartitionIndex>>,
     places: RefCell<Vec<Place>>,
@@ -90,6 +92,7 @@ impl Topic {
             tiered: Cell::default(),
             min_insync_racks: Cell::new(1),
             schema_ids: SchemaIds::default(),
+            suspended_retention: Cell::default(),
             mirrored: RefCell::default(),
             resyncing: RefCell::default(),
             places: RefCell::default(),

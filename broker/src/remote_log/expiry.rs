@@ -1,11 +1,13 @@
 //! The leader's retention of remote segments, and their deletion when tiering is disabled.
 
+use std::rc::Rc;
 use std::time::Duration;
 
 use kelda_config::topic::is_retention_paused;
 use kelda_tiered::rules::{Limits, Tiers, may_delete};
 use kelda_tiered::{Segment, State};
 use protocol_compat::ids::Offset;
+use storage::log::LocalRetention;
 
 use super::deletion::{self, SEGMENTS_MAX};
 use super::error::Error;
@@ -13,6 +15,8 @@ use super::handle::{Handle, local_segments};
 use super::replicas::Tiered;
 use super::stats::Amount;
 use super::{backup, metadata};
+use crate::core::Core;
+use crate::partition::Partition;
 
 /// The pause between two checks whether the log start is durable.
 const PAUSE: Duration = Duration::from_millis(10);
@@ -117,6 +121,20 @@ fn retained_start(handle: &Handle) -> Result<Offset, Error> {
         let limits = Limits::new(config.retention_ms, config.retention_bytes);
         Tiers::new(catalog, history, start, &local_segments(log)).expired_until(limits, now)
     })
+}
+
+/// The log start that other limits would call for, as far as this replica knows the remote segments.
+pub(crate) fn expired_under(
+    core: &Rc<Core>,
+    partition: &Rc<Partition>,
+    limits: LocalRetention,
+) -> Option<Offset> {
+    let (limits, now) = (Limits::new(limits.ms, limits.bytes), core.wall_clock().0);
+    let expired = Handle::of(core, partition)?.with_tiers(|log, catalog, history| {
+        Tiers::new(catalog, history, log.log_start_offset(), &local_segments(log))
+            .expired_until(limits, now)
+    });
+    expired.ok()
 }
 
 fn advance(handle: &Handle, start: Offset) -> Result<(), Error> {

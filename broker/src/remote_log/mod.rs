@@ -51,6 +51,7 @@ use kelda_config::tiered::{STORAGE_URL, TieredConfig};
 use kelda_objects::{Cache, Store, StoreConfig};
 
 pub(crate) use self::deletion::clean_up_deleted_topics;
+pub(crate) use self::expiry::expired_under;
 use self::limits::{Rate, Retries, Slots};
 use self::metadata::Metadata;
 pub(crate) use self::replicas::RemoteLogs;

@@ -25,6 +25,12 @@ pub fn host_text(address: IpAddr) -> String {
     }
 }
 
+/// Whether the host field of an ACL can match a client's address.
+#[must_use]
+pub fn can_match_host(host: &str) -> bool {
+    HostPattern::parse(host) != HostPattern::Never
+}
+
 impl HostPattern {
     pub(crate) fn parse(host: &str) -> Self {
         if host == WILDCARD {

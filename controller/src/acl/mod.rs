@@ -14,7 +14,7 @@ use std::net::IpAddr;
 use protocol_compat::system_topics::{self, TopicRules};
 
 pub use filter::AclFilter;
-pub use host::host_text;
+pub use host::{can_match_host, host_text};
 pub use kinds::{AclOperation, PatternType, Permission, ResourceType};
 
 pub use crate::image::security::AccessControlEntry;

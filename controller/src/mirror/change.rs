@@ -109,6 +109,13 @@ pub enum Change {
         create: Vec<SourceAcl>,
         remove: Vec<SourceAcl>,
     },
+    /// These topics, which had these epochs, and these groups have the source's ACLs.
+    AclsCopied {
+        topics: Vec<(String, i32)>,
+        groups: Vec<String>,
+    },
+    /// See [`MirrorLink::hides_offsets`](super::MirrorLink::hides_offsets).
+    HidesOffsets,
 }
 
 impl Change {

@@ -8,6 +8,15 @@ use crate::image::MetadataImage;
 
 type Configs = BTreeMap<String, String>;
 
+/// A hundred years. Kafka's cleaner overflows with the largest value.
+const FOREVER_MS: &str = "3155760000000";
+
+/// Kafka's form of a source's config. Redpanda shows that it keeps tombstones as -1.
+#[must_use]
+pub fn normalized_config<'a>(name: &str, value: &'a str) -> &'a str {
+    if (name, value) == ("delete.retention.ms", "-1") { FOREVER_MS } else { value }
+}
+
 /// Each total retention, and the configs that may not exceed it.
 pub(crate) const RETENTION: [(&str, [&str; 2]); 2] = [
     ("retention.ms", ["local.retention.ms", "remote.copy.lag.ms"]),

@@ -112,6 +112,51 @@ pub enum Cause {
         "this cluster lacks {count} of the source's ACLs on {resources}, which no mirror copies"
     )]
     OtherAcls { resources: String, count: usize },
+    #[error(
+        "has a DENY for {principal} at the source that would have no effect here, so the ALLOWs that it limits are not copied: allow each user by name, here or there"
+    )]
+    HeldAcls { principal: String },
+    #[error(
+        "has a DENY for {principal} at the source, which does not limit the ACLs that were added here"
+    )]
+    IneffectiveDenial { principal: String },
+    #[error(
+        "has ACLs for {principal} at the source that cannot apply here: allow each user by name"
+    )]
+    IneffectiveGrant { principal: String },
+    #[error("cannot get the source's ACLs, because its name is the wildcard")]
+    WildcardName,
+    #[error("consumes here, so the mirror does not give it the source's ACLs")]
+    LocalGroupAcls,
+    #[error(
+        "gets no ACL from the source, so the mirror closes it despite allow.everyone.if.no.acl.found: any ACL replaces that"
+    )]
+    ClosedHere,
+    #[error("has no ACL, so allow.everyone.if.no.acl.found opens it to all users here")]
+    OpenHere,
+    #[error(
+        "{service} also grants access through {grants}, which no client can read: add ACLs for them here"
+    )]
+    InvisibleGrants { service: String, grants: String },
+    #[error("belongs to the source's vendor, so only --topics selects it")]
+    VendorTopic,
+    #[error(
+        "the source lists only groups with members, so idle ones get no offsets here: name all groups, as in --groups 'a|b'"
+    )]
+    UnlistedGroups,
+    #[error("the source has more unselected groups than the comparison has memory for")]
+    UncomparedGroups,
+    #[error("has {} that retention deletes here as soon as the topic is writable", records(*count))]
+    Expiring { count: u64 },
+    #[error(
+        "has {} that the source keeps although retention deletes them here as soon as the topic is writable: raise its retention at the source, or with `alter --config`",
+        records(*count)
+    )]
+    Overdue { count: u64 },
+    #[error(
+        "has transactions after the cut that cannot keep their offsets at this source, so only `return --translate` takes it back"
+    )]
+    UnequalTransactions,
     #[error("is not selected by --groups, so its offsets are not copied")]
     UnselectedGroup,
     #[error("has group offsets that are not copied yet")]
@@ -149,7 +194,7 @@ impl Cause {
         match self {
             NotCreated | StaleConfigs | StaleAcls | StaleOffsets => Severity::Pending,
             LatePartitions | LateRecords { .. } | UnreadableConfigs { .. } => Severity::Problem,
-            CommitsAtSource | Circular | Unknown => Severity::Problem,
+            CommitsAtSource | Circular | HeldAcls { .. } | Unknown => Severity::Problem,
             ExistsHere { .. } | OtherSource { .. } | Refused { .. } | Deleted | Recreated => {
                 Severity::Loss
             }

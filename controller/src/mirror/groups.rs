@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use protocol_compat::ids::TopicId;
 use serde::{Deserialize, Serialize};
 
-use super::{FOLLOWER, GROUP, HOME, entries, get};
+use super::{AWAITS_ACLS, FOLLOWER, GROUP, HOME, entries, get};
 use crate::image::MetadataImage;
 
 /// The cluster in which a selected group consumes.
@@ -43,6 +43,18 @@ pub fn groups_of(image: &MetadataImage, link: &str) -> BTreeMap<String, GroupHom
     let (first, prefix) = (entries::<(String, GroupHome)>(image, GROUP), format!("{HOME}{link}."));
     let first = first.filter(|(_, (of, _))| of == link).map(|(id, (_, home))| (id, home));
     entries(image, &prefix).chain(first).map(|(id, home)| (id.to_owned(), home)).collect()
+}
+
+/// Whether a group must stay at the source, because the link has not copied its ACLs yet.
+#[must_use]
+pub fn awaits_acls(image: &MetadataImage, link: &str, id: &str) -> bool {
+    get::<bool>(image, &format!("{AWAITS_ACLS}{link}.{id}")).is_some()
+}
+
+/// The groups that [`awaits_acls`] is true of.
+#[must_use]
+pub fn groups_awaiting_acls(image: &MetadataImage, link: &str) -> Vec<String> {
+    entries::<bool>(image, &format!("{AWAITS_ACLS}{link}.")).map(|it| it.0.to_owned()).collect()
 }
 
 /// Whether a group's offsets in a topic follow the source although its home is here.

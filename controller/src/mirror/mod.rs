@@ -23,8 +23,11 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 pub use self::change::{Change, NoteChange, SettingsChange, SourceAcl, SourceTopic};
+pub use self::configs::normalized_config;
 pub use self::difference::{Cause, Difference, Omissions, Severity};
-pub use self::groups::{GroupHome, followers, follows, group, groups_of, home};
+pub use self::groups::{
+    GroupHome, awaits_acls, followers, follows, group, groups_awaiting_acls, groups_of, home,
+};
 use crate::acl::AccessControlEntry;
 use crate::history;
 use crate::image::MetadataImage;
@@ -46,10 +49,18 @@ pub(crate) const GROUP: &str = "kelda.mirror.group.";
 pub(crate) const ACL: &str = "kelda.mirror.acl.";
 pub(crate) const HOME: &str = "kelda.mirror.home.";
 pub(crate) const FOLLOWER: &str = "kelda.mirror.follower.";
+pub(crate) const AWAITS_ACLS: &str = "kelda.mirror.awaits-acls.";
 pub(crate) const OMISSIONS: &str = "kelda.mirror.omissions.";
 
 /// The most producers that a return uses for one partition: one for each open transaction.
 pub const PRODUCERS_MAX: usize = 200;
+
+/// The topics of a new link without `--topics`: all but those of the source's vendor. With this
+/// pattern, a link also leaves out what the source calls internal.
+pub const DEFAULT_TOPICS: &str = r"(?!_confluent[-_.]|_redpanda\.|_dek_registry_keys$).*";
+
+/// A higher leader epoch of a source counts as unknown, because it would leave no room for elections.
+pub const SOURCE_EPOCH_MAX: i32 = 1_600_000_000;
 
 /// A string of the protocol has at most 32,767 bytes.
 const CHUNK_BYTES: usize = 32_000;
@@ -120,6 +131,9 @@ pub struct MirrorLink {
     pub is_verification_cancelled: bool,
     /// What the brokers knew when they lost the source. It outlasts their restarts.
     pub outage: Option<Outage>,
+    /// The source's transactions take offsets that no consumer gets, so none can return exactly.
+    #[serde(skip_serializing_if = "is_default")]
+    pub hides_offsets: bool,
 }
 
 /// A request to make topics writable without a loss.
@@ -228,13 +242,17 @@ pub struct MirroredTopic {
     /// The current return may continue at other offsets.
     #[serde(default, skip_serializing_if = "is_default")]
     pub translates: bool,
+    /// The link has not copied the topic's ACLs since `epoch`, so its records wait.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub awaits_acls: bool,
 }
 
 impl MirroredTopic {
     /// Without the fields that earlier releases lack.
     pub(crate) fn in_format_4(&self) -> Self {
         let (has_old_records, is_unawaited, skipped_offsets, translates) = Default::default();
-        Self { has_old_records, is_unawaited, skipped_offsets, translates, ..self.clone() }
+        let topic = Self { awaits_acls: false, ..self.clone() };
+        Self { has_old_records, is_unawaited, skipped_offsets, translates, ..topic }
     }
 }
 
@@ -442,6 +460,10 @@ pub fn omissions(image: &MetadataImage, link: &str) -> Omissions {
 #[must_use]
 pub fn copied_acls(image: &MetadataImage, link: &str) -> BTreeSet<Uuid> {
     entries::<bool>(image, &format!("{ACL}{link}.")).filter_map(|(id, _)| id.parse().ok()).collect()
+}
+
+pub(crate) fn is_copied_acl(image: &MetadataImage, link: &str, id: Uuid) -> bool {
+    get::<bool>(image, &format!("{ACL}{link}.{id}")).is_some()
 }
 
 /// An ACL without its pattern type.

@@ -464,6 +464,12 @@ impl Log {
         self.producers.has_transactional()
     }
 
+    /// Whether a producer that the log remembers has written in a transaction from `offset` on.
+    #[must_use]
+    pub fn has_transaction_from(&self, offset: Offset) -> bool {
+        self.producers.has_transaction_from(offset)
+    }
+
     /// Producers that the log remembers, by id.
     #[must_use]
     pub fn producers(&self) -> Vec<ProducerView> {

@@ -224,6 +224,13 @@ impl Producers {
         (producer.transaction_start, last.map_or(Offset(0), |it| Offset(it.0 + 1)))
     }
 
+    pub(super) fn has_transaction_from(&self, offset: Offset) -> bool {
+        self.producers.values().any(|it| {
+            (it.coordinator_epoch.is_some() || it.transaction_start.is_some())
+                && it.last().is_some_and(|last| last.last_offset >= offset)
+        })
+    }
+
     pub(super) fn has_transactional(&self) -> bool {
         !self.ongoing.is_empty() || self.producers.values().any(|it| it.coordinator_epoch.is_some())
     }

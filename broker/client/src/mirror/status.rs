@@ -198,6 +198,15 @@ pub struct PartitionStatus {
     /// A cancelled return may still have a transaction open at the source.
     #[serde(skip_serializing_if = "is_default")]
     pub is_closing: bool,
+    /// The offsets of a copy that this cluster's retention would delete at once.
+    #[serde(skip_serializing_if = "is_default")]
+    pub expiring: u64,
+    /// Larger segments cannot explain why the source still has those records.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_overdue: bool,
+    /// This cluster's producers have written transactions.
+    #[serde(skip_serializing_if = "is_default")]
+    pub has_transactions: bool,
 }
 
 impl TopicStatus {

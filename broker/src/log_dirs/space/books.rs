@@ -19,9 +19,9 @@ pub(super) const LAST_PIECES: usize = PIECES / 2;
 /// ask.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Need {
-    /// Preallocation, and replicas that move here.
+    /// Preallocation, replicas that move here, and mirrors.
     Spare,
-    /// Producers, mirrors, new partitions, and followers outside the ISR.
+    /// Producers, new partitions, and followers outside the ISR.
     Data,
     /// Followers in the ISR, which take what a leader with an equal disk has accepted.
     Replication,

@@ -1,17 +1,25 @@
-//! Compares the source's ACLs with this cluster's.
+//! Compares the source's ACLs with this cluster's. A copy never grants more than its source.
 //!
 //! A resource that has moved here keeps the ACLs that it has. An operator who then denies access at
 //! the source, or removes its ACLs there, must not lock the clients out of this cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use controller::acl::{AccessControlEntry, PatternType, Permission, ResourceType, WILDCARD};
+use controller::acl::{
+    AccessControlEntry as Entry, AclOperation, PatternType, Permission, ResourceType, WILDCARD,
+    WILDCARD_PRINCIPAL, can_match_host,
+};
 use controller::mirror::{Cause, Difference, SourceAcl, literal_acl};
+use storage::mutation::Protection;
 
+use super::bounds::{Allowance, ENTRY_BYTES};
 use super::selection::covered;
 
-/// Bounds the memory of a prefix or a wildcard that covers many names.
+/// Bounds the work for a prefix or a wildcard that covers many names.
 const ACLS_MAX: usize = 500_000;
+const PRINCIPAL_BYTES_MAX: usize = 2_000;
+/// No client has this principal. Any ACL ends the effect of `allow.everyone.if.no.acl.found`.
+const NOBODY: &str = "Mirror:nobody";
 
 /// The resources of a link.
 #[derive(Default)]
@@ -19,8 +27,18 @@ pub(crate) struct Resources {
     /// Those that are being copied.
     pub(crate) topics: BTreeSet<String>,
     pub(crate) groups: BTreeSet<String>,
-    /// Each of these groups follows the source only until it has its first ACLs.
-    pub(crate) moved_groups: BTreeSet<String>,
+    /// Those of the topics whose records wait for their ACLs.
+    pub(crate) new_topics: BTreeSet<String>,
+    /// The source has these groups too, but they consume here.
+    pub(crate) local_groups: BTreeSet<String>,
+}
+
+pub(crate) struct Policy {
+    /// The link copies ACLs.
+    pub(crate) is_selected: bool,
+    /// This cluster has `allow.everyone.if.no.acl.found`.
+    pub(crate) is_open: bool,
+    pub(crate) allowance: Allowance,
 }
 
 #[derive(Default, Debug)]
@@ -30,74 +48,262 @@ pub(crate) struct Plan {
     /// The denials come last.
     pub(crate) remove: Vec<SourceAcl>,
     pub(crate) differences: Vec<Difference>,
+    /// Too many ACLs have kept the comparison from its end.
+    pub(crate) is_incomplete: bool,
 }
 
-fn of_resource(cause: Cause, (kind, name, ..): &SourceAcl) -> Difference {
-    if *kind == ResourceType::Topic.code() { cause.of_topic(name) } else { cause.of_group(name) }
+/// The ACLs that apply to one topic or group.
+#[derive(Default)]
+struct Applying<'a> {
+    theirs: Vec<&'a Entry>,
+    /// The literal ACLs that the link has created.
+    copied: Vec<&'a Entry>,
+    /// The other ACLs of this cluster, with its patterns.
+    own: Vec<&'a Entry>,
+}
+
+fn is_literal(entry: &Entry) -> bool {
+    entry.pattern_type == PatternType::Literal.code() && entry.resource_name != WILDCARD
+}
+
+fn is_allow(entry: &Entry) -> bool {
+    entry.permission_type == Permission::Allow.code()
+}
+
+fn has_known_pattern(entry: &Entry) -> bool {
+    matches!(
+        PatternType::from_code(entry.pattern_type),
+        PatternType::Literal | PatternType::Prefixed
+    )
+}
+
+/// Whether this cluster would decide by the ACL as the source does.
+fn is_expressible(entry: &Entry) -> bool {
+    entry.principal.starts_with("User:")
+        && entry.principal.len() <= PRINCIPAL_BYTES_MAX
+        && has_known_pattern(entry)
+        && AclOperation::from_code(entry.operation) > AclOperation::Any
+        && Permission::from_code(entry.permission_type) > Permission::Any
+        && can_match_host(&entry.host)
+}
+
+/// One bit for each operation that an ACL may decide.
+fn operations(entry: &Entry) -> u32 {
+    let own = AclOperation::from_code(entry.operation);
+    let decides = |it: &&AclOperation| {
+        own <= AclOperation::All || own == **it || is_allow(entry) && own.implies(**it)
+    };
+    AclOperation::ALL.iter().filter(decides).map(|it| 1 << it.code()).sum()
+}
+
+fn principal_of(entry: &Entry) -> String {
+    entry.principal.chars().take(100).collect()
+}
+
+/// The operations that DENYs without an effect here forbid at the source.
+#[derive(Default)]
+struct Denied<'a> {
+    by_user: BTreeMap<&'a str, u32>,
+    /// To a role, a group or all users.
+    to_anybody: u32,
+    to_somebody: u32,
+}
+
+impl<'a> Denied<'a> {
+    fn add(&mut self, entry: &'a Entry) {
+        let (principal, operations) = (entry.principal.as_str(), operations(entry));
+        self.to_somebody |= operations;
+        match principal.starts_with("User:") && principal != WILDCARD_PRINCIPAL {
+            true => *self.by_user.entry(principal).or_default() |= operations,
+            false => self.to_anybody |= operations,
+        }
+    }
+
+    fn limits(&self, entry: &Entry) -> bool {
+        let denied = match entry.principal.as_str() {
+            WILDCARD_PRINCIPAL => self.to_somebody,
+            user => self.to_anybody | self.by_user.get(user).unwrap_or(&0),
+        };
+        is_allow(entry) && denied & operations(entry) != 0
+    }
+}
+
+impl Applying<'_> {
+    /// The source's ACLs that the resource may have, and what is left out.
+    fn granted(&self) -> (Vec<&Entry>, Vec<Cause>) {
+        let (mut wanted, others): (Vec<&Entry>, Vec<_>) =
+            self.theirs.iter().partition(|it| is_expressible(it));
+        let (grants, denials): (Vec<&Entry>, Vec<_>) = others.iter().partition(|it| is_allow(it));
+        let (mut denied, count) = (Denied::default(), wanted.len());
+        denials.iter().for_each(|it| denied.add(it));
+        wanted.retain(|it| !denied.limits(it) || Protection::HeldAllows.is_disabled());
+        let denial = denials.first().map(|it| principal_of(it)).and_then(|principal| {
+            match self.own.iter().any(|it| denied.limits(it)) {
+                true => Some(Cause::IneffectiveDenial { principal }),
+                false => (wanted.len() < count).then_some(Cause::HeldAcls { principal }),
+            }
+        });
+        let grant = grants.iter().find(|it| it.principal != NOBODY);
+        let grant = grant.map(|it| Cause::IneffectiveGrant { principal: principal_of(it) });
+        (wanted, denial.into_iter().chain(grant).collect())
+    }
+
+    /// Adds the changes of one resource to the plan, and returns how it differs.
+    fn follow(
+        &self,
+        (kind, name): (i8, &str),
+        (is_open, is_new): (bool, bool),
+        plan: &mut Plan,
+    ) -> Vec<Cause> {
+        let named = |entry: &Entry| {
+            let (.., principal, host, operation, permission) = literal_acl(entry);
+            (kind, name.to_owned(), principal, host, operation, permission)
+        };
+        let (granted, mut causes) = self.granted();
+        let mut wanted = BTreeSet::from_iter(granted.into_iter().map(named));
+        if is_open && wanted.is_empty() && self.own.is_empty() {
+            // Clients may rely on a copy that was open before the link had any ACL for it.
+            if is_new || !self.theirs.is_empty() || !self.copied.is_empty() {
+                let (operation, permission) =
+                    (AclOperation::Describe.code(), Permission::Allow.code());
+                wanted.insert((
+                    kind,
+                    name.to_owned(),
+                    NOBODY.to_owned(),
+                    WILDCARD.to_owned(),
+                    operation,
+                    permission,
+                ));
+                causes.push(Cause::ClosedHere);
+            } else if kind == ResourceType::Topic.code() {
+                causes.push(Cause::OpenHere);
+            }
+        }
+        if self
+            .own
+            .iter()
+            .any(|it| (is_literal(it) || is_allow(it)) && !wanted.contains(&named(it)))
+        {
+            causes.push(Cause::ExtraAcls);
+        }
+        let sizes = (plan.create.len(), plan.remove.len());
+        plan.remove.extend(self.copied.iter().map(|it| named(it)).filter(|it| !wanted.remove(it)));
+        for own in self.own.iter().filter(|it| is_literal(it)) {
+            wanted.remove(&named(own));
+        }
+        plan.create.extend(wanted);
+        causes
+            .extend((sizes != (plan.create.len(), plan.remove.len())).then_some(Cause::StaleAcls));
+        causes
+    }
+
+    /// Whether the source has an ACL that this cluster has neither as it is nor as a literal one.
+    fn lacks_any(&self) -> bool {
+        fn rule(it: &Entry) -> (&str, &str, i8, i8) {
+            (&it.principal, &it.host, it.operation, it.permission_type)
+        }
+        let ours = BTreeSet::from_iter(self.own.iter().chain(&self.copied).map(|it| rule(it)));
+        self.theirs.iter().any(|it| !ours.contains(&rule(it)))
+    }
+}
+
+impl Resources {
+    /// The topics and groups to which an ACL may apply.
+    fn under<'a>(&'a self, entry: &'a Entry) -> impl Iterator<Item = (i8, &'a str)> {
+        let sets = match ResourceType::from_code(entry.resource_type) {
+            ResourceType::Topic => [Some(&self.topics), None],
+            ResourceType::Group => [Some(&self.groups), Some(&self.local_groups)],
+            _ => [None, None],
+        };
+        let (kind, pattern) = match has_known_pattern(entry) {
+            true => (entry.pattern_type, entry.resource_name.as_str()),
+            false => (PatternType::Literal.code(), WILDCARD),
+        };
+        let names = sets.into_iter().flatten().flat_map(move |it| covered(it, kind, pattern));
+        names.map(|name| (entry.resource_type, name.as_str()))
+    }
+
+    /// The notes on the source's ACLs that are for none of these resources, or also for others.
+    fn others(&self, theirs: &[Entry], ours: &BTreeMap<&Entry, bool>) -> Vec<Difference> {
+        let mut counts = BTreeMap::<_, usize>::new();
+        for entry in theirs.iter().filter(|it| !ours.contains_key(it)) {
+            let kind = match ResourceType::from_code(entry.resource_type) {
+                ResourceType::Topic | ResourceType::Group
+                    if is_literal(entry) || self.under(entry).next().is_none() =>
+                {
+                    continue;
+                }
+                ResourceType::Topic | ResourceType::Group => {
+                    "future names under a prefix or a wildcard"
+                }
+                ResourceType::TransactionalId => "transactional ids",
+                ResourceType::Cluster => "the cluster",
+                _ => "users and delegation tokens",
+            };
+            *counts.entry(kind).or_default() += 1;
+        }
+        let note = |(kind, count): (&str, _)| {
+            Cause::OtherAcls { resources: kind.to_owned(), count }.of_link()
+        };
+        counts.into_iter().map(note).collect()
+    }
 }
 
 /// `ours` has each local ACL, and whether the link has created it.
 pub(crate) fn compare<'a>(
-    (resources, is_selected): (&Resources, bool),
-    theirs: &[AccessControlEntry],
-    ours: impl Iterator<Item = (&'a AccessControlEntry, bool)>,
+    (resources, policy): (&'a Resources, &Policy),
+    theirs: &'a [Entry],
+    ours: impl Iterator<Item = (&'a Entry, bool)>,
 ) -> Plan {
-    let ours = BTreeMap::from_iter(ours);
-    let is_literal = |it: &AccessControlEntry| it.pattern_type == PatternType::Literal.code();
-    let literal = || ours.iter().filter(|(it, _)| is_literal(it));
-    let of_groups = literal().filter(|(it, _)| it.resource_type == ResourceType::Group.code());
-    let with_acls = BTreeSet::from_iter(of_groups.map(|(it, _)| &it.resource_name));
-    let new = resources.moved_groups.iter().filter(|it| !with_acls.contains(it));
-    let groups = BTreeSet::from_iter(resources.groups.iter().chain(new).cloned());
-    let names_of = |kind| match ResourceType::from_code(kind) {
-        ResourceType::Topic => Some(&resources.topics),
-        ResourceType::Group => Some(&groups),
-        _ => None,
-    };
-    let (mut wanted, mut others, mut plan) =
-        (BTreeSet::new(), BTreeMap::<_, usize>::new(), Plan::default());
-    for entry in theirs {
-        let names = names_of(entry.resource_type).into_iter();
-        let mut names =
-            names.flat_map(|it| covered(it, entry.pattern_type, &entry.resource_name)).peekable();
-        let is_pattern = !is_literal(entry) || entry.resource_name == WILDCARD;
-        let other = match ResourceType::from_code(entry.resource_type) {
-            _ if ours.contains_key(entry) => None,
-            ResourceType::Topic | ResourceType::Group => (is_pattern && names.peek().is_some())
-                .then_some("future names under a prefix or a wildcard"),
-            ResourceType::TransactionalId => Some("transactional ids"),
-            ResourceType::Cluster => Some("the cluster"),
-            _ => Some("users and delegation tokens"),
+    let (ours, mut plan, mut count) = (BTreeMap::from_iter(ours), Plan::default(), 0);
+    let topics = resources.topics.iter().map(|it| (ResourceType::Topic.code(), it.as_str()));
+    let mut all = BTreeMap::from_iter(topics.map(|it| (it, Applying::default())));
+    for (entry, resource) in
+        theirs.iter().flat_map(|entry| resources.under(entry).map(move |it| (entry, it)))
+    {
+        count += 1;
+        let bytes = ENTRY_BYTES + resource.1.len() + entry.principal.len() + entry.host.len();
+        let reason = match policy.allowance.take(bytes, "ACLs") {
+            Err(failure) => failure.to_string(),
+            Ok(()) if count > ACLS_MAX => format!("there would be more than {ACLS_MAX}"),
+            Ok(()) => {
+                all.entry(resource).or_default().theirs.push(entry);
+                continue;
+            }
         };
-        other.into_iter().for_each(|it| *others.entry(it).or_default() += 1);
-        // An operator's own pattern does what the literal ACLs would.
-        for name in names.filter(|_| is_selected || !ours.contains_key(entry)) {
-            let mut acl = literal_acl(entry);
-            acl.1.clone_from(name);
-            wanted.insert(acl);
+        plan.differences.extend(policy.is_selected.then(|| Cause::FailedAcls { reason }.of_link()));
+        return Plan { is_incomplete: true, ..plan };
+    }
+    for (entry, is_copied) in &ours {
+        // An earlier release has taken a group with the name of the wildcard for an ordinary one.
+        if *is_copied && entry.resource_name == WILDCARD {
+            plan.remove.extend(policy.is_selected.then(|| literal_acl(entry)));
+            continue;
         }
-        if wanted.len() > ACLS_MAX {
-            let reason = format!("there would be more than {ACLS_MAX}");
-            plan.differences.extend(is_selected.then(|| Cause::FailedAcls { reason }.of_link()));
-            return plan;
+        for resource in resources.under(entry) {
+            let applying = all.entry(resource).or_default();
+            if *is_copied { &mut applying.copied } else { &mut applying.own }.push(entry);
         }
     }
-    let mut differences = BTreeSet::new();
-    for (entry, is_copied) in literal() {
-        let is_own =
-            names_of(entry.resource_type).is_some_and(|it| it.contains(&entry.resource_name));
-        match literal_acl(entry) {
-            acl if !is_own || wanted.remove(&acl) || !is_selected => {}
-            acl if *is_copied => plan.remove.push(acl),
-            acl => drop(differences.insert(of_resource(Cause::ExtraAcls, &acl))),
-        }
+    for ((kind, name), it) in all {
+        let is_topic = kind == ResourceType::Topic.code();
+        let causes = if !is_topic && resources.local_groups.contains(name) {
+            Vec::from_iter(
+                (it.copied.is_empty() && it.lacks_any()).then_some(Cause::LocalGroupAcls),
+            )
+        } else if !policy.is_selected {
+            Vec::from_iter(it.lacks_any().then_some(Cause::UnselectedAcls))
+        } else if name == WILDCARD {
+            Vec::from_iter(it.lacks_any().then_some(Cause::WildcardName))
+        } else {
+            let is_new = is_topic && resources.new_topics.contains(name);
+            it.follow((kind, name), (policy.is_open, is_new), &mut plan)
+        };
+        let name =
+            |cause: Cause| if is_topic { cause.of_topic(name) } else { cause.of_group(name) };
+        plan.differences.extend(causes.into_iter().map(name));
     }
-    let cause = if is_selected { Cause::StaleAcls } else { Cause::UnselectedAcls };
-    differences.extend(wanted.iter().chain(&plan.remove).map(|it| of_resource(cause.clone(), it)));
-    let others =
-        others.into_iter().map(|(it, count)| Cause::OtherAcls { resources: it.to_owned(), count });
-    plan.differences.extend(differences.into_iter().chain(others.map(Cause::of_link)));
-    plan.create.extend(wanted.into_iter().filter(|_| is_selected));
+    plan.differences.extend(resources.others(theirs, &ours));
     plan.create.sort_by_key(|it| it.5 != Permission::Deny.code());
     plan.remove.sort_by_key(|it| it.5 == Permission::Deny.code());
     plan
@@ -107,40 +313,96 @@ pub(crate) fn compare<'a>(
 mod tests {
     use super::*;
 
-    fn acl(kind: ResourceType, name: &str, principal: &str) -> AccessControlEntry {
-        AccessControlEntry {
-            resource_type: kind.code(),
-            resource_name: name.to_owned(),
+    /// `TYPE NAME PERMISSION OPERATION PRINCIPAL [HOST]`
+    fn acl(text: &str) -> Entry {
+        let words = Vec::from_iter(text.split(' '));
+        Entry {
+            resource_type: ResourceType::from_name(words[0]).expect("a type").code(),
+            resource_name: words[1].to_owned(),
             pattern_type: PatternType::Literal.code(),
-            principal: principal.to_owned(),
-            host: WILDCARD.to_owned(),
-            operation: 3,
-            permission_type: Permission::Allow.code(),
+            permission_type: Permission::from_name(words[2]).expect("a permission").code(),
+            operation: AclOperation::from_name(words[3]).expect("an operation").code(),
+            principal: words[4].to_owned(),
+            host: words.get(5).unwrap_or(&WILDCARD).to_string(),
         }
+    }
+
+    fn plan(theirs: &[&str], copied: &[&str], (is_selected, is_open): (bool, bool)) -> Plan {
+        let names = |all: &[&str]| BTreeSet::from_iter(all.iter().map(ToString::to_string));
+        let resources = Resources {
+            topics: names(&["copy"]),
+            groups: names(&["held", "*"]),
+            new_topics: names(&["copy"]),
+            local_groups: names(&["local"]),
+        };
+        let [theirs, copied] =
+            [theirs, copied].map(|all| Vec::from_iter(all.iter().map(|it| acl(it))));
+        let policy = Policy { is_selected, is_open, allowance: Allowance::new(1_000) };
+        compare((&resources, &policy), &theirs, copied.iter().map(|it| (it, true)))
+    }
+
+    fn literal(all: &[&str]) -> Vec<SourceAcl> {
+        all.iter().map(|it| literal_acl(&acl(it))).collect()
     }
 
     #[test]
     fn only_what_is_being_copied_follows_the_source() {
-        use ResourceType::{Group, Topic, TransactionalId};
-        let names = |all: &[&str]| BTreeSet::from_iter(all.iter().map(ToString::to_string));
-        let (topics, groups, moved_groups) = (names(&["copy"]), names(&[]), names(&["new", "old"]));
         let theirs = [
-            (Topic, "copy"),
-            (Topic, "promoted"),
-            (Group, "new"),
-            (Group, "old"),
-            (TransactionalId, "t"),
+            "topic * allow read User:now",
+            "group * allow read User:now",
+            "transactional-id t allow write User:now",
         ];
-        let theirs = theirs.map(|(kind, name)| acl(kind, name, "User:now"));
-        let ours = [(Topic, "copy"), (Topic, "promoted"), (Group, "old")];
-        let ours = ours.map(|(kind, name)| acl(kind, name, "User:before"));
-        let resources = Resources { topics, groups, moved_groups };
-        let plan = compare((&resources, true), &theirs, ours.iter().map(|it| (it, true)));
-        assert_eq!(plan.create, [literal_acl(&theirs[0]), literal_acl(&theirs[2])]);
-        assert_eq!(plan.remove, [literal_acl(&ours[0])]);
-        assert!(Difference::lines(&plan.differences).concat().contains("transactional ids"));
-        let plan = compare((&resources, false), &theirs, ours.iter().map(|it| (it, true)));
-        assert!(plan.create.is_empty() && plan.remove.is_empty());
-        assert!(plan.differences.contains(&Cause::UnselectedAcls.of_topic("copy")));
+        let ours = [
+            "group * allow read User:now",
+            "topic copy allow read User:old",
+            "topic promoted allow read User:old",
+        ];
+        let selected = plan(&theirs, &ours, (true, false));
+        assert_eq!(
+            selected.create,
+            literal(&["topic copy allow read User:now", "group held allow read User:now"])
+        );
+        assert_eq!(selected.remove, literal(&ours[..2]));
+        for difference in
+            [Cause::LocalGroupAcls.of_group("local"), Cause::WildcardName.of_group("*")]
+        {
+            assert!(selected.differences.contains(&difference));
+        }
+        assert!(Difference::lines(&selected.differences).concat().contains("transactional ids"));
+        let unselected = plan(&theirs, &ours, (false, false));
+        assert!(unselected.create.is_empty() && unselected.remove.is_empty());
+        assert!(unselected.differences.contains(&Cause::UnselectedAcls.of_topic("copy")));
+    }
+
+    #[test]
+    fn a_denial_without_effect_holds_back_what_it_limits() {
+        for (denial, grant, is_held) in [
+            ("deny read Role:interns", "read User:*", true),
+            ("deny read Role:interns", "all User:ann", true),
+            ("deny read Role:interns", "write User:ann", false),
+            ("deny describe Group:x", "write User:ann", true),
+            ("deny unknown User:ann", "write User:ann", true),
+            ("unknown read User:ann", "read User:*", true),
+            ("deny all User:ann ::1", "read User:ann", true),
+            ("deny all User:ann ::1", "read User:bob", false),
+        ] {
+            let theirs = [format!("topic * {denial}"), format!("topic copy allow {grant}")];
+            let plan = plan(&[&theirs[0], &theirs[1]], &[], (true, false));
+            let is_named =
+                plan.differences.iter().any(|it| matches!(it.cause, Cause::HeldAcls { .. }));
+            assert_eq!((plan.create.is_empty(), is_named), (is_held, is_held), "{theirs:?}");
+        }
+    }
+
+    #[test]
+    fn a_copy_without_acls_is_closed_until_it_has_one() {
+        let closing = ["topic copy allow describe Mirror:nobody"];
+        assert_eq!(plan(&[], &[], (true, true)).create, literal(&closing));
+        assert!(plan(&[], &closing, (true, true)).remove.is_empty());
+        assert_eq!(
+            plan(&["topic copy allow read User:a"], &closing, (true, true)).remove,
+            literal(&closing)
+        );
+        assert!(plan(&["topic copy allow read User:a"; 10], &[], (true, false)).is_incomplete);
     }
 }

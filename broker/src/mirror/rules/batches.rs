@@ -2,6 +2,7 @@
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::ops::Range;
 
 use bytes::{Buf, Bytes};
@@ -15,8 +16,13 @@ use protocol_compat::batch::{
 use protocol_compat::compression::Codec;
 use protocol_compat::ids::Offset;
 
+use super::bounds;
+use super::lacking::{Kind, Seen};
+
 /// The most batches that a core appends before its other tasks run again.
 const STEP_BATCHES: usize = 1_024;
+/// The most records that one call of [`observe`] returns.
+const SEEN_MAX: usize = 50_000;
 
 fn corrupt(message: String) -> BatchError {
     BatchError::new(ErrorCode::CorruptMessage, message)
@@ -33,7 +39,10 @@ fn first_batch(records: &Bytes) -> Result<Option<CheckedBatch>, BatchError> {
     }
     let header = BatchHeader::parse(records)?;
     let Some(bytes) = records.get(..header.batch_size()) else { return Ok(None) };
-    if !header.crc_matches(bytes) || header.base_offset.0 < 0 || header.last_offset_delta < 0 {
+    if !header.crc_matches(bytes)
+        || !bounds::is_offset(header.base_offset.0)
+        || header.last_offset_delta < 0
+    {
         return Err(corrupt(format!("the batch at offset {} is corrupt", header.base_offset)));
     }
     Ok(Some(CheckedBatch { bytes: records.slice_ref(bytes), header, unfinished: None }))
@@ -161,11 +170,12 @@ pub(crate) fn check_gaps(
     source_end: Offset,
 ) -> Result<(), BatchError> {
     for CheckedBatch { header, .. } in batches {
-        if header.base_offset > position && header.base_offset >= source_end {
-            return Err(corrupt(format!(
-                "a batch starts at offset {}, beyond the source's end",
-                header.base_offset
-            )));
+        let is_sparse = header.records_count <= header.last_offset_delta;
+        if header.base_offset > position && header.base_offset >= source_end
+            || is_sparse && header.last_offset() > source_end
+        {
+            let last = header.last_offset();
+            return Err(corrupt(format!("a batch ends at offset {last}, beyond the source's end")));
         }
         position = header.next_offset();
     }
@@ -182,6 +192,14 @@ pub(crate) fn filler(end: Offset) -> Result<CheckedBatch, BatchError> {
 /// Whether compaction has removed offsets between `position` and the end of the batch.
 pub(crate) fn has_gap(position: Offset, header: &BatchHeader) -> bool {
     header.base_offset > position || header.records_count <= header.last_offset_delta
+}
+
+/// Whether a log that is not compacted has an offset before a transaction's batch that no consumer gets.
+pub(crate) fn hides_offset(position: Offset, header: &BatchHeader) -> bool {
+    let attributes = header.attributes;
+    header.base_offset.0 - position.0 == 1
+        && attributes.is_transactional()
+        && !attributes.is_control()
 }
 
 /// The result of [`compare`].
@@ -205,21 +223,12 @@ pub(crate) fn compare(
     returned_epoch: i32,
     limit_bytes: usize,
 ) -> Result<Compared, BatchError> {
-    let all = |mut records: Bytes| {
-        let next = || take_any(&mut records, limit_bytes).transpose();
-        std::iter::from_fn(next).collect::<Result<Vec<_>, _>>()
-    };
-    let (mut theirs, mut ours) = (all(theirs)?, all(ours)?);
+    let (mut theirs, mut ours) = (all_of(theirs, limit_bytes)?, all_of(ours, limit_bytes)?);
     let end_of = |side: &[CheckedBatch]| side.last().map(|it| it.header.next_offset());
     let end = end_of(&theirs).unwrap_or(range.start).min(end_of(&ours).unwrap_or(range.end));
     let range = range.start..end.clamp(range.start, range.end);
-    let identity = |it: &CheckedBatch| (it.header.next_offset(), it.header.crc, it.bytes.len());
     for side in [&mut theirs, &mut ours] {
-        side.retain(|CheckedBatch { header, .. }| {
-            header.records_count > 0
-                && header.next_offset() > range.start
-                && header.base_offset < range.end
-        });
+        side.retain(|it| has_records_in(it, &range));
     }
     let [a, b] = [&theirs, &ours].map(|side| BTreeSet::from_iter(side.iter().map(identity)));
     let equal = &a & &b;
@@ -253,6 +262,69 @@ pub(crate) fn compare(
     Ok(Compared { end: range.end, matched: matched.max(last_equal), mismatch, unmatched })
 }
 
+/// The source's records in a range that both reads cover, and the offset up to which they are listed.
+/// Unless it `wants_all`, it lists none if the copy has all. Decompresses.
+pub(crate) fn observe(
+    (theirs, ours): (Bytes, Bytes),
+    range: Range<Offset>,
+    wants_all: bool,
+    limit_bytes: usize,
+) -> Result<(Vec<Seen>, Offset), BatchError> {
+    let (mut theirs, mut ours) = (all_of(theirs, limit_bytes)?, all_of(ours, limit_bytes)?);
+    for side in [&mut theirs, &mut ours] {
+        side.retain(|it| has_records_in(it, &range));
+    }
+    let [a, b] = [&theirs, &ours].map(|side| BTreeSet::from_iter(side.iter().map(identity)));
+    let different = ours.iter().filter(|it| !a.contains(&identity(it)));
+    let mut ours = different.flat_map(|batch| records_of(batch, limit_bytes));
+    let (mut our, mut seen) = (ours.next().transpose()?, Vec::new());
+    for batch in &theirs {
+        let is_equal = b.contains(&identity(batch));
+        if is_equal && !wants_all && seen.is_empty() {
+            continue;
+        }
+        for entry in records_of(batch, limit_bytes) {
+            let (header, record) = entry?;
+            let offset = record.offset;
+            while our.as_ref().is_some_and(|it| it.1.offset < offset) {
+                our = ours.next().transpose()?;
+            }
+            if !range.contains(&offset) {
+                continue;
+            } else if seen.len() == SEEN_MAX {
+                return Ok((seen, offset.max(Offset(range.start.0 + 1))));
+            }
+            let is_lacking = !is_equal && our.as_ref().is_none_or(|it| it.1.offset != offset);
+            let producer = header.attributes.is_transactional().then_some(header.producer_id);
+            seen.push(Seen { offset, kind: kind_of(&header, &record), producer, is_lacking });
+        }
+    }
+    Ok((seen, range.end))
+}
+
+fn kind_of(header: &BatchHeader, record: &Record) -> Kind {
+    let hash = |key| BuildHasherDefault::<DefaultHasher>::default().hash_one(key);
+    match (record.key.as_deref(), header.attributes.is_control()) {
+        (Some([_, _, 0, 0]), true) => Kind::Abort,
+        (_, true) => Kind::Commit,
+        (None, _) => Kind::Keyless,
+        (Some(key), _) if record.value.is_none() => Kind::Tombstone(hash(key)),
+        (Some(key), _) => Kind::Value(hash(key)),
+    }
+}
+
+fn all_of(mut records: Bytes, limit_bytes: usize) -> Result<Vec<CheckedBatch>, BatchError> {
+    std::iter::from_fn(|| take_any(&mut records, limit_bytes).transpose()).collect()
+}
+
+fn identity(batch: &CheckedBatch) -> (Offset, u32, usize) {
+    (batch.header.next_offset(), batch.header.crc, batch.bytes.len())
+}
+
+fn has_records_in(CheckedBatch { header, .. }: &CheckedBatch, range: &Range<Offset>) -> bool {
+    header.records_count > 0 && header.next_offset() > range.start && header.base_offset < range.end
+}
+
 type Entry = (BatchHeader, Record);
 
 fn records_of(
@@ -269,8 +341,10 @@ fn records_of(
 
 fn is_same((a, x): &Entry, (b, y): &Entry, is_returned: bool) -> bool {
     let is_marker = a.attributes.is_control();
+    // Redpanda's cleaner has moved the timestamps of the records that it kept in a batch.
+    let is_cleaned = [a, b].iter().any(|it| it.records_count <= it.last_offset_delta);
     let origin = |header: &BatchHeader, record: &Record| {
-        (header.producer_id, header.producer_epoch, record.timestamp)
+        (header.producer_id, header.producer_epoch, (!is_cleaned).then_some(record.timestamp))
     };
     // A marker's value has the epoch of its coordinator.
     is_marker == b.attributes.is_control()

@@ -11,6 +11,8 @@ use controller::mirror::{Cause, LinkSettings, MirrorLink, MirroredTopic, Phase};
 use kelda_client::mirror::{CopyState, PartitionStatus};
 use storage::mutation::Protection;
 
+use super::bounds::ENTRY_BYTES;
+
 pub(crate) type Configs = BTreeMap<String, String>;
 
 /// The uncopied topics that are named for one group.
@@ -25,6 +27,13 @@ pub(crate) struct SourceConfigs {
     pub(crate) min_isr: Option<usize>,
     /// The topic's own values of the others.
     pub(crate) others: Configs,
+}
+
+impl SourceConfigs {
+    pub(crate) fn size_bytes(&self) -> usize {
+        let all = self.copied.iter().chain(&self.others);
+        all.map(|(name, value)| ENTRY_BYTES + name.len() + value.len()).sum()
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -154,14 +163,22 @@ pub(crate) fn of_promoted_configs(
 /// The offset ranges of a topic that is being copied, as its leaders know them.
 pub(crate) fn of_records(
     topic: &MirroredTopic,
-    keeps: bool,
+    settings: &LinkSettings,
     partitions: &[PartitionStatus],
 ) -> Vec<Cause> {
-    let copying = partitions.iter().filter(|it| it.state == CopyState::Copying && !keeps);
+    let copying = partitions.iter().filter(|it| it.state == CopyState::Copying && !settings.keep);
     let late =
         copying.filter_map(|it| u64::try_from(it.log_start.checked_sub(it.source_start?)?).ok());
     let (late, skipped) = (late.fold(0, u64::saturating_add), topic.skipped_offsets);
+    let count = partitions.iter().map(|it| it.expiring).fold(0, u64::saturating_add);
+    let is_overdue = partitions.iter().any(|it| it.is_overdue);
     let causes = [
+        (count > 0).then_some(if is_overdue {
+            Cause::Overdue { count }
+        } else {
+            Cause::Expiring { count }
+        }),
+        topic.awaits_acls.then_some(Cause::StaleAcls).filter(|_| settings.acls),
         (skipped > 0).then_some(Cause::SkippedRecords { count: skipped }),
         (late > 0).then_some(Cause::StartsLater { count: late }),
         topic.is_unawaited.then_some(Cause::Unawaited),
@@ -177,6 +194,8 @@ pub(crate) struct CutPartition {
     pub(crate) log_start: i64,
     pub(crate) source_end: i64,
     pub(crate) needs_translation: bool,
+    /// It has transactions, and the source cannot keep their offsets.
+    pub(crate) has_unequal_transactions: bool,
 }
 
 pub(crate) fn of_cut(phase: Phase, partitions: &[CutPartition]) -> Vec<Cause> {
@@ -186,6 +205,9 @@ pub(crate) fn of_cut(phase: Phase, partitions: &[CutPartition]) -> Vec<Cause> {
     let way_back = match phase {
         Phase::FailedOver => None,
         _ if partitions.iter().any(|it| it.needs_translation) => Some(Cause::UnequalOffsets),
+        _ if partitions.iter().any(|it| it.has_unequal_transactions) => {
+            Some(Cause::UnequalTransactions)
+        }
         _ => partitions
             .iter()
             .any(|it| it.source_end < it.log_start)
@@ -303,10 +325,16 @@ mod tests {
 
     #[test]
     fn the_way_back_ends_where_the_source_cannot_reach_the_local_log() {
-        let ready =
-            CutPartition { common_end: 9, log_start: 9, source_end: 9, needs_translation: false };
+        let ready = CutPartition {
+            common_end: 9,
+            log_start: 9,
+            source_end: 9,
+            needs_translation: false,
+            has_unequal_transactions: false,
+        };
         for (partition, expected) in [
             (ready, ""),
+            (CutPartition { has_unequal_transactions: true, ..ready }, "UnequalTransactions"),
             (CutPartition { source_end: 8, ..ready }, "ExpiredAfterCut"),
             (CutPartition { source_end: 10, ..ready }, "LateRecords"),
             (CutPartition { source_end: 10, needs_translation: true, ..ready }, "UnequalOffsets"),

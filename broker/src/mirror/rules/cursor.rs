@@ -180,6 +180,19 @@ impl Cursor {
         }
     }
 
+    /// Makes a verification compare further offsets.
+    pub(crate) fn revisit(&mut self, Range { start: from, end: to }: Range<Offset>) {
+        self.local_end = to;
+        self.compare(Comparison {
+            floor: from,
+            from,
+            to,
+            common_end: to,
+            matched: None,
+            cut: None,
+        });
+    }
+
     /// The log now ends here.
     pub(crate) fn copied(&mut self, end: Offset) {
         self.position = end;

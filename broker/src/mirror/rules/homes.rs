@@ -16,7 +16,7 @@ pub(crate) struct LocalGroup {
     pub(crate) has_members: bool,
     /// The topics in which it has offsets.
     pub(crate) topics: Topics,
-    /// It consumes here for another link, or in a topic that has moved here.
+    /// It consumes here for another link, or in a topic that is not a copy.
     pub(crate) is_settled: bool,
 }
 

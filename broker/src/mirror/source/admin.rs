@@ -1,49 +1,52 @@
-//! The requests for a source's offsets, groups, configs and ACLs.
+//! The requests for a source's offsets, configs and ACLs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use controller::acl::{AccessControlEntry, AclOperation, PatternType, Permission, ResourceType};
 use controller::image::configs::ConfigResourceKind;
-use controller::mirror::COPIED_CONFIGS;
-use futures_util::future::join_all;
+use controller::mirror::{COPIED_CONFIGS, Phase, normalized_config};
+use kafka_protocol::messages as m;
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
-use kafka_protocol::messages::offset_commit_request::{
-    OffsetCommitRequestPartition, OffsetCommitRequestTopic,
-};
-use kafka_protocol::messages::{self as m, GroupId, TopicName};
 use kelda_client::client::text;
-use kelda_client::mirror::{MirrorStatus, Query};
+use kelda_client::mirror::Query;
 use protocol_compat::ErrorCode;
+use serde::Deserialize;
 
 use super::{Address, SourceClient, SourceView};
 use crate::mirror::halt::Failure;
+use crate::mirror::rules::bounds::{self, ENTRY_BYTES};
 use crate::mirror::rules::comparison::{MIN_ISR, SourceConfigs};
 use crate::mirror::rules::marks::{Mark, Marks, Named};
 use crate::net::peer::requests::{self, LATEST};
+use crate::runtime::concurrent;
 
-/// The committed offsets of a group, with their metadata.
-pub(crate) type GroupOffsets = BTreeMap<Named, (i64, Arc<str>)>;
-
-/// The result of [`SourceClient::groups`] for each of some brokers.
-pub(crate) type GroupLists = BTreeMap<Address, Result<BTreeMap<String, Listed>, Failure>>;
-
-/// A group in a ListGroups response.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Listed {
-    /// It may also have members, because old brokers list no state.
-    Idle,
-    Active,
-    Share,
+/// The parts of a Kelda source's status that are read. They take about the memory of their text.
+#[derive(Deserialize)]
+struct TheirLink {
+    settings: TheirSettings,
+    topics: Vec<TheirTopic>,
 }
 
+#[derive(Deserialize)]
+struct TheirSettings {
+    cluster_id: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct TheirTopic {
+    name: String,
+    phase: Phase,
+}
+
+/// More than any broker has of topic configs that are not copied.
+const OTHER_CONFIGS_MAX: usize = 64;
 /// Longer values are no numbers or names of any copied config.
 const CONFIG_BYTES_MAX: usize = 100;
 /// The newest version that every kind of broker reads as a consumer's request.
 const LIST_OFFSETS_VERSION: i16 = 6;
-const GROUP_COORDINATOR: i8 = 0;
 
-fn success(code: i16, operation: &'static str) -> Result<(), Failure> {
+pub(super) fn success(code: i16, operation: &'static str) -> Result<(), Failure> {
     if code == 0 { Ok(()) } else { Err(Failure::Source(code, operation)) }
 }
 
@@ -54,7 +57,7 @@ pub(crate) fn offsets_of(response: m::ListOffsetsResponse) -> BTreeMap<Named, Re
         let name: Arc<str> = topic.name.as_str().into();
         for it in topic.partitions {
             let offset = match it.error_code {
-                0 if it.offset >= 0 => Ok(it.offset),
+                0 if bounds::is_offset(it.offset) => Ok(it.offset),
                 0 => Err(ErrorCode::OffsetNotAvailable.code()),
                 code => Err(code),
             };
@@ -90,17 +93,16 @@ impl SourceClient {
                 Err(error) => failure = Some(error.of_partition(&name)),
             }
         }
-        let calls = by_leader.iter().map(|(leader, partitions)| {
-            self.call(leader, LIST_OFFSETS_VERSION, move |_| {
-                requests::foreign_offsets(partitions, timestamp)
-            })
-        });
-        for (response, partitions) in join_all(calls).await.into_iter().zip(by_leader.values()) {
-            let Ok(offsets) = response.map(offsets_of).map_err(|it| failure = Some(it)) else {
-                continue;
-            };
-            for (name, epoch) in partitions {
-                match offsets.get(name) {
+        let ask = async |(leader, partitions): (&&Address, &Vec<(Named, i32)>)| {
+            let request = |_| requests::foreign_offsets(partitions, timestamp);
+            let offsets = offsets_of(self.call(leader, LIST_OFFSETS_VERSION, request).await?);
+            Ok(Vec::from_iter(partitions.iter().map(|(name, _)| offsets.get(name).copied())))
+        };
+        let results = concurrent::map(&by_leader, ask).await;
+        for (offsets, partitions) in results.into_iter().zip(by_leader.values()) {
+            let Ok(offsets) = offsets.map_err(|it| failure = Some(it)) else { continue };
+            for ((name, epoch), offset) in partitions.iter().zip(&offsets) {
+                match offset {
                     Some(Ok(offset)) => {
                         marks.insert(name.clone(), Mark { offset: *offset, epoch: *epoch });
                     }
@@ -112,145 +114,6 @@ impl SourceClient {
             }
         }
         (marks, failure)
-    }
-
-    pub(crate) async fn coordinator(
-        &self,
-        via: &Address,
-        kind: i8,
-        key: &str,
-    ) -> Result<Address, Failure> {
-        let request =
-            |_| m::FindCoordinatorRequest::default().with_key(text(key)).with_key_type(kind);
-        let response = self.call(via, 3, request).await?;
-        success(response.error_code, "DESCRIBE")?;
-        Address::of(&response.host, response.port).ok_or(Failure::Incomplete("coordinator"))
-    }
-
-    pub(crate) async fn group_coordinator(
-        &self,
-        view: &SourceView,
-        group: &str,
-    ) -> Result<Address, Failure> {
-        let mut found = Err(Failure::Unreachable);
-        for via in view.brokers.values() {
-            found = self.coordinator(via, GROUP_COORDINATOR, group).await;
-            if !matches!(found, Err(Failure::Connection(..))) {
-                break;
-            }
-        }
-        found
-    }
-
-    /// The groups of one broker that read topics.
-    pub(crate) async fn groups(
-        &self,
-        broker: &Address,
-    ) -> Result<BTreeMap<String, Listed>, Failure> {
-        let response = self.call(broker, 4, |_| m::ListGroupsRequest::default()).await?;
-        success(response.error_code, "DESCRIBE")?;
-        let is_idle =
-            |state: &str| ["", "empty", "dead"].iter().any(|it| state.eq_ignore_ascii_case(it));
-        let groups = response.groups.into_iter().filter_map(|it| {
-            let listed = match &*it.protocol_type {
-                "share" => Listed::Share,
-                "" | "consumer" | "streams" if is_idle(&it.group_state) => Listed::Idle,
-                "" | "consumer" | "streams" => Listed::Active,
-                _ => return None,
-            };
-            Some((it.group_id.to_string(), listed))
-        });
-        Ok(groups.collect())
-    }
-
-    pub(crate) async fn group_lists<'a>(
-        &self,
-        brokers: impl IntoIterator<Item = &'a Address>,
-    ) -> GroupLists {
-        let list = async |broker: &Address| (broker.clone(), self.groups(broker).await);
-        join_all(brokers.into_iter().map(list)).await.into_iter().collect()
-    }
-
-    /// DescribeGroups knows only classic groups, and ListGroups has states only since Kafka 2.6.
-    pub(crate) async fn has_members(
-        &self,
-        coordinator: &Address,
-        listed: &GroupLists,
-        group: &str,
-    ) -> Result<bool, Failure> {
-        let list = listed
-            .get(coordinator)
-            .ok_or_else(|| Failure::UnknownCoordinator(coordinator.clone()))?;
-        if list.as_ref().map_err(Failure::clone)?.get(group) == Some(&Listed::Active) {
-            return Ok(true);
-        }
-        let request =
-            |_| m::DescribeGroupsRequest::default().with_groups(vec![GroupId(text(group))]);
-        let described = self.call(coordinator, 5, request).await?.groups.pop();
-        let described = described.ok_or(Failure::Incomplete("group"))?;
-        success(described.error_code, "DESCRIBE")?;
-        Ok(!described.members.is_empty())
-    }
-
-    /// With `is_final`, a pending transaction is an error.
-    pub(crate) async fn group_offsets(
-        &self,
-        coordinator: &Address,
-        group: &str,
-        is_final: bool,
-    ) -> Result<GroupOffsets, Failure> {
-        let request = |version| {
-            let request = m::OffsetFetchRequest::default().with_group_id(GroupId(text(group)));
-            request.with_topics(None).with_require_stable(is_final && version >= 7)
-        };
-        let response = self.call(coordinator, 7, request).await?;
-        success(response.error_code, "DESCRIBE")?;
-        let mut offsets = GroupOffsets::new();
-        for topic in response.topics {
-            let name: Arc<str> = topic.name.as_str().into();
-            for it in topic.partitions {
-                success(it.error_code, "DESCRIBE")?;
-                let value =
-                    (it.committed_offset, it.metadata.as_deref().unwrap_or_default().into());
-                offsets.extend(
-                    (value.0 >= 0).then(|| ((Arc::clone(&name), it.partition_index), value)),
-                );
-            }
-        }
-        Ok(offsets)
-    }
-
-    pub(crate) async fn commit(
-        &self,
-        coordinator: &Address,
-        group: &str,
-        offsets: &GroupOffsets,
-    ) -> Result<(), Failure> {
-        let mut topics = BTreeMap::<_, Vec<_>>::new();
-        for ((name, index), (offset, metadata)) in offsets {
-            let partition = OffsetCommitRequestPartition::default().with_partition_index(*index);
-            let partition = partition
-                .with_committed_offset(*offset)
-                .with_committed_metadata(Some(text(metadata)));
-            topics.entry(name).or_default().push(partition);
-        }
-        let topics = topics.into_iter().map(|(name, partitions)| {
-            OffsetCommitRequestTopic::default()
-                .with_name(TopicName(text(name)))
-                .with_partitions(partitions)
-        });
-        let request = m::OffsetCommitRequest::default()
-            .with_group_id(GroupId(text(group)))
-            .with_topics(topics.collect());
-        let response = self.call(coordinator, 8, |_| request).await?;
-        let mut codes =
-            response.topics.iter().flat_map(|it| &it.partitions).map(|it| it.error_code);
-        match codes.find(|code| *code != 0) {
-            Some(code) if code == ErrorCode::UnknownMemberId.code() => {
-                Err(Failure::MembersAtSource)
-            }
-            code => success(code.unwrap_or(0), "READ"),
-        }
     }
 
     /// The configs of each topic, or its error code.
@@ -269,17 +132,21 @@ impl SourceClient {
             m::DescribeConfigsRequest::default()
                 .with_resources(topics.iter().map(resource).collect())
         };
-        let results = self.call(via, 4, request).await?.results.into_iter().map(|result| {
+        let mut results = self.call(via, 4, request).await?.results;
+        results.retain(|it| topics.iter().any(|name| ***name == *it.resource_name));
+        let results = results.into_iter().map(|result| {
             let mut configs = SourceConfigs::default();
             for it in &result.configs {
                 let Some(value) = it.value.as_deref() else { continue };
+                let value = normalized_config(&it.name, value);
+                let has_room = configs.others.len() < OTHER_CONFIGS_MAX;
                 let is_own = it.config_source == controller::config_defs::Source::Topic as i8;
                 let entry =
                     || (it.name.to_string(), value.chars().take(CONFIG_BYTES_MAX).collect());
                 match &*it.name {
                     MIN_ISR => configs.min_isr = value.parse().ok(),
                     name if COPIED_CONFIGS.contains(&name) => configs.copied.extend([entry()]),
-                    name if is_own && name.len() <= CONFIG_BYTES_MAX => {
+                    name if is_own && has_room && name.len() <= CONFIG_BYTES_MAX => {
                         configs.others.extend([entry()])
                     }
                     _ => {}
@@ -298,7 +165,7 @@ impl SourceClient {
             .call(via, 1, request)
             .await
             .ok()
-            .and_then(|it| Query::result::<Vec<MirrorStatus>>(&it));
+            .and_then(|it| Query::result::<Vec<TheirLink>>(&it));
         let links = links
             .into_iter()
             .flatten()
@@ -323,6 +190,13 @@ impl SourceClient {
         };
         let response = self.call(via, 2, request).await?;
         success(response.error_code, "DESCRIBE")?;
+        let allowance = self.allowance();
+        for resource in &response.resources {
+            let size = |it: &m::describe_acls_response::AclDescription| {
+                ENTRY_BYTES + resource.resource_name.len() + it.principal.len() + it.host.len()
+            };
+            allowance.take(resource.acls.iter().map(size).sum(), "ACLs")?;
+        }
         let entries = response.resources.iter().flat_map(|resource| {
             resource.acls.iter().map(|it| AccessControlEntry {
                 resource_type: resource.resource_type,

@@ -16,15 +16,19 @@ use super::pool::Pool;
 use super::{Address, Source, SourceView};
 use crate::core::Core;
 use crate::mirror::halt::Failure;
+use crate::mirror::rules::bounds::Allowance;
 use crate::net::peer::foreign::{self, Encoded, ForeignConnection};
-use crate::runtime::budget::{Account, Owner};
+use crate::runtime::budget::{Account, Kind, Owner};
 use crate::runtime::lock;
 
 /// The first version with topic ids.
 const METADATA_VERSION: i16 = 10;
+const BROKERS_MAX: usize = 1_000;
+/// The most brokers whose metadata is merged.
+const VIEWS_MAX: usize = 16;
 
 pub(super) struct Connector {
-    source: Arc<Source>,
+    pub(super) source: Arc<Source>,
     memory: Rc<Account>,
     own_cluster: Arc<str>,
     /// The id that every connection must confirm.
@@ -35,10 +39,12 @@ impl Connector {
     /// Opens a connection, and makes sure that it has reached the link's source.
     pub(super) async fn connect(&self, to: &Address) -> Result<ForeignConnection, Failure> {
         let access = lock(&self.source.access).clone().ok_or(Failure::NotLoaded)?;
+        let patience = self.source.connections.admit().await?;
         let open = async {
             let memory = (&self.memory, Owner::principal(&self.source.name));
             let mut connection =
-                ForeignConnection::open(&access.dialer, (&to.host, to.port), memory).await?;
+                ForeignConnection::open(&access.dialer, (&to.host, to.port), memory, patience)
+                    .await?;
             let request = MetadataRequest::default().with_topics(Some(Vec::new()));
             let version = connection.version::<MetadataRequest>(METADATA_VERSION)?;
             let found = connection.call(version, &request).await?.0.cluster_id;
@@ -76,6 +82,11 @@ impl SourceClient {
         Self { connector: Rc::new(connector), pools: RefCell::default() }
     }
 
+    /// The memory for each kind of thing that a link keeps of its source's responses.
+    pub(crate) fn allowance(&self) -> Allowance {
+        Allowance::new(self.connector.memory.budget().limit(Kind::Mirror))
+    }
+
     pub(crate) fn bootstrap(&self) -> Vec<Address> {
         lock(&self.connector.source.access)
             .as_ref()
@@ -91,29 +102,40 @@ impl SourceClient {
     /// Closes the idle connections, except those that `is_kept` selects.
     pub(crate) fn close(&self, is_kept: impl Fn(&Address) -> bool) {
         self.pools.borrow_mut().retain(|(address, _), _| is_kept(address));
+        self.pools.borrow().values().for_each(|pool| pool.close_unused());
     }
 
     pub(crate) async fn connect(&self, to: &Address) -> Result<ForeignConnection, Failure> {
         self.connector.connect(to).await
     }
 
+    fn pool(&self, to: &Address, is_for_writes: bool) -> Rc<Pool> {
+        let new = || Pool::new(to, is_for_writes, &self.connector);
+        Rc::clone(self.pools.borrow_mut().entry((to.clone(), is_for_writes)).or_insert_with(new))
+    }
+
+    /// Whether a broker is known to lack an API.
+    pub(crate) async fn lacks<Q: Request>(&self, to: &Address) -> bool {
+        let (pool, range) = (self.pool(to, false), (Q::VERSIONS.min, Q::VERSIONS.max));
+        matches!(Box::pin(pool.version(Q::KEY, range)).await, Err(Failure::Unsupported(_)))
+    }
+
     /// Sends what `build` makes for the newest common version up to `newest`. The request may be
     /// sent twice, because the source may have closed an idle connection.
+    ///
+    /// The response no longer counts in the memory budget. Before the caller waits again, it must
+    /// reduce it to what it has asked for, or to an [`Allowance`].
     pub(crate) async fn call<Q: Request>(
         &self,
         to: &Address,
         newest: i16,
         build: impl FnOnce(i16) -> Q,
     ) -> Result<Q::Response, Failure> {
-        let is_write = Q::KEY == ProduceRequest::KEY;
-        let new = || Pool::new(to, is_write, &self.connector);
-        let pool =
-            Rc::clone(self.pools.borrow_mut().entry((to.clone(), is_write)).or_insert_with(new));
+        let pool = self.pool(to, Q::KEY == ProduceRequest::KEY);
         let version = Box::pin(pool.version(Q::KEY, (Q::VERSIONS.min, newest))).await?;
         let failed = |error| Failure::connection(to, error);
-        let (body, _charge) =
-            pool.call(Encoded::of(version, &build(version)).map_err(failed)?).await?;
-        foreign::decode::<Q>(version, body).map_err(failed)
+        let response = pool.call(Encoded::of(version, &build(version)).map_err(failed)?).await?;
+        Ok(foreign::decode::<Q>(&self.connector.memory, version, response).map_err(failed)?.0)
     }
 
     /// The merged metadata of these brokers. Those that are much slower than the first are left out.
@@ -122,7 +144,8 @@ impl SourceClient {
         brokers: impl IntoIterator<Item = &'a Address>,
     ) -> Result<SourceView, Failure> {
         let all = |_| MetadataRequest::default().with_topics(None);
-        let calls = brokers.into_iter().map(|to| self.call(to, METADATA_VERSION, all));
+        let calls =
+            brokers.into_iter().take(VIEWS_MAX).map(|to| self.call(to, METADATA_VERSION, all));
         let (mut calls, start) = (FuturesUnordered::from_iter(calls), Instant::now());
         let mut failure = Failure::Unreachable;
         let mut view = loop {
@@ -131,10 +154,20 @@ impl SourceClient {
                 Err(error) => failure = error,
             }
         };
+        self.check_size(&view)?;
         let deadline = Instant::now() + start.elapsed() * 2 + Duration::from_millis(500);
         while let Ok(Some(response)) = timeout_at(deadline, calls.next()).await {
             response.into_iter().for_each(|response| view.merge(SourceView::of(response)));
+            self.check_size(&view)?;
         }
         Ok(view)
+    }
+
+    /// Several jobs have a copy of the view.
+    fn check_size(&self, view: &SourceView) -> Result<(), Failure> {
+        if view.brokers.len() > BROKERS_MAX {
+            return Err(Failure::Brokers(BROKERS_MAX));
+        }
+        self.allowance().share(2).take(view.size_bytes(), "topics")
     }
 }

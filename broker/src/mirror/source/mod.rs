@@ -3,6 +3,8 @@
 mod access;
 mod admin;
 mod client;
+mod connections;
+mod groups;
 mod health;
 mod pool;
 pub(super) mod refresh;
@@ -16,8 +18,10 @@ use std::time::{Duration, Instant};
 use tokio::sync::{Notify, watch};
 
 use self::access::Access;
-pub(super) use self::admin::{GroupLists, GroupOffsets, Listed, offsets_of};
+pub(super) use self::admin::offsets_of;
 pub(super) use self::client::SourceClient;
+use self::connections::Connections;
+pub(super) use self::groups::{GroupList, GroupOffsets, Interest, Listed};
 pub(super) use self::health::{Compared, Job, LinkHealth};
 pub(super) use self::view::{Address, SourceView};
 use super::halt::Halt;
@@ -72,6 +76,7 @@ pub(super) struct Source {
     pub(super) examined_ms: AtomicI64,
     /// Rises whenever a command asks for a new comparison.
     pub(super) refreshes: watch::Sender<u64>,
+    pub(super) connections: Connections,
     rate: Mutex<Option<Bucket>>,
 }
 
@@ -88,6 +93,7 @@ impl Source {
             group_wanted: Notify::new(),
             examined_ms: AtomicI64::new(i64::MIN),
             refreshes: watch::Sender::default(),
+            connections: Connections::new(),
             rate: Mutex::default(),
         }
     }

@@ -7,6 +7,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
 use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
@@ -21,6 +22,8 @@ use crate::runtime::budget::LocalCharge;
 use crate::runtime::tasks::{self, Task};
 
 const CONNECTIONS_MAX: usize = 8;
+/// A load balancer may drop an idle connection without a word, which would cost a timeout.
+const IDLE_TIME_MAX: Duration = Duration::from_secs(60);
 /// Neither side may block in a write while the other does. The responses to this many Produce
 /// requests fit into a socket's buffer, and so do this many bytes of requests with larger responses.
 const WRITES_MAX: usize = 256;
@@ -38,7 +41,8 @@ pub(super) struct Pool {
     to: Address,
     is_for_writes: bool,
     connector: Rc<Connector>,
-    idle: RefCell<Vec<ForeignConnection>>,
+    /// With the time of their last use, in that order.
+    idle: RefCell<Vec<(ForeignConnection, Instant)>>,
     queue: RefCell<VecDeque<Call>>,
     workers: Cell<usize>,
     /// The versions of the last connection.
@@ -69,18 +73,23 @@ impl Pool {
         if self.versions.borrow().is_none() {
             let connection = self.connect().await;
             *failed = connection.as_ref().err().map(|it| (Instant::now(), it.clone()));
-            self.idle.borrow_mut().push(connection?);
+            self.idle.borrow_mut().push((connection?, Instant::now()));
         }
         let versions = self.versions.borrow();
         let version = versions.as_ref().ok_or(Failure::Unreachable)?.negotiate(key, min..=max);
-        version.map_err(|error| Failure::connection(&self.to, error))
+        version.map_err(|error| Failure::Unsupported(error.to_string().replace("peer", "source")))
+    }
+
+    pub(super) fn close_unused(&self) {
+        self.idle.borrow_mut().retain(|(_, used)| used.elapsed() < IDLE_TIME_MAX);
     }
 
     /// The request may be sent twice, because the source may have closed an idle connection.
     pub(super) async fn call(self: &Rc<Self>, request: Encoded) -> Response {
         let (response, result) = oneshot::channel();
         self.queue.borrow_mut().push_back(Call { request, response });
-        if self.workers.get() < CONNECTIONS_MAX {
+        let is_crowded = self.connector.source.connections.is_crowded();
+        if self.workers.get() < if is_crowded { 1 } else { CONNECTIONS_MAX } {
             self.workers.update(|it| it + 1);
             tasks::spawn(Task::Step, Rc::clone(self).work());
         }
@@ -126,14 +135,17 @@ impl Pool {
 
     async fn serve(&self, calls: &mut VecDeque<Call>) -> Result<(), Failure> {
         loop {
+            self.close_unused();
             let idle = self.idle.borrow_mut().pop();
             let (was_idle, mut connection) = match idle {
-                Some(connection) => (true, connection),
+                Some((connection, _)) => (true, connection),
                 None => (false, self.connect().await?),
             };
             match Box::pin(exchange(&mut connection, calls)).await {
                 Ok(()) => {
-                    self.idle.borrow_mut().push(connection);
+                    if !self.connector.source.connections.is_scarce() {
+                        self.idle.borrow_mut().push((connection, Instant::now()));
+                    }
                     return Ok(());
                 }
                 Err(error) if was_idle && error.kind() != ErrorKind::TimedOut => self.idle.take(),

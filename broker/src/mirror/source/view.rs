@@ -4,11 +4,14 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
+use controller::mirror::SOURCE_EPOCH_MAX;
 use kafka_protocol::messages::MetadataResponse;
 use protocol_compat::ids::TopicId;
 
 use crate::mirror::halt::Failure;
 use crate::mirror::rules::marks::Named;
+use crate::mirror::rules::selection::Selection;
+use crate::mirror::rules::services::Service;
 use crate::net::transport;
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -37,6 +40,7 @@ pub(crate) struct SourceTopic {
     pub(crate) partitions: Vec<(i32, i32)>,
     /// The fewest that a partition has.
     pub(crate) replicas: usize,
+    pub(crate) is_internal: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -55,14 +59,18 @@ impl SourceView {
             response.topics.iter().filter(|it| !it.partitions.is_empty()).filter_map(|topic| {
                 let mut partitions = vec![(-1, -1); topic.partitions.len()];
                 for it in &topic.partitions {
-                    *partitions.get_mut(usize::try_from(it.partition_index).ok()?)? =
-                        (it.leader_id.0, it.leader_epoch);
+                    // A partition that the response misnumbers has no leader.
+                    let at = usize::try_from(it.partition_index).ok();
+                    let is_known = (0..=SOURCE_EPOCH_MAX).contains(&it.leader_epoch);
+                    if let Some(partition) = at.and_then(|at| partitions.get_mut(at)) {
+                        *partition = (it.leader_id.0, if is_known { it.leader_epoch } else { -1 });
+                    }
                 }
                 let id = (!topic.topic_id.is_nil()).then(|| TopicId(topic.topic_id).to_string());
                 let replicas = topic.partitions.iter().map(|it| it.replica_nodes.len()).min()?;
                 Some((
                     topic.name.as_ref()?.as_str().into(),
-                    SourceTopic { id, partitions, replicas },
+                    SourceTopic { id, partitions, replicas, is_internal: topic.is_internal },
                 ))
             });
         let cluster_id = response.cluster_id.as_deref().map(str::to_owned);
@@ -82,6 +90,19 @@ impl SourceView {
                 }
             }
         }
+    }
+
+    /// About the memory that the view and each topic's place in a survey take.
+    pub(super) fn size_bytes(&self) -> usize {
+        self.topics.iter().map(|(name, it)| 160 + name.len() + 16 * it.partitions.len()).sum()
+    }
+
+    pub(crate) fn service(&self) -> Option<Service> {
+        Service::of(self.cluster_id.as_deref(), &self.brokers.values().next()?.host)
+    }
+
+    pub(crate) fn selects(&self, selection: &Selection, name: &str) -> bool {
+        selection.has_topic(name, self.topics.get(name).is_some_and(|it| it.is_internal))
     }
 
     /// The partitions of the selected topics.

@@ -12,11 +12,12 @@ use protocol_compat::system_topics::SCHEMAS;
 
 use crate::core::Core;
 use crate::mirror::halt::Failure;
-use crate::mirror::rules::acls::{self, Plan, Resources};
+use crate::mirror::rules::acls::{self, Plan, Policy, Resources};
 use crate::mirror::rules::comparison::{
     self, Configs, Coverage, MIN_ISR, Owner, Shape, SourceConfigs,
 };
 use crate::mirror::rules::selection::Selection;
+use crate::mirror::rules::services::Service;
 use crate::mirror::source::{Address, SourceClient, SourceView};
 
 pub(super) const TOPICS_PER_REQUEST: usize = 200;
@@ -28,9 +29,18 @@ pub(in crate::mirror) async fn describe<'a>(
     via: &Address,
     names: impl Iterator<Item = &'a Arc<str>>,
 ) -> Result<Described, Failure> {
-    let mut all = Described::new();
+    let (mut all, allowance) = (Described::new(), client.allowance());
     for names in Vec::from_iter(names).chunks(TOPICS_PER_REQUEST) {
-        for (name, configs) in client.configs(via, names).await? {
+        let configs = match client.configs(via, names).await {
+            Err(failure @ Failure::Unsupported(_)) => {
+                all.extend(names.iter().map(|it| (Arc::clone(it), Err(failure.clone()))));
+                continue;
+            }
+            configs => configs?,
+        };
+        for (name, configs) in configs {
+            allowance
+                .take(configs.as_ref().map_or(0, SourceConfigs::size_bytes), "topic configs")?;
             all.insert(
                 name.into(),
                 configs.map_err(|code| Failure::Source(code, "DESCRIBE_CONFIGS")),
@@ -62,13 +72,22 @@ pub(super) fn is_frozen(
 }
 
 pub(in crate::mirror) fn compare_acls(
-    image: &MetadataImage,
-    link: &str,
-    resources: (&Resources, bool),
+    (core, client): (&Core, &SourceClient),
+    (name, link): (&str, &MirrorLink),
+    (resources, view): (&Resources, &SourceView),
     theirs: &[AccessControlEntry],
 ) -> Plan {
-    let copied = mirror::copied_acls(image, link);
-    acls::compare(resources, theirs, image.acls().iter().map(|(id, it)| (it, copied.contains(&id))))
+    let (image, is_selected) = (core.image(), link.settings.acls);
+    let is_open = core.config().authorizer().is_some_and(|it| it.allow_everyone_if_no_acl_found);
+    let (policy, copied) = (
+        Policy { is_selected, is_open, allowance: client.allowance() },
+        mirror::copied_acls(&image, name),
+    );
+    let ours = image.acls().iter().map(|(id, it)| (it, copied.contains(&id)));
+    let mut plan = acls::compare((resources, &policy), theirs, ours);
+    let invisible = view.service().filter(|_| is_selected).and_then(Service::invisible_grants);
+    plan.differences.extend(invisible.map(Cause::of_link));
+    plan
 }
 
 pub(in crate::mirror) struct Sides<'a> {
@@ -98,7 +117,9 @@ impl Sides<'_> {
         match local {
             Some(Some(it)) if it.link == self.link.0 && it.phase.is_copying() => Coverage::Copied,
             Some(Some(_)) => Coverage::Elsewhere,
-            None if self.selection.has_topic(name) && !self.link.1.is_closed => Coverage::Copied,
+            None if self.view.selects(self.selection, name) && !self.link.1.is_closed => {
+                Coverage::Copied
+            }
             _ => Coverage::Uncopied,
         }
     }
@@ -111,7 +132,8 @@ impl Sides<'_> {
     ) -> Vec<Difference> {
         let (image, mut differences) = (self.core.image(), Vec::new());
         let own = mirror::topics_of(&image, self.link.0);
-        let selected = self.view.topics.keys().filter(|name| self.selection.has_topic(name));
+        let selected =
+            self.view.topics.keys().filter(|name| self.view.selects(self.selection, name));
         for name in BTreeSet::from_iter(selected.chain(own.keys())) {
             let source = self.view.topics.get(name).map(|it| Shape {
                 id: it.id.as_deref(),
@@ -158,6 +180,10 @@ impl Sides<'_> {
             }
             differences.extend(causes.into_iter().map(|it| it.of_topic(name)));
         }
+        let vendors = self.view.topics.iter().filter(|(name, it)| {
+            self.selection.omits_vendor_topic(name, it.is_internal) && !own.contains_key(*name)
+        });
+        differences.extend(vendors.map(|(name, _)| Cause::VendorTopic.of_topic(name)));
         let schemas =
             match (self.link.1.settings.schemas, self.view.topics.contains_key(SCHEMAS.name)) {
                 (true, false) if !own.contains_key(SCHEMAS.name) => Some(Cause::NoSchemas),

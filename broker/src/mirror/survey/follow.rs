@@ -5,13 +5,16 @@ use std::sync::Arc;
 
 use controller::mirror::{self, Cause, Change, GroupHome, SourceTopic};
 use protocol_compat::ErrorCode;
+use tokio::time::Instant;
 
 use super::facts::{self, TOPICS_PER_REQUEST};
 use super::{Depth, Surveyor};
 use crate::core::Core;
+use crate::mirror::groups;
 use crate::mirror::halt::{Failure, Subject};
 use crate::mirror::link::LocalLink;
 use crate::mirror::rules::acls::Resources;
+use crate::mirror::rules::bounds::REPLICA_BYTES;
 use crate::mirror::source::{Address, SourceView};
 
 const PARTITIONS_PER_REQUEST: usize = 10_000;
@@ -21,6 +24,32 @@ const ACLS_PER_REQUEST: usize = 2_000;
 fn is_refusal(failure: &Failure) -> bool {
     let is_final = |code| ErrorCode::from_code(code).is_some_and(|it| !it.is_retriable());
     matches!(failure, Failure::Controller(code, _) if is_final(*code))
+}
+
+/// The partitions that a link may still create. Without a limit, a source could take the memory
+/// of this cluster's own topics.
+struct Room {
+    left: usize,
+    replicas_max: usize,
+}
+
+impl Room {
+    fn of(core: &Core, link: &LocalLink) -> Self {
+        let (image, replicas_max) = (core.image(), core.shared.memory.bytes() / REPLICA_BYTES);
+        let all = image.topics().iter().flat_map(|it| it.partitions());
+        let replicas: usize = all.map(|(_, it)| it.replicas.len()).sum();
+        let default = i16::try_from(core.config().settings.int("default.replication.factor"));
+        let factor =
+            link.definition().settings.new_replication_factor(&image, default.unwrap_or(1));
+        let left = replicas_max.saturating_mul(image.brokers().count()).saturating_sub(replicas);
+        Self { left: left / usize::from(factor.unsigned_abs()).max(1), replicas_max }
+    }
+
+    fn take(&mut self, partitions: usize) -> Result<(), Failure> {
+        self.left =
+            self.left.checked_sub(partitions).ok_or(Failure::Replicas(self.replicas_max))?;
+        Ok(())
+    }
 }
 
 impl Surveyor {
@@ -45,7 +74,7 @@ impl Surveyor {
                     source.partitions.len() > count
                         || topic.source_id.is_none() && source.id.is_some()
                 }
-                (None, None) if selection.has_topic(name) && !definition.is_closed => true,
+                (None, None) if view.selects(&selection, name) && !definition.is_closed => true,
                 _ => continue,
             };
             followed.insert(name);
@@ -56,7 +85,7 @@ impl Surveyor {
         self.described.retain(|name, _| followed.contains(name));
         self.refusals.retain(|name, _| followed.contains(name));
         let mut described = facts::describe(&link.client, via, due.iter().map(|it| it.0)).await?;
-        let mut changes = Vec::new();
+        let (mut changes, mut room) = (Vec::new(), None);
         for (name, is_new, count) in due {
             let configs = described.remove(name).unwrap_or(Err(Failure::Incomplete("configs")));
             let mut topic = SourceTopic::default();
@@ -83,6 +112,14 @@ impl Surveyor {
                 topic.partitions =
                     source.partitions.len().min(count.unwrap_or(0) + PARTITIONS_PER_REQUEST);
                 topic.epoch = source.partitions.iter().map(|(_, epoch)| *epoch).max().unwrap_or(0);
+                let added = topic.partitions.saturating_sub(count.unwrap_or(0));
+                if added > 0
+                    && let Err(failure) =
+                        room.get_or_insert_with(|| Room::of(core, link)).take(added)
+                {
+                    self.refusals.insert(Arc::clone(name), failure.to_string());
+                    continue;
+                }
                 changes.push(topic);
             } else {
                 self.refusals.remove(name);
@@ -111,9 +148,12 @@ impl Surveyor {
         &mut self,
         core: &Core,
         link: &LocalLink,
-        via: &Address,
+        (view, via): (&SourceView, &Address),
         depth: Depth,
     ) -> Result<(), Failure> {
+        // The ACLs must be read after their resources were seen.
+        let (topics, image) = (link.topics(core), core.image());
+        self.acls_read = Some(Instant::now());
         let definition = link.definition();
         let is_selected = definition.settings.acls;
         if definition.is_closed {
@@ -140,21 +180,31 @@ impl Surveyor {
                 return Ok(());
             }
         };
-        let mut resources = Resources::default();
-        let topics = link.topics(core);
-        resources.topics.extend(
-            topics.iter().filter(|(_, (_, it))| it.phase.is_copying()).map(|it| it.0.to_string()),
-        );
-        for (id, home) in mirror::groups_of(&core.image(), &link.name) {
-            if home == GroupHome::Source {
-                &mut resources.groups
-            } else {
-                &mut resources.moved_groups
+        let (mut resources, mut new) = (Resources::default(), Vec::new());
+        for (name, (_, topic)) in topics.iter().filter(|(_, (_, it))| it.phase.is_copying()) {
+            resources.topics.insert(name.to_string());
+            // A broker that has described the topic also knows the ACLs that were created before it.
+            let is_described = self
+                .described
+                .get(name)
+                .is_none_or(|it| !it.as_ref().is_err_and(|it| !it.is_lasting()));
+            if topic.awaits_acls && is_described {
+                resources.new_topics.insert(name.to_string());
+                new.push((name.to_string(), topic.epoch));
             }
-            .insert(id);
         }
-        let compare =
-            || facts::compare_acls(&core.image(), &link.name, (&resources, is_selected), theirs);
+        for (id, home) in mirror::groups_of(&image, &link.name) {
+            let is_held = home == GroupHome::Source;
+            if is_held { &mut resources.groups } else { &mut resources.local_groups }.insert(id);
+        }
+        let compare = || {
+            facts::compare_acls(
+                (core, &link.client),
+                (&link.name, &definition),
+                (&resources, view),
+                theirs,
+            )
+        };
         let plan = compare();
         let created = plan.create.chunks(ACLS_PER_REQUEST).map(|it| (it.to_vec(), Vec::new()));
         let removed = plan.remove.chunks(ACLS_PER_REQUEST).map(|it| (Vec::new(), it.to_vec()));
@@ -167,6 +217,19 @@ impl Surveyor {
                 }
                 Err(failure) => return Err(failure.of(Subject::Acls)),
             }
+        }
+        if is_selected && !plan.is_incomplete {
+            groups::submit(core, link, &new, |topics| Change::AclsCopied {
+                topics,
+                groups: Vec::new(),
+            })
+            .await?;
+            let held = mirror::groups_awaiting_acls(&image, &link.name);
+            groups::submit(core, link, &held, |groups| Change::AclsCopied {
+                topics: Vec::new(),
+                groups,
+            })
+            .await?;
         }
         let has_changed = !plan.create.is_empty() || !plan.remove.is_empty();
         self.of_acls = if has_changed { compare().differences } else { plan.differences };

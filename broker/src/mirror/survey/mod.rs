@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use controller::acl::AccessControlEntry;
 use controller::mirror::{self, Cause, Change, Difference, Omissions, Phase};
+use kafka_protocol::messages::AddPartitionsToTxnRequest;
 use protocol_compat::ids::PartitionIndex;
 use tokio::time::Instant;
 
@@ -20,6 +21,7 @@ use super::link::LocalLink;
 use super::manager::is_manager;
 use super::report;
 use super::rules::comparison::{self, CutPartition};
+use super::rules::services::Service;
 use super::source::{Address, Compared, Job, SourceView, refresh};
 use crate::core::Core;
 use crate::net::peer::requests::LATEST;
@@ -47,6 +49,7 @@ pub(super) struct Surveyor {
     /// The controller's reasons.
     refusals: BTreeMap<Arc<str>, String>,
     acls: Option<Result<Vec<AccessControlEntry>, Failure>>,
+    acls_read: Option<Instant>,
     of_acls: Vec<Difference>,
     of_cuts: Vec<Difference>,
     /// The topics that the source copies from this cluster.
@@ -72,7 +75,8 @@ pub(super) async fn run(core: Rc<Core>, link: Rc<LocalLink>) {
         let depth = match () {
             () if is_asked => Some(Depth::Asked),
             () if is_altered || next_full <= Instant::now() => Some(Depth::Full),
-            () => has_news.then_some(Depth::News),
+            () if has_news => Some(Depth::News),
+            () => link.surveyor.lock().await.owes_acls(&core, &link).then_some(Depth::News),
         };
         if !is_manager(&core) {
             (*link.surveyor.lock().await, next_full) = (Surveyor::default(), Instant::now());
@@ -135,6 +139,19 @@ impl Surveyor {
         FULL_INTERVAL + TIME_PER_TOPIC * count(self.described.len()) + TIME_PER_ITEM * items
     }
 
+    /// Whether records or groups wait for ACLs that may be read before the next full survey.
+    fn owes_acls(&self, core: &Core, link: &LocalLink) -> bool {
+        let (definition, count) =
+            (link.definition(), self.acls.iter().flatten().map(Vec::len).sum::<usize>());
+        let pause = TIME_PER_ITEM * u32::try_from(count / 10).unwrap_or(u32::MAX);
+        definition.settings.acls
+            && !definition.is_closed
+            && self.acls_read.is_none_or(|it| it.elapsed() >= pause)
+            && !self.of_acls.iter().any(|it| matches!(it.cause, Cause::FailedAcls { .. }))
+            && (link.topics(core).values().any(|(_, it)| it.awaits_acls)
+                || !mirror::groups_awaiting_acls(&core.image(), &link.name).is_empty())
+    }
+
     async fn follow(
         &mut self,
         core: &Rc<Core>,
@@ -143,18 +160,26 @@ impl Surveyor {
         depth: Depth,
     ) -> Result<(), Failure> {
         let topics = self.follow_topics(core, link, (view, via), depth).await;
-        if depth == Depth::News {
+        if depth == Depth::News && !self.owes_acls(core, link) {
             return topics;
         }
-        self.compare_cuts(core, link, view).await;
-        if depth == Depth::Asked || !self.circular.is_empty() {
+        let outcome = topics.and(self.follow_acls(core, link, (view, via), depth).await);
+        if depth != Depth::News {
+            self.compare_cuts(core, link, (view, via)).await;
+        }
+        if depth == Depth::Asked || depth == Depth::Full && !self.circular.is_empty() {
             self.circular = link.client.copies_of(via, &core.shared.cluster_id).await;
         }
-        topics.and(self.follow_acls(core, link, via, depth).await)
+        outcome
     }
 
     /// Only an ACL at the source could rule out a producer that is still writing there.
-    async fn compare_cuts(&mut self, core: &Rc<Core>, link: &LocalLink, view: &SourceView) {
+    async fn compare_cuts(
+        &mut self,
+        core: &Rc<Core>,
+        link: &LocalLink,
+        (view, via): (&SourceView, &Address),
+    ) {
         let mut topics = BTreeMap::clone(&link.topics(core));
         topics.retain(|name, (_, it)| {
             is_cut(it.phase) && !view.is_recreated(name, it.source_id.as_deref())
@@ -167,6 +192,9 @@ impl Surveyor {
             .client
             .offsets_at(view, view.partitions(|it| topics.contains_key(it)), LATEST)
             .await;
+        let changes_transactions = link.definition().hides_offsets
+            || view.service() == Some(Service::Redpanda)
+            || link.client.lacks::<AddPartitionsToTxnRequest>(via).await;
         let (image, mut cuts) = (core.image(), BTreeMap::<_, Vec<_>>::new());
         for (name, mark) in &marks {
             let Some((report, cut)) = reports.get(name).and_then(|it| Some((it, it.cut?))) else {
@@ -179,6 +207,7 @@ impl Surveyor {
                 log_start: report.log_start,
                 source_end: mark.offset,
                 needs_translation: note.needs_translation,
+                has_unequal_transactions: report.has_transactions && changes_transactions,
             });
         }
         let all = cuts.iter().flat_map(|(name, it)| {

@@ -154,6 +154,9 @@ impl Writer {
         if step.producer >= PRODUCERS_MAX {
             return Err(Unequal::Transactions(offset).into());
         }
+        if step.begins_transaction && !self.is_probed {
+            self.target.check_transactions().await?;
+        }
         while self.note.producers.len() <= step.producer {
             self.add_producer().await?;
         }
@@ -167,6 +170,17 @@ impl Writer {
         let producer = &self.note.producers[step.producer];
         if step.begins_transaction {
             self.target.begin_transaction(producer).await?;
+            if !self.is_probed && self.target.end().await? > offset {
+                let records = self.target.fetch(offset, false).await?.records.unwrap_or_default();
+                let is_visible = endings(records)?.keys().next().is_some_and(|it| *it <= offset);
+                return Err(if is_visible {
+                    Unequal::Taken(offset)
+                } else {
+                    Unequal::Hidden(offset)
+                }
+                .into());
+            }
+            self.is_probed = true;
         }
         let records = as_produced(
             batch,

@@ -119,6 +119,7 @@ impl WriteBack {
                 replay: Replay::new(cut),
                 translated: None,
                 closing: None,
+                is_probed: false,
             };
             tasks::spawn(Task::MirrorWriteBack, writer.run()).abort_handle()
         });
@@ -187,6 +188,8 @@ struct Writer {
     translated: Option<Translated>,
     /// When the return was cancelled.
     closing: Option<Instant>,
+    /// The source has begun a transaction without taking an offset.
+    is_probed: bool,
 }
 
 impl Writer {
@@ -199,7 +202,7 @@ impl Writer {
             if self.progress.end.get() != before {
                 (backoff, failing_since) = (Backoff::default(), None);
             }
-            let is_lasting = matches!(&halt, Halt::Retriable(it) if it.is_lasting());
+            let is_lasting = matches!(&halt, Halt::Retriable(it) if it.is_lasting() || matches!(it, Failure::NoBatch(_)));
             failing_since = is_lasting.then(|| failing_since.unwrap_or_else(Instant::now));
             let is_late = self.closing.is_some_and(|since| since.elapsed() >= CLOSING_TIME_MAX);
             let stop = match halt {
@@ -219,6 +222,13 @@ impl Writer {
                 }
                 Halt::NeedsOperator(stop) => Some(stop),
             };
+            // An open transaction would hold up the source's consumers. A cancellation repeats a failure.
+            if matches!(stop, Some(Stop::Unequal(_)))
+                && self.note.translation.is_none()
+                && self.log().is_ok()
+            {
+                let _ = self.target.fence(&self.note.producers).await;
+            }
             if stop.is_some_and(|stop| self.stops(&stop)) {
                 return;
             }

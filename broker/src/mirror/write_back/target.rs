@@ -153,6 +153,14 @@ impl Target {
         Ok(())
     }
 
+    /// Fails for a source without transactions.
+    pub(super) async fn check_transactions(&self) -> Result<(), Halt> {
+        match self.link.client.lacks::<m::AddPartitionsToTxnRequest>(&self.leader()?.0).await {
+            true => Err(Unequal::NoTransactions.into()),
+            false => Ok(()),
+        }
+    }
+
     pub(super) async fn begin_transaction(
         &mut self,
         (id, producer_id, epoch): &ReturnProducer,
@@ -242,6 +250,7 @@ pub(super) fn lasting(failure: Failure, cut: Offset) -> Stop {
     match failure {
         Failure::Shorter(end, _) if end < cut => Stop::SourceLost(cut),
         Failure::Shorter(..) => Unequal::Fenced(failure).into(),
+        Failure::NoBatch(offset) => Unequal::Hidden(offset).into(),
         _ if is_fenced(&failure) => Unequal::Fenced(failure).into(),
         _ => Stop::Lasting(failure),
     }

@@ -267,7 +267,7 @@ impl Writer {
     ) -> Result<(), Halt> {
         let mut batch = batch.clone();
         if batch.header.records_count <= batch.header.last_offset_delta {
-            batch = local::convert(&self.core, batch.bytes.len(), move |limit| {
+            batch = local::convert_own(&self.core, batch.bytes.len(), move |limit| {
                 batches::without_gaps(&batch, limit)
             })
             .await?;

@@ -2,12 +2,12 @@
 
 use std::io::{self, ErrorKind};
 use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use kafka_protocol::protocol::Request;
-use protocol_compat::{api_table, codec};
+use protocol_compat::{api_table, codec, guard};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::net::dial::{self, Destination};
@@ -15,16 +15,41 @@ use crate::net::link::{frame, header_of, open_answer, transfer_time};
 use crate::net::outbound::Outbound;
 use crate::net::versions::Versions;
 use crate::runtime::budget::{Account, Kind, LocalCharge, Owner};
+use crate::runtime::lock;
 use crate::security::dialer::Dialer;
 
 /// The client id by which the other cluster's quotas and logs know a mirror.
 const CLIENT_ID: &str = "kelda-mirror";
-/// How long the broker may be silent after a request.
+/// How long the broker may be silent, unless its cluster has been slow lately.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
+/// A service may throttle by delaying its responses.
+const THROTTLED_SILENCE_MAX: Duration = Duration::from_secs(120);
+const SLOW_TIME: Duration = Duration::from_secs(600);
+/// The memory of one decoded element of an array.
+const ELEMENT_BYTES: usize = 160;
 /// Kafka's default limit of a request, and so of a batch, with room for the rest of a response.
 const RESPONSE_BYTES_MAX: usize = 104 << 20;
 /// A smaller response does not wait for memory, so that records delay no metadata.
 const SMALL_BYTES: usize = 64 << 10;
+
+/// How long the brokers of one cluster may take to begin a response. Each open connection holds a
+/// reference.
+#[derive(Default)]
+pub(crate) struct Patience(Mutex<Option<(Duration, Instant)>>);
+
+impl Patience {
+    fn limit(&self) -> Duration {
+        lock(&self.0).filter(|(_, at)| at.elapsed() < SLOW_TIME).map_or(SILENCE_MAX, |it| it.0)
+    }
+
+    /// Takes the time that a response, or a timeout, has taken.
+    fn note(&self, waited: Duration) {
+        let (limit, wanted) = (self.limit(), (waited * 2).min(THROTTLED_SILENCE_MAX));
+        if wanted > SILENCE_MAX {
+            *lock(&self.0) = Some((limit.max(wanted), Instant::now()));
+        }
+    }
+}
 
 /// A request without its header.
 pub(crate) struct Encoded {
@@ -56,9 +81,23 @@ fn invalid(what: String) -> io::Error {
     io::Error::new(ErrorKind::InvalidData, what)
 }
 
-pub(crate) fn decode<Q: Request>(version: i16, body: Bytes) -> io::Result<Q::Response> {
-    codec::decode_answer(Q::KEY, version, body)
-        .map_err(|error| invalid(format!("invalid response: {error}")))
+fn too_large(bytes: usize) -> io::Error {
+    invalid(format!("a response needs {bytes} bytes, over a fifth of kelda.memory.bytes"))
+}
+
+/// Adds the decoded form to the response's charge. Its limit is that of a client's request.
+pub(crate) fn decode<Q: Request>(
+    memory: &Account,
+    version: i16,
+    (body, mut charge): (Bytes, LocalCharge),
+) -> io::Result<(Q::Response, LocalCharge)> {
+    let decoded = guard::response_elements(Q::KEY, version, &body) * ELEMENT_BYTES;
+    if decoded > memory.budget().decoded_bytes_max() {
+        return Err(too_large(decoded));
+    }
+    charge.resize(body.len() + decoded);
+    let response = codec::decode_answer(Q::KEY, version, body);
+    Ok((response.map_err(|error| invalid(format!("invalid response: {error}")))?, charge))
 }
 
 /// After an error it must be dropped.
@@ -66,6 +105,7 @@ pub(crate) struct ForeignConnection {
     stream: Outbound,
     memory: Rc<Account>,
     owner: Owner,
+    patience: Arc<Patience>,
     correlation_id: i32,
 }
 
@@ -74,10 +114,11 @@ impl ForeignConnection {
         dialer: &Arc<Dialer>,
         (host, port): (&str, u16),
         (memory, owner): (&Rc<Account>, Owner),
+        patience: Arc<Patience>,
     ) -> io::Result<Self> {
         let to = Destination::bootstrap(host, port);
         let stream = Box::pin(dial::connect(dialer, &to, SILENCE_MAX)).await?;
-        Ok(Self { stream, memory: Rc::clone(memory), owner, correlation_id: 0 })
+        Ok(Self { stream, memory: Rc::clone(memory), owner, patience, correlation_id: 0 })
     }
 
     pub(crate) fn versions(&self) -> &Versions {
@@ -96,8 +137,8 @@ impl ForeignConnection {
         request: &Q,
     ) -> io::Result<(Q::Response, LocalCharge)> {
         let sent = self.send(&Encoded::of(version, request)?).await?;
-        let (body, charge) = self.receive(sent).await?;
-        Ok((decode::<Q>(version, body)?, charge))
+        let response = self.receive(sent).await?;
+        decode::<Q>(&self.memory, version, response)
     }
 
     pub(crate) async fn send(
@@ -108,7 +149,7 @@ impl ForeignConnection {
         self.correlation_id = self.correlation_id.wrapping_add(1) & i32::MAX;
         let header = header_of(CLIENT_ID, *key, *version, self.correlation_id);
         let request = frame(&header[..header.len() - usize::from(!is_flexible)], body);
-        let limit = SILENCE_MAX + transfer_time(request.len());
+        let limit = self.patience.limit() + transfer_time(request.len());
         timeout(limit, self.stream.write(&request, RESPONSE_BYTES_MAX)).await??;
         Ok(Sent { correlation_id: self.correlation_id, is_flexible, limit })
     }
@@ -116,10 +157,17 @@ impl ForeignConnection {
     /// Reads the body of the next response. Responses come in the order of their requests.
     pub(crate) async fn receive(&mut self, sent: Sent) -> io::Result<(Bytes, LocalCharge)> {
         let Sent { correlation_id, is_flexible, limit } = sent;
-        let size = timeout(limit, self.stream.frame_size()).await??;
+        let (start, size) = (Instant::now(), timeout(limit, self.stream.frame_size()).await);
+        if !matches!(size, Ok(Err(_))) {
+            self.patience.note(start.elapsed());
+        }
+        let size = size??;
         if !(4..=RESPONSE_BYTES_MAX).contains(&size) {
             let hint = "is this a Kafka listener, with this security.protocol?";
             return Err(invalid(format!("a response declares {size} bytes: {hint}")));
+        }
+        if size > self.memory.budget().request_bytes_max() {
+            return Err(too_large(size));
         }
         let charge = match size <= SMALL_BYTES {
             true => self.memory.force(Kind::Mirror, size),

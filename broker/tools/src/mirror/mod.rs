@@ -79,6 +79,9 @@ enum Action {
         /// Give up after this time without progress.
         #[arg(long, default_value = "30s", value_parser = parse_duration, value_name = "DURATION")]
         give_up_after: Duration,
+        /// Promote although this cluster's retention then deletes records that the source keeps.
+        #[arg(long)]
+        allow_expiry: bool,
     },
     /// Show what would be lost without the source; with --apply, make the topics writable.
     Failover {
@@ -143,7 +146,8 @@ struct Patience {
 struct Definition {
     #[command(flatten)]
     named: Named,
-    /// The topics to copy, as a regular expression for the whole name. Default: all.
+    /// The topics to copy, as a regular expression for the whole name. Default: all but the
+    /// internal topics of the source's vendor.
     #[arg(long, value_name = "REGEX")]
     topics: Option<String>,
     /// The groups whose offsets to copy. Default: all; '' selects none.
@@ -182,12 +186,15 @@ fn filter(pattern: Option<&str>) -> Result<Filter, CliError> {
 impl Definition {
     /// The settings that the arguments give, over the defaults of a new mirror if it `is_new`.
     fn settings(&self, is_new: bool) -> Result<SettingsChange, CliError> {
-        let pattern = |given: &Option<String>| {
-            let pattern = given.as_deref().or_else(|| is_new.then_some(".*"));
+        let pattern = |given: &Option<String>, default| {
+            let pattern = given.as_deref().or_else(|| is_new.then_some(default));
             filter(pattern).map(|_| pattern.map(str::to_owned))
         };
         let mut settings = SettingsChange::default();
-        (settings.topics, settings.groups) = (pattern(&self.topics)?, pattern(&self.groups)?);
+        (settings.topics, settings.groups) = (
+            pattern(&self.topics, controller::mirror::DEFAULT_TOPICS)?,
+            pattern(&self.groups, ".*")?,
+        );
         let pairs = self.config.iter().map(|it| it.split_once('=').ok_or(it));
         for pair in pairs {
             let (name, value) =
@@ -322,9 +329,10 @@ impl Mirror {
             Action::Verify { named, patience } => {
                 open(&named.name)?.verify(Operation::verify().with_patience(patience.give_up_after))
             }
-            Action::Promote { named, topics, quiet, give_up_after } => {
+            Action::Promote { named, topics, quiet, give_up_after, allow_expiry } => {
                 let operation =
-                    Operation::promote(filter(topics.as_deref())?, quiet, give_up_after);
+                    Operation::promote(filter(topics.as_deref())?, quiet, give_up_after)
+                        .allowing_expiry(allow_expiry);
                 open(&named.name)?.promote(operation, topics.is_none())
             }
             Action::Failover { named, apply } => open(&named.name)?.fail_over(apply),

@@ -118,6 +118,11 @@ impl Session {
             print::lines("Waiting", status.awaited.as_slice());
             print::lines("Problem", &status.problems());
         }
+        if matches!(failure, NeedsTranslation(_)) {
+            let causes =
+                status.differences.iter().filter(|it| it.cause == Cause::UnequalTransactions);
+            print::lines("Note", &Difference::lines(causes));
+        }
         CliError::Failed(format!("mirror {}: {}", self.name, escape::line(&failure.to_string())))
     }
 
@@ -135,7 +140,7 @@ impl Session {
         print::omissions(&status, |_| true);
         let count = status.partitions().filter(|(topic, _)| topic.phase.is_copying()).count();
         say!(
-            "Verified {}: the source has no other record at any of their offsets, and no selected topic is missing.",
+            "Verified {}: the source has no other record at any of their offsets, and no record or selected topic is missing.",
             counted(count, "partition")
         );
         Ok(())

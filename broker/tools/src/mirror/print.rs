@@ -163,6 +163,7 @@ pub(super) fn way_back(mirror: &MirrorStatus) {
             it,
             Cause::ExpiredAfterCut
                 | Cause::UnequalOffsets
+                | Cause::UnequalTransactions
                 | Cause::LateRecords { .. }
                 | Cause::NoWayBack
                 | Cause::Recreated

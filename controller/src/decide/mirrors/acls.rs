@@ -6,13 +6,84 @@ use kafka_protocol::messages::CreateAclsRequest;
 use kafka_protocol::messages::create_acls_request::AclCreation;
 
 use super::{Decided, Editor, invalid};
-use crate::acl::PatternType;
+use crate::acl::{AclFilter, AclOperation, PatternType, Permission, ResourceType, WILDCARD};
 use crate::decide::{acls, text};
-use crate::mirror::{self, SourceAcl};
+use crate::history;
+use crate::image::MetadataImage;
+use crate::mirror::{self, GroupHome, SourceAcl};
 use crate::records::MetadataRecord;
 use crate::records::metadata::RemoveAccessControlEntryRecord;
 
+/// Removes the ACLs that a link has given a topic, so that no local topic with its name inherits them.
+pub(super) fn removals_of_topic(
+    image: &MetadataImage,
+    link: &str,
+    name: &str,
+) -> Vec<MetadataRecord> {
+    let filter = AclFilter {
+        resource_type: ResourceType::Topic,
+        resource_name: Some(name),
+        pattern_type: PatternType::Literal,
+        principal: None,
+        host: None,
+        operation: AclOperation::Any,
+        permission: Permission::Any,
+    };
+    let mut own = Vec::from_iter(image.acls().matching(&filter));
+    own.retain(|(id, _)| mirror::is_copied_acl(image, link, *id));
+    // A large batch is split, so the denials go last.
+    own.sort_by_key(|(_, it)| it.permission_type == Permission::Deny.code());
+    let remove = |(id, _)| {
+        let record =
+            MetadataRecord::RemoveAccessControlEntry(RemoveAccessControlEntryRecord { id });
+        [record, history::removal(&format!("{}{link}.{id}", mirror::ACL))]
+    };
+    own.into_iter().flat_map(remove).collect()
+}
+
 impl Editor<'_, '_> {
+    /// Whether a topic or a group that begins to follow the source must get its ACLs first.
+    pub(super) fn needs_acls(&self) -> bool {
+        self.link.settings.acls && self.is_upgraded
+    }
+
+    pub(super) fn set_awaits_acls(&mut self, group: &str, awaits: bool) {
+        let key = format!("{}{}.{group}", mirror::AWAITS_ACLS, self.name);
+        if awaits {
+            self.set(&key, &true);
+        } else if mirror::awaits_acls(self.context.image, self.name, group) {
+            self.remove(&key);
+        }
+    }
+
+    pub(super) fn end_acl_waits(&mut self, seen: &[(String, i32)], groups: &[String]) {
+        let mut topics = mirror::topics_of(self.context.image, self.name);
+        for (name, epoch) in seen {
+            if let Some((id, mut topic)) = topics.remove(name.as_str())
+                && topic.awaits_acls
+                && topic.epoch == *epoch
+            {
+                topic.awaits_acls = false;
+                self.set_topic(id, &topic);
+            }
+        }
+        groups.iter().for_each(|group| self.set_awaits_acls(group, false));
+    }
+
+    /// A source's ACL may apply only to what follows that source.
+    fn follows_source(&self, (kind, name, ..): &SourceAcl) -> bool {
+        let image = self.context.image;
+        match ResourceType::from_code(*kind) {
+            ResourceType::Topic => (image.topics().by_name(name))
+                .and_then(|it| mirror::topic(image, it.id()))
+                .is_some_and(|it| it.link == self.name && it.phase.is_copying()),
+            ResourceType::Group => {
+                name != WILDCARD && mirror::home(image, self.name, name) == Some(GroupHome::Source)
+            }
+            _ => false,
+        }
+    }
+
     /// Makes these all the ACLs of the link.
     pub(super) fn replace_acls(&mut self, wanted: &[SourceAcl]) -> Decided {
         let kept = BTreeSet::from_iter(wanted);
@@ -29,17 +100,17 @@ impl Editor<'_, '_> {
             return Ok(());
         }
         let (image, prefix) = (self.context.image, format!("{}{}.", mirror::ACL, self.name));
-        let creations =
-            wanted.iter().map(|(kind, name, principal, host, operation, permission)| {
-                AclCreation::default()
-                    .with_resource_type(*kind)
-                    .with_resource_name(text(name))
-                    .with_resource_pattern_type(PatternType::Literal.code())
-                    .with_principal(text(principal))
-                    .with_host(text(host))
-                    .with_operation(*operation)
-                    .with_permission_type(*permission)
-            });
+        let wanted = wanted.iter().filter(|it| self.follows_source(it));
+        let creations = wanted.map(|(kind, name, principal, host, operation, permission)| {
+            AclCreation::default()
+                .with_resource_type(*kind)
+                .with_resource_name(text(name))
+                .with_resource_pattern_type(PatternType::Literal.code())
+                .with_principal(text(principal))
+                .with_host(text(host))
+                .with_operation(*operation)
+                .with_permission_type(*permission)
+        });
         let request = CreateAclsRequest::default().with_creations(creations.collect());
         let created = acls::create(self.context, &request);
         if let Some(failed) = created.response.results.iter().find(|it| it.error_code != 0) {

@@ -63,7 +63,7 @@ impl Editor<'_, '_> {
             .with_replication_factor(factor)
             .with_configs(configs.collect());
         let (created, mut records) = topics::create_one(self.context, &request)?;
-        let epoch = self.epoch_above(source.epoch);
+        let epoch = self.epoch_above(source.epoch.clamp(0, mirror::SOURCE_EPOCH_MAX));
         for record in &mut records {
             if let MetadataRecord::Partition(partition) = record {
                 partition.leader_epoch = epoch;
@@ -88,6 +88,7 @@ impl Editor<'_, '_> {
             is_unawaited: false,
             skipped_offsets: 0,
             translates: false,
+            awaits_acls: self.needs_acls(),
         };
         self.set_topic(TopicId(created.topic_id), &topic);
         Ok(())

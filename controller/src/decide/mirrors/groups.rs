@@ -29,6 +29,8 @@ impl Editor<'_, '_> {
             true => format!("{}{group}", mirror::GROUP),
             false => format!("{}{}.{group}", mirror::HOME, self.name),
         };
+        let is_held = home == Some(GroupHome::Source) && !self.link.is_closed;
+        self.set_awaits_acls(group, is_held && self.needs_acls());
         match home {
             None => self.remove(&key),
             Some(home) if is_first => self.set(&key, &(self.name, home)),

@@ -135,6 +135,11 @@ impl Editor<'_, '_> {
                 let remove = BTreeSet::from_iter(remove);
                 self.change_acls(&create, |acl| remove.contains(acl))?;
             }
+            Change::AclsCopied { topics, groups } => self.end_acl_waits(&topics, &groups),
+            Change::HidesOffsets => {
+                self.check_upgraded()?;
+                self.link.hides_offsets = true;
+            }
         }
         Ok(())
     }
@@ -257,10 +262,11 @@ fn detail_removals(image: &MetadataImage, id: TopicId) -> Vec<MetadataRecord> {
 
 /// The records that forget a deleted topic.
 pub(super) fn forget(image: &MetadataImage, id: TopicId) -> Vec<MetadataRecord> {
-    if mirror::topic(image, id).is_none() {
-        return Vec::new();
-    }
+    let Some(topic) = mirror::topic(image, id) else { return Vec::new() };
     let mut records = detail_removals(image, id);
+    if let Some(local) = image.topics().by_id(id).filter(|_| topic.phase.is_copying()) {
+        records.extend(acls::removals_of_topic(image, &topic.link, local.name()));
+    }
     records.push(history::removal(&format!("{}{id}", mirror::TOPIC)));
     records
 }

@@ -65,7 +65,8 @@ impl Editor<'_, '_> {
     fn cut(&mut self, (id, topic): (TopicId, MirroredTopic), phase: Phase) {
         let epoch = self.raise(id);
         let cut = Some((epoch, self.now_ms));
-        self.set_topic(id, &MirroredTopic { phase, epoch, cut, is_unawaited: false, ..topic });
+        let topic = MirroredTopic { is_unawaited: false, awaits_acls: false, ..topic };
+        self.set_topic(id, &MirroredTopic { phase, epoch, cut, ..topic });
         for (index, note) in mirror::notes(self.context.image, id) {
             // The next resync must also remove what an unfinished one has left.
             let PartitionNote { cut_epoch, cut_ms, needs_new_copy, .. } = note;
@@ -227,6 +228,7 @@ impl Editor<'_, '_> {
             is_unawaited: false,
             skipped_offsets: 0,
             translates: false,
+            awaits_acls: self.needs_acls(),
         };
         self.set_topic(id, &topic);
     }

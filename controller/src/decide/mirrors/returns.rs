@@ -113,7 +113,8 @@ impl Editor<'_, '_> {
             }
             let (phase, epoch, since_ms) = (Phase::Mirroring, self.raise(id), self.now_ms);
             let (returned_epoch, translates, has_old_records) = (epoch, false, false);
-            let topic = MirroredTopic { translates, has_old_records, ..topic };
+            let awaits_acls = self.needs_acls();
+            let topic = MirroredTopic { translates, has_old_records, awaits_acls, ..topic };
             let topic =
                 MirroredTopic { phase, epoch, since_ms, cut: None, returned_epoch, ..topic };
             self.set_topic(id, &topic);

@@ -76,6 +76,7 @@ impl Operation {
         let is_loss = |it: &Cause| {
             it.severity() == Severity::Loss
                 || matches!(it, Cause::LateRecords { .. } | Cause::LatePartitions)
+                || matches!(it, Cause::StartsLater { .. })
         };
         match self.differences(status, is_loss) {
             losses if losses.is_empty() => Ok(Step::Done),

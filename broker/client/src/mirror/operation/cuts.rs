@@ -5,7 +5,7 @@ use std::time::Duration;
 use controller::mirror::{Cause, Change, Difference, GroupHome, Phase, Severity};
 
 use super::{Activity, Decided, Failure, Operation, SETTLING_TIME, SOURCE_TIME, Stage, Step};
-use crate::mirror::{CopyState, MirrorStatus};
+use crate::mirror::{CopyState, MirrorStatus, PartitionStatus};
 
 /// How long a promotion waits for idle groups to move here.
 const GROUPS_TIME: Duration = Duration::from_secs(5);
@@ -39,6 +39,18 @@ impl Operation {
         losses.retain(|it| !it.topic.as_ref().is_some_and(is_cut));
         if !losses.is_empty() {
             return Err(Failure::NotPromoted(Difference::lines(&losses).join("; ")));
+        }
+        let overdue = self.differences(status, |it| matches!(it, Cause::Overdue { .. }));
+        if !overdue.is_empty() && !self.allows_expiry {
+            return Err(Failure::WouldExpire(overdue));
+        }
+        // Only a leader that has the source's records knows which of them would expire.
+        let is_unknown = |it: &&PartitionStatus| {
+            it.state == CopyState::Offline || it.high_watermark == it.log_start && it.lag != Some(0)
+        };
+        let mut partitions = self.own(status).into_iter().flat_map(|it| &it.partitions);
+        if !self.allows_expiry && now < timeout && partitions.any(|it| is_unknown(&it)) {
+            return Ok(Step::Wait(Activity::Copying, status.lag()));
         }
         if self.topics.is_empty() {
             return Err(Failure::NoMatch("being copied"));

@@ -52,6 +52,7 @@ pub struct Operation {
     command: Command,
     filter: Filter,
     patience: Duration,
+    allows_expiry: bool,
     stage: Stage,
     /// When the stage began.
     since: Duration,
@@ -88,6 +89,7 @@ impl Operation {
             command,
             filter,
             patience,
+            allows_expiry: false,
             stage,
             since,
             floor,
@@ -145,6 +147,12 @@ impl Operation {
     #[must_use]
     pub fn with_patience(self, patience: Duration) -> Self {
         Self { patience, ..self }
+    }
+
+    /// Lets a promotion proceed although retention then deletes records that the source keeps.
+    #[must_use]
+    pub fn allowing_expiry(self, allows_expiry: bool) -> Self {
+        Self { allows_expiry, ..self }
     }
 
     /// The topics that the command changes, from its first [`Step::Submit`] on.

@@ -32,8 +32,12 @@ impl Operation {
         if !is_refused && !lasting.is_empty() {
             return Err(Failure::CannotReturn(lasting));
         }
-        let mut unequal =
-            status.topics_with(|it| matches!(it, Cause::ExpiredAfterCut | Cause::UnequalOffsets));
+        let mut unequal = status.topics_with(|it| {
+            matches!(
+                it,
+                Cause::ExpiredAfterCut | Cause::UnequalOffsets | Cause::UnequalTransactions
+            )
+        });
         unequal
             .extend(own.iter().filter(|it| it.late_records.is_some()).map(|it| it.name.as_str()));
         unequal.retain(|name| is_promoted(name));

@@ -68,6 +68,8 @@ pub enum Failure {
     NoMatch(&'static str),
     #[error("nothing was promoted: {0}")]
     NotPromoted(String),
+    #[error("nothing was promoted: {}. --allow-expiry accepts the deletion", Difference::lines(.0).join("; "))]
+    WouldExpire(Vec<Difference>),
     #[error("a promotion of other topics is in progress")]
     OtherPromotion,
     #[error("the mirror has no return in progress")]
