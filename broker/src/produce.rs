@@ -8,7 +8,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kelda_coordinator::marker::Transactional;
 use protocol_compat::ErrorCode;
-use protocol_compat::api_table::Api;
 use protocol_compat::batch::BatchError;
 use protocol_compat::batch::message_set::is_message_set;
 use protocol_compat::batch::produce::{CheckedBatch, ProduceRules, check_framing};
@@ -24,7 +23,6 @@ use crate::partition::outcome::{
     AppendTarget, expect_retry, place_error, refuse, reject, reject_records,
 };
 use crate::partition::{self, Incoming, Partition, Place, Topic};
-use crate::quota::limit::Limit;
 use crate::replica::Acks;
 use crate::replication::alter_partition;
 use crate::replication::handover::Kept;
@@ -220,9 +218,6 @@ fn verify_transaction(
                 error.code,
                 core.now(),
             );
-            if let Some(limit) = Limit::of(Api::AddPartitionsToTxn, code) {
-                limit.report(core, None);
-            }
             refuse(core, topic, target, error);
         }
     });

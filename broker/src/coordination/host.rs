@@ -40,6 +40,7 @@ use crate::partition::origin::append_for_coordinator;
 use crate::partition::read_error::report_io;
 use crate::partition::reader;
 use crate::partition::{Partition, Place};
+use crate::quota::limit::Limit;
 use crate::runtime::stats::recent::Recent;
 use crate::runtime::tasks::{self, Task};
 
@@ -65,6 +66,9 @@ pub trait Kind:
     fn transaction(_request: &Self::Request) -> Option<(Transactional, Entry)> {
         None
     }
+
+    /// Reports the limit of the shard that has refused a transaction's request, if one has.
+    fn report_limit(_core: &Core, _response: &Self::Response) {}
 
     /// Notes for the backup's cuts what a transaction's request says it has consumed.
     fn note_inputs(_core: &Core, _partition: PartitionIndex, _request: &Self::Request) {}
@@ -134,6 +138,14 @@ impl Kind for GroupShard {
     fn note_inputs(core: &Core, partition: PartitionIndex, request: &GroupRequest) {
         if let GroupRequestBody::OffsetCommit(commit) = &request.body {
             core.cuts.offsets_arrive(partition, commit);
+        }
+    }
+
+    fn report_limit(core: &Core, response: &GroupResponse) {
+        let GroupResponse::OffsetCommit(topics) = response else { return };
+        let mut partitions = topics.iter().flat_map(|it| &it.partitions);
+        if partitions.any(|it| it.1 == ErrorCode::PolicyViolation) {
+            Limit::Groups.report(core, None);
         }
     }
 

@@ -17,20 +17,17 @@ pub(crate) enum Limit {
 impl Limit {
     pub(crate) const COUNT: usize = Self::ShareSessions as usize + 1;
 
-    /// The limit that causes an error of an API, if one does.
+    /// The limit that causes an error of an API, if only one can. Where POLICY_VIOLATION has several
+    /// causes, as in the requests that add to a transaction, the code that asks the coordinator reports it.
     pub(crate) fn of(api: Api, code: ErrorCode) -> Option<Self> {
         match (code, api) {
             (ErrorCode::GroupMaxSizeReached, _) => Some(Self::Members),
             (ErrorCode::ShareSessionLimitReached, _) => Some(Self::ShareSessions),
-            (
-                ErrorCode::PolicyViolation,
-                Api::InitProducerId | Api::AddPartitionsToTxn | Api::AddOffsetsToTxn,
-            ) => Some(Self::TransactionalIds),
+            (ErrorCode::PolicyViolation, Api::InitProducerId) => Some(Self::TransactionalIds),
             (
                 ErrorCode::PolicyViolation,
                 Api::JoinGroup
                 | Api::OffsetCommit
-                | Api::TxnOffsetCommit
                 | Api::ConsumerGroupHeartbeat
                 | Api::ShareGroupHeartbeat
                 | Api::StreamsGroupHeartbeat

@@ -134,7 +134,9 @@ fn submit_here<S: Kind>(
             // No other task runs between the admission and this.
             Ok(()) => {
                 S::note_inputs(&core, partition, &request);
-                feed::<S>(&core, partition, request, filter).await
+                let response = feed::<S>(&core, partition, request, filter).await;
+                S::report_limit(&core, &response);
+                response
             }
             Err(code) => S::refuse(request, code),
         }

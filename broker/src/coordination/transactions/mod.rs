@@ -17,6 +17,7 @@ use protocol_compat::ids::PartitionIndex;
 use super::host::{ask_in, shards_of};
 use crate::core::Core;
 use crate::kraft::producer_ids::next_id;
+use crate::quota::limit::Limit;
 
 pub use self::verification::{Admission, Entry, admit};
 pub use kelda_coordinator::marker::Marker;
@@ -34,6 +35,10 @@ pub async fn ask(core: &Rc<Core>, id: &str, request: TxnRequest) -> TxnResponse 
         return TxnResponse::Failed(ErrorCode::NotCoordinator);
     };
     let answer = ask_in::<TxnShard>(core, partition, request.clone()).await;
+    let adds = matches!(request, TxnRequest::Add { .. });
+    if adds && answer == TxnResponse::Failed(ErrorCode::PolicyViolation) {
+        Limit::TransactionalIds.report(core, None);
+    }
     if answer != TxnResponse::NeedsId {
         return answer;
     }
