@@ -189,7 +189,9 @@ pub(super) const fn handler(api: Api) -> Handler {
         Api::AddPartitionsToTxn => on!(|c, r| add_to_txn::handle(c.core, c.version(), r).await),
         Api::AddOffsetsToTxn => on!(|c, r| add_to_txn::offsets(c.core, c.version(), r).await),
         Api::EndTxn => on!(|c, r| end_txn::handle(c.core, c.version(), r).await),
-        Api::WriteTxnMarkers => on!(|c, r| write_txn_markers::handle_tagged(c.core, r).await),
+        Api::WriteTxnMarkers => on!(|c, r| {
+            write_txn_markers::handle_tagged(c.core, c.header.client_id.as_deref(), r).await
+        }),
         Api::TxnOffsetCommit => {
             on!(|c, r| offsets::commit_in_transaction(c.core, &c.context(), r).await)
         }

@@ -373,6 +373,12 @@ fn abort(
     let answer = leaders.connection(&address)?.call(&request)?;
     let mut written = answer.markers.iter().flat_map(|marker| &marker.topics);
     let written = written.next().and_then(|topic| topic.partitions.first()).ok_or_else(empty)?;
+    if written.error_code == ErrorCode::PolicyViolation.code() {
+        return Err(CliError::Failed(format!(
+            "{topic}-{partition}: POLICY_VIOLATION: the topic is a mirror's read-only copy; abort \
+             the transaction at the source, and the mirror copies the marker"
+        )));
+    }
     check(written.error_code, &format!("{topic}-{partition}"))?;
     say!("aborted the transaction of producer {}", producer.producer_id.0);
     Ok(())
