@@ -15,6 +15,17 @@ pub enum Refusal {
     Broker(i16, Option<String>),
 }
 
+impl Refusal {
+    /// Whether the broker does not offer the API.
+    #[must_use]
+    pub fn is_unsupported(&self) -> bool {
+        match self {
+            Self::Connection(error) => matches!(error, ClientError::Unsupported { .. }),
+            Self::Broker(code, _) => *code == ErrorCode::UnsupportedVersion.code(),
+        }
+    }
+}
+
 /// Turns the error code and message of a response into a result.
 pub fn check(code: i16, message: Option<&str>) -> Result<(), Refusal> {
     if code == 0 { Ok(()) } else { Err(Refusal::Broker(code, message.map(str::to_owned))) }

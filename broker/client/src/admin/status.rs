@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::thread;
 use std::time::Duration;
 
@@ -51,7 +53,7 @@ pub struct BrokerStatus {
     pub is_rejected: bool,
     /// Why a reachable broker did not report its log directories.
     pub log_dirs_error: Option<String>,
-    /// Empty if the broker is fenced or unreachable, or if the ACLs deny the request.
+    /// Empty if the broker is fenced or unreachable, lacks the API, or if the ACLs deny the request.
     pub log_dirs: Vec<LogDir>,
     /// Whether the broker is in maintenance mode.
     pub is_in_maintenance: bool,
@@ -82,11 +84,14 @@ pub struct Status {
     pub under_replicated: Vec<Place>,
     /// Under-replicated partitions that reject writes with `acks=all`.
     pub under_min_isr: Vec<Place>,
-    /// What could not be checked about the partitions, and why.
+    /// What could not be checked, and why.
     pub gaps: Vec<String>,
 }
 
 impl Status {
+    /// The entry of [`Self::gaps`] for a service that has no disks to report.
+    pub const NO_LOG_DIRS: &str = "the disks: the cluster does not offer DescribeLogDirs";
+
     /// The names of the topics.
     #[must_use]
     pub fn topics(&self) -> BTreeSet<&str> {
@@ -193,11 +198,12 @@ impl Cluster {
         };
         let (connect, cluster_id) = (&self.connect, &status.cluster_id);
         let per_thread = status.brokers.len().div_ceil(THREADS_MAX).max(1);
+        let lacks_log_dirs = &AtomicBool::new(false);
         let (quorum, reassignments) = thread::scope(|scope| {
             for brokers in status.brokers.chunks_mut(per_thread) {
                 let job = move || {
                     for it in brokers.iter_mut().filter(|it| !it.broker.is_fenced) {
-                        it.probe(connect, within, cluster_id);
+                        it.probe(connect, within, cluster_id, lacks_log_dirs);
                     }
                 };
                 thread::Builder::new().spawn_scoped(scope, job)?;
@@ -208,6 +214,7 @@ impl Cluster {
             CliError::Failed(format!("cannot start a thread: {error}"))
         })?;
         status.quorum = quorum;
+        status.gaps.extend(lacks_log_dirs.load(Relaxed).then(|| Status::NO_LOG_DIRS.to_owned()));
         match reassignments {
             Ok(reassignments) => status.reassignments = reassignments,
             Err(error) => status.gaps.push(format!("reassignments: {}", CliError::from(error))),
@@ -296,8 +303,15 @@ fn is_denial(code: i16) -> bool {
 }
 
 impl BrokerStatus {
-    /// Connects to the advertised address, and reads the log directories.
-    fn probe(&mut self, connect: &Connect, within: Duration, cluster_id: &str) {
+    /// Connects to the advertised address, and reads the log directories. Sets `lacks_api` if the
+    /// broker does not offer that.
+    fn probe(
+        &mut self,
+        connect: &Connect,
+        within: Duration,
+        cluster_id: &str,
+        lacks_api: &AtomicBool,
+    ) {
         let mut cluster = Cluster::unconnected(impatient(connect, within));
         let request = MetadataRequest::default().with_topics(Some(Vec::new()));
         self.error = match cluster.reconnecting(|it| it.call(&self.broker.address, &request)) {
@@ -316,7 +330,7 @@ impl BrokerStatus {
         }
         let log_dirs = match cluster.log_dirs(&self.broker) {
             // The broker is alive, and may need longer to measure many logs.
-            Err(Refusal::Connection(_)) => {
+            Err(error @ Refusal::Connection(_)) if !error.is_unsupported() => {
                 Cluster::unconnected(impatient(connect, within * 3)).log_dirs(&self.broker)
             }
             result => result,
@@ -324,6 +338,7 @@ impl BrokerStatus {
         match log_dirs {
             Ok(log_dirs) => self.log_dirs = log_dirs,
             Err(Refusal::Broker(code, _)) if is_denial(code) => {}
+            Err(error) if error.is_unsupported() => lacks_api.store(true, Relaxed),
             Err(error) => self.log_dirs_error = Some(CliError::from(error).to_string()),
         }
         // The ACLs may deny this request, and the health of the broker does not depend on it.

@@ -162,11 +162,14 @@ pub(super) fn broker(visit: &mut Visit, query: &Query, id: &str) -> Rendered {
         };
         return page(format!("Broker {id}"), body);
     }
-    let directories = visit.cluster.log_dirs(&broker).map_err(CliError::from)?;
+    let directories = match visit.cluster.log_dirs(&broker) {
+        Err(refusal) if refusal.is_unsupported() => None,
+        directories => Some(directories.map_err(CliError::from)?),
+    };
     let plots = activity::of_brokers(visit, Some(broker.id));
     let configs = configs::table(visit, query, ConfigOwner::Broker(broker.id));
     let rows = html! {
-        @for directory in &directories {
+        @for directory in directories.iter().flatten() {
             tr {
                 td.wrap.mono { (escape::line(&directory.path)) }
                 td {
@@ -186,7 +189,11 @@ pub(super) fn broker(visit: &mut Visit, query: &Query, id: &str) -> Rendered {
         }
         div id="live" data-refresh { (plots) }
         h2 { "Log directories" }
-        (html::table(&["Path", "State", ">Replicas", ">Logs", "Disk"], &rows))
+        @if directories.is_some() {
+            (html::table(&["Path", "State", ">Replicas", ">Logs", "Disk"], &rows))
+        } @else {
+            p.notice { "The broker does not offer DescribeLogDirs." }
+        }
         h2 { "Configs" }
         (configs.unwrap_or_else(|problem| html::problem(&problem)))
     };

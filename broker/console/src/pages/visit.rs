@@ -10,7 +10,7 @@ use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListO
 use kafka_protocol::protocol::Request;
 use kelda_client::Security;
 use kelda_client::admin::{Broker, Cluster, Partition, Place, Sizes, by_topic};
-use kelda_client::client::name_of;
+use kelda_client::client::{ClientError, name_of};
 use kelda_client::connect::{Connect, topics};
 use maud::Markup;
 
@@ -96,7 +96,10 @@ impl Visit {
         }
         let response = self.cluster.call(&broker.address, request);
         if let Err(error) = &response {
-            self.failed.insert(id);
+            // A broker that lacks one API still serves the others.
+            if !matches!(error, ClientError::Unsupported { .. }) {
+                self.failed.insert(id);
+            }
             self.note(format!("The data of broker {id} is missing: {error}"));
         }
         response.ok()

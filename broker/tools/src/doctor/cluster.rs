@@ -108,6 +108,12 @@ fn health(status: &Status, diagnosis: &Diagnosis, area: Area) -> Vec<Finding> {
         (Area::Quorum, _) => return findings,
         (Area::Brokers, _) => format!("{brokers}, each reachable at its advertised address"),
         (Area::Disks, _) => {
+            if status.gaps.iter().any(|it| it == Status::NO_LOG_DIRS) {
+                let fix = "use the service's own monitoring for its storage";
+                findings.push(
+                    check.warn("not checked: the cluster does not offer DescribeLogDirs", fix),
+                );
+            }
             let all = status.brokers.iter().flat_map(|it| it.log_dirs.iter().map(move |d| (it, d)));
             for (it, directory) in all.clone().filter(|(_, directory)| !directory.is_full()) {
                 let space = directory.usable_bytes.zip(directory.total_bytes);
@@ -128,8 +134,8 @@ fn health(status: &Status, diagnosis: &Diagnosis, area: Area) -> Vec<Finding> {
         (Area::Partitions, _) => {
             let fix =
                 "run this command as a principal with DESCRIBE and DESCRIBE_CONFIGS on all topics";
-            findings
-                .extend(status.gaps.iter().map(|it| check.warn(format!("not checked: {it}"), fix)));
+            let gaps = status.gaps.iter().filter(|it| *it != Status::NO_LOG_DIRS);
+            findings.extend(gaps.map(|it| check.warn(format!("not checked: {it}"), fix)));
             format!(
                 "{}, each with a leader and a full ISR",
                 counted(status.partitions.len(), "partition")
