@@ -46,7 +46,11 @@ impl Body {
             Some(Verdict::Amend(amendment)) => Some(amendment),
             Some(Verdict::Deny(response)) => return Ok(response),
         };
-        let items = audit::is_enabled().then(|| request.changes()).filter(|it| !it.is_empty());
+        let items = audit::is_enabled()
+            .then(|| {
+                changes::without_bookkeeping(request.changes(), call.origin(), || call.caller())
+            })
+            .filter(|it| !it.is_empty());
         let change = items.map(|items| Box::new(audit::Change::new(call.origin().sender(), items)));
         let mut response = handle(request).await?;
         if let Some(change) = change {

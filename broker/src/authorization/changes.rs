@@ -6,15 +6,34 @@ use std::collections::BTreeSet;
 use controller::acl::{AclOperation, PatternType, Permission, ResourceType};
 use kafka_protocol::messages as m;
 use kafka_protocol::protocol::StrBytes;
+use protocol_compat::api_table::ListenerKind;
 use protocol_compat::ids::to_base64;
 use serde_json::{Value, json};
 
+use super::{Caller, Origin};
 use crate::kraft::codes::Codes;
+use crate::mirror::audit::is_bookkeeping;
+use crate::net::link;
 use crate::runtime::audit;
 
 /// The config resource type whose values may be secrets.
 const BROKER: i8 = 4;
-const SECRET_WORDS: [&str; 5] = ["password", "secret", "jaas", "ssl.", "sasl."];
+
+/// Removes the bookkeeping of mirrors if a node has sent it. That of other senders is logged.
+pub(crate) fn without_bookkeeping<'a>(
+    mut items: Vec<Value>,
+    origin: Origin<'_>,
+    caller: impl FnOnce() -> Option<Caller<'a>>,
+) -> Vec<Value> {
+    if origin.listener == ListenerKind::Controller
+        && origin.header.client_id.as_deref() == Some(link::CLIENT_ID)
+        && items.iter().any(is_bookkeeping)
+        && caller().is_none_or(|it| it.is_node())
+    {
+        items.retain(|it| !is_bookkeeping(it));
+    }
+    items
+}
 
 /// Records the changes that a request asked for, with the error codes of its response.
 pub(crate) fn finish(change: audit::Change, response: &dyn Codes) {
@@ -56,8 +75,7 @@ pub(super) fn config(resource: (i8, &str), name: &str, value: Option<&StrBytes>)
         32 => "GROUP",
         _ => "UNKNOWN",
     };
-    let is_hidden = matches!(kind, "BROKER" | "UNKNOWN")
-        || SECRET_WORDS.iter().any(|word| name.to_ascii_lowercase().contains(word));
+    let is_hidden = matches!(kind, "BROKER" | "UNKNOWN") || audit::may_be_secret(name);
     let value = value.map(|value| if is_hidden { "[hidden]" } else { value.as_str() });
     // Each config of a request repeats the name, which may have 32 KiB.
     let resource = &resource.1[..resource.1.floor_char_boundary(256)];

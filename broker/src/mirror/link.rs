@@ -258,9 +258,11 @@ impl LocalLink {
 
     /// Sends a change to the controller, and waits until this broker has applied it.
     pub(super) async fn submit(&self, core: &Core, change: &Change) -> Result<(), Failure> {
+        let audited = super::audit::begin(&self.name, change);
         let response = core.shared.controller.ask(change.request(&self.name)).await;
         let row = response.responses.first();
         let code = row.map_or_else(|| ErrorCode::RequestTimedOut.code(), |it| it.error_code);
+        audited.into_iter().for_each(|it| it.finish([code].into()));
         if code != 0 {
             return Err(Failure::Controller(
                 code,

@@ -25,6 +25,7 @@
 //!   except in topics that the metadata names as passed over.
 //! - No operation has state outside the metadata and the logs, so each continues after a crash.
 
+pub(crate) mod audit;
 mod census;
 mod check;
 mod copier;

@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use super::{CLUSTER_DENIED, GROUP_DENIED, INVALID_REQUEST, Rule, TOPIC_DENIED, Verdict, message};
 use crate::authorization::{Caller, changes};
+use crate::mirror;
 
 const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
@@ -121,6 +122,11 @@ impl Rule for m::IncrementalAlterConfigsRequest {
         let mut list = Vec::new();
         for resource in self.resources.iter().filter(|_| !self.validate_only) {
             let key = (resource.resource_type, resource.resource_name.as_str());
+            if resource.resource_type == controller::mirror::RESOURCE_TYPE {
+                let chunks = resource.configs.iter().filter_map(|it| it.value.as_deref());
+                list.extend(mirror::audit::of_request(key.1, &String::from_iter(chunks)));
+                continue;
+            }
             list.extend(resource.configs.iter().map(|config| {
                 let mut change = changes::config(key, &config.name, config.value.as_ref());
                 change["action"] = match config.config_operation {

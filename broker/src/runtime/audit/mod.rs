@@ -62,6 +62,12 @@ pub(crate) fn is_enabled() -> bool {
     QUEUE.get().is_some()
 }
 
+/// Whether the name of a config suggests a value that the log must not have.
+pub(crate) fn may_be_secret(config: &str) -> bool {
+    let name = config.to_ascii_lowercase();
+    ["password", "secret", "jaas", "ssl.", "sasl."].iter().any(|word| name.contains(word))
+}
+
 /// Records an event. `fields` returns a JSON object, and is called only if the log is enabled.
 pub(crate) fn record(event: &'static str, fields: impl FnOnce() -> Value) {
     if is_enabled() {
