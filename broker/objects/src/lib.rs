@@ -30,6 +30,7 @@ mod traffic;
 pub use async_trait::async_trait;
 pub use backend::{Backend, Object, Page, PutMode};
 pub use cache::{Cache, CacheConfig, CacheStats};
+pub use cloud::{AwsIdentity, AwsKeys, AwsOptions};
 pub use config::StoreConfig;
 pub use error::{Error, ErrorKind, Mistake};
 pub use payload::Payload;

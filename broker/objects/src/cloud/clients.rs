@@ -154,7 +154,14 @@ fn s3_builder(bucket: &Bucket, s3: &S3, retry: RetryConfig) -> Result<AmazonS3Bu
         }
         builder = builder.with_endpoint(if path_style { endpoint } else { &with_bucket });
     }
-    Ok(match &s3.credentials {
+    with_aws_credentials(builder, &s3.credentials)
+}
+
+pub(super) fn with_aws_credentials(
+    builder: AmazonS3Builder,
+    credentials: &AwsCredentials,
+) -> Result<AmazonS3Builder, Error> {
+    Ok(match credentials {
         AwsCredentials::Keys { id, secret, token } => {
             let builder = builder.with_access_key_id(&id.0).with_secret_access_key(&secret.0);
             token.iter().fold(builder, |builder, token| builder.with_token(&token.0))

@@ -91,7 +91,7 @@ impl<T: Send + Sync + 'static> CredentialProvider for Reloading<T> {
             current.text = text;
             match value {
                 Ok(value) => current.value = Arc::new(value),
-                Err(error) => tracing::warn!(%error, "kept the previous object store credentials"),
+                Err(error) => tracing::warn!(%error, "kept the previous credentials"),
             }
         }
         Ok(current.value.clone())

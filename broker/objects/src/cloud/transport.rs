@@ -18,6 +18,7 @@ use crate::{Error, ErrorKind};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long one attempt may take.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(120);
+const CREDENTIALS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Creates the HTTP clients of a bucket. The library's own would reject a self-signed certificate.
 #[derive(Clone, Debug)]
@@ -42,13 +43,17 @@ impl Transport {
             } else {
                 trusted(s3.and_then(|s3| s3.ca_bundle.as_deref()), !bucket.is_plain())?
             };
-            Some(kelda_tls::client_config(trusted).map_err(|error| {
-                Error::new(ErrorKind::Invalid, "", format!("cannot set up TLS: {error}"))
-            })?)
+            Some(client_config(trusted)?)
         } else {
             None
         };
         Ok(Self { tls, attempt_timeout: timeout.unwrap_or(ATTEMPT_TIMEOUT), silence_timeout: None })
+    }
+
+    /// For requests to the services that issue credentials.
+    pub(super) fn for_credentials() -> Result<Self, Error> {
+        let tls = Some(client_config(trusted(None, false)?)?);
+        Ok(Self { tls, attempt_timeout: CREDENTIALS_TIMEOUT, silence_timeout: None })
     }
 
     /// The same, with a limit for the time in which a request receives nothing.
@@ -78,6 +83,11 @@ impl HttpConnector for Transport {
             |error| object_store::Error::Generic { store: "HTTP", source: Box::new(error) };
         builder.build().map(HttpClient::new).map_err(failed)
     }
+}
+
+fn client_config(trusted: Vec<CertificateDer<'static>>) -> Result<ClientConfig, Error> {
+    kelda_tls::client_config(trusted)
+        .map_err(|error| Error::new(ErrorKind::Invalid, "", format!("cannot set up TLS: {error}")))
 }
 
 /// The certificates of `SSL_CERT_FILE` and `SSL_CERT_DIR` or else the system's, and the bundle's.

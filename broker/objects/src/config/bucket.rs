@@ -228,7 +228,7 @@ fn s3(url: &Url, source: &Source<'_>, may_ask: bool) -> Result<S3, Error> {
 fn aws_credentials(source: &Source<'_>, may_ask: bool) -> Result<AwsCredentials, Error> {
     let settings =
         ["storage.aws.access.key.id", "storage.aws.secret.access.key", "storage.aws.session.token"];
-    let variables = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
+    let variable = |name: &str| source.variable(&[name]);
     let full_names = settings.map(|name| source.full_name(name));
     if let Some(keys) = aws_keys(settings.map(|it| source.plugin(it)), &full_names)? {
         return Ok(keys);
@@ -236,7 +236,7 @@ fn aws_credentials(source: &Source<'_>, may_ask: bool) -> Result<AwsCredentials,
     if let Some(path) = source.plugin("storage.aws.credentials.file") {
         return Ok(AwsCredentials::File(path.into()));
     }
-    if let Some(keys) = aws_keys(variables.map(|it| source.variable(&[it])), &variables)? {
+    if let Some(keys) = aws_variable_keys(&variable)? {
         return Ok(keys);
     }
     if !may_ask {
@@ -244,8 +244,19 @@ fn aws_credentials(source: &Source<'_>, may_ask: bool) -> Result<AwsCredentials,
         let options = format!("AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or {id} and {secret}");
         return Err(no_credentials("S3", &options));
     }
-    let found = AWS_ROLE_VARIABLES.map(|name| Some((name, Secret(source.variable(&[name])?))));
-    Ok(AwsCredentials::Environment(found.into_iter().flatten().collect()))
+    Ok(aws_role_variables(&variable))
+}
+
+pub(crate) fn aws_variable_keys(
+    variable: &dyn Fn(&str) -> Option<String>,
+) -> Result<Option<AwsCredentials>, Error> {
+    let names = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
+    aws_keys(names.map(variable), &names)
+}
+
+pub(crate) fn aws_role_variables(variable: &dyn Fn(&str) -> Option<String>) -> AwsCredentials {
+    let found = AWS_ROLE_VARIABLES.map(|name| Some((name, Secret(variable(name)?))));
+    AwsCredentials::Environment(found.into_iter().flatten().collect())
 }
 
 fn aws_keys(

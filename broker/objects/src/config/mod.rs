@@ -13,6 +13,7 @@ use kelda_config::{Settings, tiered};
 
 pub(crate) use self::bucket::{
     AwsCredentials, Azure, Bucket, CA_BUNDLE, GcsCredentials, S3, Secret, Service,
+    aws_role_variables, aws_variable_keys,
 };
 use self::source::Source;
 pub(crate) use self::url::{Checksum, Kind};
