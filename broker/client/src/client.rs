@@ -198,7 +198,7 @@ impl Client {
                 timeout,
                 correlation_id: 0,
                 versions: BTreeMap::new(),
-                client_id: CLIENT_ID.to_owned(),
+                client_id: security.client_id().unwrap_or(CLIENT_ID).to_owned(),
                 security: security.clone(),
                 renewal: None,
                 is_proven: false,

@@ -17,7 +17,7 @@ use super::client::{CLIENT_ID, Client, ClientError, refusal, text};
 use crate::connections::Connections;
 use crate::error::CliError;
 use crate::properties::{self, Properties};
-use crate::security::Security;
+use crate::security::{Security, invalid};
 use crate::{escape, profiles};
 
 /// Pause before something is tried again.
@@ -159,10 +159,18 @@ pub struct Connect {
 impl Connect {
     /// Settings from client properties, with a timeout of a minute. `servers` overrides them.
     pub fn new(servers: Option<&str>, properties: &Properties) -> Result<Self, CliError> {
-        profiles::check_servers(properties, bootstrap(servers, properties))?;
+        let list = bootstrap(servers, properties);
+        // Errors name the servers, so the list must have nothing else from the file.
+        for name in ["bootstrap.servers", "bootstrap.controllers"] {
+            if properties.get(name).is_some_and(|it| it == list && !properties::is_server_list(it))
+            {
+                return Err(invalid(format!("{name} must be a list of HOST:PORT")));
+            }
+        }
+        profiles::check_servers(properties, list)?;
         properties::warn_of_ignored_credentials(properties);
         Ok(Self {
-            bootstrap_server: bootstrap(servers, properties).to_owned(),
+            bootstrap_server: list.to_owned(),
             timeout: 60,
             client_id: properties.get("client.id").map_or(CLIENT_ID, String::as_str).to_owned(),
             patience: None,

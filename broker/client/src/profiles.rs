@@ -179,6 +179,17 @@ pub(crate) fn check_servers(properties: &Properties, servers: &str) -> Result<()
     let Some(other) = bootstrap_servers(servers).find(|it| !own.contains(it)) else {
         return Ok(());
     };
+    if !lists
+        .into_iter()
+        .flatten()
+        .map(String::as_str)
+        .chain([servers])
+        .all(properties::is_server_list)
+    {
+        return Err(CliError::Usage(format!(
+            "profile {name}: the servers must be a list of HOST:PORT"
+        )));
+    }
     Err(CliError::Usage(
         escape::line(&format!(
             "profile {name} (from --profile or {VARIABLE}) is for {}, but an option or \

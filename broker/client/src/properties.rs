@@ -1,5 +1,8 @@
 //! Client properties from files, the environment and the command line.
 
+mod ignored;
+mod secrets;
+
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Once;
@@ -8,8 +11,12 @@ use kelda_config::nearest::nearest;
 use kelda_config::properties::parse;
 use kelda_config::{SecurityProtocol, definition};
 
+pub use self::ignored::ignored_by_mirror;
+pub(crate) use self::secrets::check_lines;
+use self::secrets::is_secret;
+pub use self::secrets::{is_plain, is_repeatable, is_server_list};
 use crate::error::CliError;
-use crate::{escape, lines, profiles};
+use crate::{escape, lines, profiles, security};
 
 /// Names and values. Some values are secrets.
 pub type Properties = BTreeMap<String, String>;
@@ -21,7 +28,7 @@ const FILE_VARIABLE: &str = "KELDA_CLIENT_CONFIG";
 const PREFIX: &str = "KELDA_CLIENT_";
 
 /// Client properties, besides the `ssl.*` and `sasl.*` settings that brokers have too.
-const KNOWN: [&str; 27] = [
+const KNOWN: [&str; 38] = [
     "basic.auth.credentials.source",
     "basic.auth.user.info",
     "bearer.auth.credentials.source",
@@ -30,13 +37,24 @@ const KNOWN: [&str; 27] = [
     "bootstrap.servers",
     "client.id",
     "config.providers",
+    security::VERIFICATION,
+    "https.ca.location",
+    "https.ca.pem",
     "kelda.admin.password",
     "kelda.admin.url",
     "kelda.admin.username",
+    "kelda.aws.environment.credentials",
+    "kelda.aws.region",
     profiles::SELECTED,
     "sasl.mechanism",
     "sasl.mechanisms",
+    "sasl.oauthbearer.client.id",
+    "sasl.oauthbearer.client.secret",
+    "sasl.oauthbearer.extensions",
+    "sasl.oauthbearer.grant.type",
     "sasl.oauthbearer.header.urlencode",
+    "sasl.oauthbearer.metadata.authentication.type",
+    "sasl.oauthbearer.method",
     "sasl.password",
     "sasl.username",
     "schema.registry.url",
@@ -110,27 +128,36 @@ pub(crate) fn load_over(
     // Some commands load their properties twice.
     static WARNED: Once = Once::new();
     WARNED.call_once(|| {
-        for warning in properties.keys().filter_map(|name| warning(name)) {
+        for warning in properties.iter().filter_map(|(name, value)| warning(name, value)) {
             errln!("kelda: {warning}");
         }
     });
     Ok(properties)
 }
 
+fn is_security(name: &str) -> bool {
+    ["ssl.", "sasl."].iter().any(|it| name.starts_with(it))
+}
+
+fn known() -> impl Iterator<Item = &'static str> {
+    definition::all().map(|it| it.name).filter(|it| is_security(it)).chain(KNOWN)
+}
+
 /// The warning for an unknown security property, or for a name close to a known one. Other names
 /// are left alone, because a file may also configure Java producers and consumers.
-fn warning(name: &str) -> Option<String> {
-    let is_security = |name: &str| ["ssl.", "sasl."].iter().any(|it| name.starts_with(it));
-    let known = || definition::all().map(|it| it.name).filter(|it| is_security(it)).chain(KNOWN);
+fn warning(name: &str, value: &str) -> Option<String> {
     if known().any(|known| known == name) {
         return None;
     }
-    let hint = match nearest(name, known()) {
+    let near = nearest(name, known());
+    let hint = match near {
         Some(near) => format!("; did you mean {near}?"),
         None if is_security(name) || name.starts_with("security.") => String::new(),
         None => return None,
     };
-    Some(format!("ignored the unknown client property {}{hint}", escape::line(name)))
+    let is_shown = is_repeatable(name, value) || near.is_some_and(|it| !is_secret(it));
+    let name = escape::line(if is_shown { name } else { "[hidden]" });
+    Some(format!("ignored the unknown client property {name}{hint}"))
 }
 
 /// Adds the properties of a stronger source.
@@ -192,6 +219,7 @@ fn load_with(
     }
     let all = kelda_config::expand_client_properties(&all, environment);
     let all = all.map_err(CliError::Failed)?;
+    check_lines(&all)?;
     // A script may pass the same arguments with each protocol.
     let mut arguments = of_arguments(given);
     if arguments.contains_key("security.protocol") {
@@ -238,7 +266,8 @@ fn ignored_logins(properties: &Properties) -> impl Iterator<Item = (&str, String
 /// broker does not use. No warning contains a secret.
 #[must_use]
 pub fn warnings(properties: &Properties) -> Vec<String> {
-    properties.keys().filter_map(|it| warning(it)).chain(ignored_credentials(properties)).collect()
+    let unknown = properties.iter().filter_map(|(name, value)| warning(name, value));
+    unknown.chain(ignored_credentials(properties)).collect()
 }
 
 fn ignored_credentials(properties: &Properties) -> impl Iterator<Item = String> {

@@ -1,6 +1,7 @@
 //! How a client secures its connections: `security.protocol` with the `ssl.*` and `sasl.*` properties.
 
-use std::collections::BTreeMap;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io;
 use std::net::TcpStream;
@@ -10,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kelda_config::SecurityProtocol;
+use kelda_config::valid::boolean;
 use kelda_sasl::{ClientConfig, JaasFile, Mechanism};
 use rustls::ClientConnection;
 use rustls::client::Resumption;
@@ -17,8 +19,22 @@ use rustls::pki_types::ServerName;
 
 use crate::client::{Client, ClientError};
 use crate::error::CliError;
+use crate::properties::{self, Properties};
 use crate::stream::Stream;
 use crate::transport;
+
+/// librdkafka's switch for all checks of a server's certificate.
+pub(crate) const VERIFICATION: &str = "enable.ssl.certificate.verification";
+const IDENTIFICATION: &str = "ssl.endpoint.identification.algorithm";
+/// The `ssl.*` settings that mean nothing to a client.
+const SERVER_ONLY: [&str; 4] = [
+    "ssl.allow.dn.changes",
+    "ssl.allow.san.changes",
+    "ssl.client.auth",
+    "ssl.principal.mapping.rules",
+];
+
+type Lookup<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// The TLS configuration and SASL login of a client. The default is PLAINTEXT.
 #[derive(Clone, Default)]
@@ -26,6 +42,8 @@ pub struct Security {
     tls: Option<Arc<rustls::ClientConfig>>,
     sasl: Option<ClientConfig>,
     relay: Option<Arc<Relay>>,
+    /// A service may route or limit a connection by the client id of its first requests.
+    client_id: Option<Arc<str>>,
 }
 
 type Relay = dyn Fn(&str) -> io::Result<UnixStream> + Send + Sync;
@@ -42,22 +60,44 @@ impl Security {
     ) -> Result<Self, CliError> {
         let owned = |(name, value): (K, V)| (name.as_ref().to_owned(), value.as_ref().to_owned());
         let properties: BTreeMap<_, _> = pairs.into_iter().map(owned).collect();
-        let get = |name: &str| properties.get(name).cloned();
-        let name = get("security.protocol").unwrap_or_else(|| "PLAINTEXT".to_owned());
-        let protocol = SecurityProtocol::from_name(name.trim()).ok_or_else(|| {
-            invalid(format!(
-                "security.protocol={name}: expected PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL"
-            ))
-        })?;
-        let mut security = Self::default();
-        if matches!(protocol, SecurityProtocol::Ssl | SecurityProtocol::SaslSsl) {
-            let settings = kelda_tls::Settings::from_lookup(get).map_err(invalid)?;
-            security.tls = Some(kelda_tls::Client::new(&settings).map_err(invalid)?.config());
-        }
-        if matches!(protocol, SecurityProtocol::SaslPlaintext | SecurityProtocol::SaslSsl) {
-            security.sasl = Some(login(&get)?);
-        }
-        Ok(security)
+        Self::with_used_names(&properties).map(|(security, _)| security)
+    }
+
+    /// As [`Self::from_properties`], with the names of the properties that have an effect.
+    ///
+    /// # Errors
+    /// As there.
+    pub fn with_used_names(properties: &Properties) -> Result<(Self, BTreeSet<String>), CliError> {
+        properties::check_lines(properties)?;
+        let used = RefCell::new(BTreeSet::new());
+        let get = |name: &str| {
+            let value = properties.get(name)?;
+            used.borrow_mut().insert(name.to_owned());
+            Some(value.clone())
+        };
+        let tls = tls_settings(&get)?.map(|it| kelda_tls::Client::new(&it).map_err(invalid));
+        let security = Self {
+            tls: tls.transpose()?.map(|it| it.config()),
+            sasl: protocol_of(&get)?.uses_sasl().then(|| login(&get)).transpose()?,
+            relay: None,
+            client_id: get("client.id").map(Into::into),
+        };
+        Ok((security, used.take()))
+    }
+
+    /// The TLS settings in client properties, if their protocol has TLS. This reads no file.
+    ///
+    /// # Errors
+    /// A property is invalid.
+    pub fn tls_settings(properties: &Properties) -> Result<Option<kelda_tls::Settings>, CliError> {
+        properties::check_lines(properties)?;
+        tls_settings(&|name| properties.get(name).cloned())
+    }
+
+    /// The property `client.id`.
+    #[must_use]
+    pub fn client_id(&self) -> Option<&str> {
+        self.client_id.as_deref()
     }
 
     /// Connections that a broker relays for a client in its own process. `relay` returns a
@@ -150,23 +190,44 @@ pub(crate) fn host(address: &str) -> &str {
     address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']'])
 }
 
-pub(crate) fn login(get: &dyn Fn(&str) -> Option<String>) -> Result<ClientConfig, CliError> {
+fn protocol_of(get: Lookup<'_>) -> Result<SecurityProtocol, CliError> {
+    let name = get("security.protocol");
+    SecurityProtocol::from_name(name.as_deref().map_or("PLAINTEXT", str::trim)).ok_or_else(|| {
+        invalid("security.protocol: expected PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL")
+    })
+}
+
+fn tls_settings(get: Lookup<'_>) -> Result<Option<kelda_tls::Settings>, CliError> {
+    if !protocol_of(get)?.uses_tls() {
+        return Ok(None);
+    }
+    let verifies = get(VERIFICATION).map_or(Some(true), |it| boolean(it.trim()));
+    let verifies =
+        verifies.ok_or_else(|| invalid(format!("{VERIFICATION} must be true or false")))?;
+    let get = |name: &str| match name {
+        // The chain is checked all the same, because a login would go to any server otherwise.
+        IDENTIFICATION if !verifies => Some("none".to_owned()),
+        _ if SERVER_ONLY.contains(&name) => None,
+        _ => get(name),
+    };
+    kelda_tls::Settings::from_lookup(get).map(Some).map_err(invalid)
+}
+
+pub(crate) fn login(get: Lookup<'_>) -> Result<ClientConfig, CliError> {
     let mechanism = get("sasl.mechanism").or_else(|| get("sasl.mechanisms"));
     let has_jaas = get("sasl.jaas.config").is_some();
-    match (get("sasl.username"), get("sasl.password")) {
-        (Some(user), Some(password)) if !has_jaas => {
+    match ["sasl.username", "sasl.password"].map(|name| if has_jaas { None } else { get(name) }) {
+        [Some(user), Some(password)] => {
             let name = mechanism.as_deref().map_or("SCRAM-SHA-512", str::trim);
             let mechanism = Mechanism::from_name(name).ok_or_else(|| {
-                invalid(format!(
-                    "sasl.mechanism={name}: a password needs PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512"
-                ))
+                invalid("sasl.mechanism: a password needs PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512")
             })?;
             ClientConfig::with_password(mechanism, &user, &password).map_err(invalid)
         }
-        (Some(_), None) | (None, Some(_)) if !has_jaas => {
+        [Some(_), None] | [None, Some(_)] => {
             Err(invalid("set both sasl.username and sasl.password"))
         }
-        _ => {
+        [None, None] => {
             let file = if has_jaas { None } else { JaasFile::from_env().map_err(invalid)? };
             let get =
                 |name: &str| if name == "sasl.mechanism" { mechanism.clone() } else { get(name) };

@@ -15,6 +15,8 @@ use crate::{Settings, definition, properties};
 /// The start of the names that configure a provider.
 pub(crate) const PREFIX: &str = "config.providers.";
 const PACKAGE: &str = "org.apache.kafka.common.config.provider.";
+const UNRESOLVED: &str =
+    "cannot resolve a reference that has = or a blank; check its closing brace";
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// Whether a provider reads this setting. A misspelled allowlist must cause a warning.
@@ -86,7 +88,10 @@ impl Providers<'_> {
                         && (is_used || self.is_built_in(provider)) =>
                 {
                     let (path, key) = target.split_once(':').unwrap_or(("", target));
-                    expanded.push_str(&self.resolve(provider, path, key)?);
+                    // Without its own closing brace, a reference takes in the text that follows.
+                    let may_run_on = target.contains(|c: char| c == '=' || c.is_whitespace());
+                    let hide = |error| if may_run_on { UNRESOLVED.to_owned() } else { error };
+                    expanded.push_str(&self.resolve(provider, path, key).map_err(hide)?);
                 }
                 (Some(_), _) if is_used => {
                     return Err("the provider is not listed in config.providers".to_owned());

@@ -7,10 +7,12 @@ use aws_lc_rs::hmac::Tag;
 use zeroize::Zeroizing;
 
 use crate::error::quoted;
-use crate::login::{self, Login};
+use crate::login::{self, LOGIN_HANDLER, Login};
 use crate::scram::{self, Hash};
 use crate::settings::Settings;
-use crate::{ClientError, ConfigError, JaasFile, Lookup, Mechanism, gssapi, http, oauth, plain};
+use crate::{
+    ClientError, ConfigError, JaasFile, Lookup, Mechanism, aws, gssapi, http, oauth, plain,
+};
 
 enum Credential {
     /// The whole message.
@@ -18,6 +20,7 @@ enum Credential {
     Scram(scram::client::Client),
     OAuth(Arc<oauth::login::Client>),
     Gssapi(gssapi::Client),
+    Aws(aws::Client),
 }
 
 /// How to log in. Clones share the cached salted passwords, tokens and tickets.
@@ -29,13 +32,30 @@ pub struct ClientConfig {
 
 impl ClientConfig {
     /// Reads a client's properties: `sasl.mechanism`, and `sasl.jaas.config` or the file's
-    /// `KafkaClient` section. This reads files but does not use the network.
+    /// `KafkaClient` section. It also knows the properties of librdkafka's OIDC login, and those of
+    /// Amazon's and Strimzi's classes. This reads files but does not use the network.
     pub fn new(get: Lookup, file: Option<&JaasFile>) -> Result<Self, ConfigError> {
         let settings = Settings::of_client(get);
+        let of_token = |credential| Self {
+            mechanism: Mechanism::OAuthBearer,
+            credential: Arc::new(credential),
+        };
+        let of_aws = |is_oauth| aws::Client::new(is_oauth, &settings, file).map(Credential::Aws);
         let mechanism = match settings.find("sasl.mechanism") {
-            Some(setting) => setting.mechanism(&setting.value)?,
+            Some(setting) if setting.value == aws::MECHANISM => return of_aws(false).map(of_token),
+            Some(setting) => setting
+                .mechanism(&setting.value)
+                .map_err(|error| setting.error(format!("{}, {}", error.reason, aws::MECHANISM)))?,
             None => Mechanism::Gssapi,
         };
+        if mechanism == Mechanism::OAuthBearer {
+            if settings.text(LOGIN_HANDLER).is_some_and(|it| it == aws::OAUTH_HANDLER) {
+                return of_aws(true).map(of_token);
+            }
+            if let Some(client) = oauth::dialects::client(&settings, file)? {
+                return Ok(of_token(Credential::OAuth(Arc::new(client))));
+            }
+        }
         Self::from_settings(mechanism, &settings, file)
     }
 
@@ -92,13 +112,26 @@ impl ClientConfig {
         Ok(Self { mechanism, credential: Arc::new(credential) })
     }
 
-    /// The mechanism to request in SaslHandshake.
+    /// The mechanism. AWS_MSK_IAM, which no listener has, counts as OAUTHBEARER here.
     pub fn mechanism(&self) -> Mechanism {
         self.mechanism
     }
 
-    /// The same login as the value of an HTTP `Authorization` header, or `None` for Kerberos. This
-    /// may call the token endpoint.
+    /// The name to request in SaslHandshake.
+    pub fn mechanism_name(&self) -> &'static str {
+        match &*self.credential {
+            Credential::Aws(client) if !client.is_oauth => aws::MECHANISM,
+            _ => self.mechanism.name(),
+        }
+    }
+
+    /// Whether the login is a signature with the keys of AWS.
+    pub fn is_aws(&self) -> bool {
+        matches!(*self.credential, Credential::Aws(_))
+    }
+
+    /// The same login as the value of an HTTP `Authorization` header, or `None` for Kerberos and
+    /// AWS. This may call the token endpoint.
     pub fn http_authorization(&self) -> Result<Option<String>, ClientError> {
         Ok(match &*self.credential {
             Credential::Plain(message) => {
@@ -108,11 +141,11 @@ impl ClientConfig {
             Credential::Scram(client) => Some(http::basic(&client.user_info())),
             Credential::OAuth(client) => oauth::parse_message(client.message()?.as_bytes())
                 .map(|(_, token)| format!("Bearer {token}")),
-            Credential::Gssapi(_) => None,
+            Credential::Gssapi(_) | Credential::Aws(_) => None,
         })
     }
 
-    /// Starts an authentication. Kerberos derives the server's principal from `host`.
+    /// Starts an authentication. Kerberos derives the server's principal from `host`, and AWS signs it.
     pub fn start(&self, host: &str) -> ClientSession {
         let state = match &*self.credential {
             Credential::OAuth(client) => client.cached().map_or(State::Start, State::HasToken),
@@ -139,7 +172,7 @@ impl Credential {
 
 enum State {
     Start,
-    /// The server's empty response is due.
+    /// The server's last response is due.
     Sent,
     ScramFirst {
         nonce: String,
@@ -164,13 +197,13 @@ pub struct ClientSession {
 }
 
 impl ClientSession {
-    /// Whether the next step may block: it derives a key, or calls the token endpoint or the KDC.
+    /// Whether the next step may block: it derives a key, or asks for a token, a ticket or keys.
     pub fn blocks(&self) -> bool {
         // A SCRAM challenge may bring a salt that is not cached.
         matches!(
             (&*self.config.credential, &self.state),
             (_, State::ScramFirst { .. })
-                | (Credential::OAuth(_) | Credential::Gssapi(_), State::Start)
+                | (Credential::OAuth(_) | Credential::Gssapi(_) | Credential::Aws(_), State::Start)
         )
     }
 
@@ -203,8 +236,19 @@ impl ClientSession {
                 (State::Sent, Some(client.message()?.as_bytes().to_vec()))
             }
             (_, State::HasToken(message)) => (State::Sent, Some(message.as_bytes().to_vec())),
-            (Credential::OAuth(client), State::Sent) if !challenge.is_empty() => {
-                client.rejected();
+            (Credential::Aws(client), State::Start) => {
+                (State::Sent, Some(client.message(&self.host)?))
+            }
+            // A failure has an error code. MSK sends a request id with a success, and some services
+            // send data after PLAIN, which Java's client and librdkafka ignore too.
+            (
+                Credential::Plain(_) | Credential::Aws(aws::Client { is_oauth: false, .. }),
+                State::Sent,
+            ) => (State::Complete, None),
+            (credential, State::Sent) if !challenge.is_empty() => {
+                if let Credential::OAuth(client) = credential {
+                    client.rejected();
+                }
                 let error = quoted(&String::from_utf8_lossy(challenge));
                 let error = ClientError::fatal(format!("the server rejected the token: {error}"));
                 (State::Rejected(error), Some(oauth::SEPARATOR.into()))

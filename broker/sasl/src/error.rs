@@ -90,6 +90,21 @@ pub(crate) fn bounded(text: &str) -> String {
     text.chars().take(MAX_TEXT).collect()
 }
 
+/// The name of a Java class for an error. Other text could be a secret.
+pub(crate) fn class_name(text: &str) -> String {
+    let is_package = |it: &str| {
+        it.starts_with(|c: char| c.is_ascii_lowercase())
+            && it.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_')
+    };
+    let is_class = |(package, class): (&str, &str)| {
+        package.contains('.')
+            && package.split('.').all(is_package)
+            && class.starts_with(|c: char| c.is_ascii_uppercase())
+            && class.chars().all(|c| c.is_ascii_alphanumeric() || c == '$')
+    };
+    if text.rsplit_once('.').is_some_and(is_class) { quoted(text) } else { "[hidden]".to_owned() }
+}
+
 /// A peer's text, made safe for a log line.
 pub(crate) fn quoted(text: &str) -> String {
     format!("{:?}", bounded(text))

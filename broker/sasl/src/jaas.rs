@@ -22,6 +22,11 @@ pub(crate) struct Entry {
 }
 
 impl Entry {
+    pub(crate) fn new<'a>(class: &str, options: impl Iterator<Item = (String, &'a str)>) -> Self {
+        let options = options.map(|(name, value)| (name, Zeroizing::new(value.to_owned())));
+        Self { class: class.to_owned(), options: options.collect() }
+    }
+
     pub(crate) fn option(&self, name: &str) -> Option<&str> {
         self.options.get(name).map(|value| value.as_str())
     }

@@ -4,6 +4,7 @@
 //! session for each authentication. A session turns the peer's message into the next message. The
 //! caller frames the messages, and runs a step on a thread that may block when `blocks` says so.
 
+mod aws;
 mod client;
 mod error;
 mod gs2;

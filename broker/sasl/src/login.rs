@@ -1,13 +1,15 @@
 //! Selects the JAAS entries of a client or listener, and maps Kafka's class names to the built-in
 //! equivalents.
 
-use crate::error::quoted;
+use crate::error::class_name;
 use crate::jaas::{self, Entry, FILE_PROPERTY};
 use crate::settings::{Setting, Settings};
-use crate::{ConfigError, JaasFile, Mechanism};
+use crate::{ConfigError, JaasFile, Mechanism, aws};
 
-const PACKAGE: &str = "org.apache.kafka.common.security.";
+pub(crate) const PACKAGE: &str = "org.apache.kafka.common.security.";
 pub(crate) const JAAS_CONFIG: &str = "sasl.jaas.config";
+pub(crate) const LOGIN_HANDLER: &str = "sasl.login.callback.handler.class";
+pub(crate) const CLIENT_HANDLER: &str = "sasl.client.callback.handler.class";
 
 /// The class name of a mechanism's login module.
 fn module_class(mechanism: Mechanism) -> &'static str {
@@ -31,10 +33,28 @@ pub(crate) struct Login {
 }
 
 impl Login {
+    /// A login of one OAUTHBEARER module, whose errors name `source`.
+    pub(crate) fn of_oauth_options<'a>(
+        source: &str,
+        options: impl Iterator<Item = (String, &'a str)>,
+    ) -> Self {
+        let entry = Entry::new(module_class(Mechanism::OAuthBearer), options);
+        Self { source: source.to_owned(), entries: vec![entry] }
+    }
+
     /// Takes `sasl.jaas.config`, or else the file's section for this listener, server or client.
     pub(crate) fn select(
         settings: &Settings,
         file: Option<&JaasFile>,
+    ) -> Result<Self, ConfigError> {
+        Self::select_with(settings, file, None)
+    }
+
+    /// As [`Self::select`], and also accepts the login module `other`.
+    pub(crate) fn select_with(
+        settings: &Settings,
+        file: Option<&JaasFile>,
+        other: Option<&str>,
     ) -> Result<Self, ConfigError> {
         let sections = match settings.listener() {
             Some(listener) => vec![format!("{listener}.KafkaServer"), "KafkaServer".to_owned()],
@@ -53,10 +73,14 @@ impl Login {
         };
         let login = Self { source, entries };
         let known = Mechanism::ALL.map(module_class);
-        match login.entries.iter().find(|entry| !known.contains(&entry.class.as_str())) {
+        let is_known = |class: &str| known.contains(&class) || other == Some(class);
+        match login.entries.iter().find(|entry| !is_known(&entry.class)) {
+            Some(entry) if entry.class == aws::MODULE && settings.listener().is_none() => {
+                Err(login.error(format!("IAMLoginModule needs sasl.mechanism={}", aws::MECHANISM)))
+            }
             Some(entry) => Err(login.error(format!(
                 "the login module {} is not built in, and Kelda cannot load Java classes",
-                quoted(&entry.class)
+                class_name(&entry.class)
             ))),
             None => Ok(login),
         }
@@ -64,6 +88,15 @@ impl Login {
 
     pub(crate) fn error(&self, reason: impl Into<String>) -> ConfigError {
         ConfigError::new(&self.source, reason)
+    }
+
+    pub(crate) fn source(&self) -> &str {
+        &self.source
+    }
+
+    /// The first entry of a login module.
+    pub(crate) fn entry_of(&self, class: &str) -> Option<&Entry> {
+        self.entries.iter().find(|entry| entry.class == class)
     }
 
     /// The entries of a mechanism's login module.
@@ -111,9 +144,32 @@ pub(crate) fn builtin(
     let known: Vec<_> = known.iter().map(|name| format!("{PACKAGE}{name}")).collect();
     Err(setting.error(format!(
         "{} is not built in, and Kelda cannot load Java classes; remove the setting or use {}",
-        quoted(&setting.value),
+        class_name(&setting.value),
         known.join(" or ")
     )))
+}
+
+pub(crate) fn check_login_class(
+    settings: &Settings,
+    mechanism: Mechanism,
+) -> Result<(), ConfigError> {
+    let login = match mechanism {
+        Mechanism::OAuthBearer => "oauthbearer.internals.OAuthBearerRefreshingLogin",
+        Mechanism::Gssapi => "kerberos.KerberosLogin",
+        _ => "authenticator.DefaultLogin",
+    };
+    builtin(settings.find_prefixed("sasl.login.class"), &[login]).map(drop)
+}
+
+/// How an error names a JAAS option of a vendor whose options start with `prefix`. Other text may
+/// be a part of a secret whose quotes are wrong.
+pub(crate) fn option_name(name: &str, prefix: &str) -> String {
+    let is_word = name.len() <= 64 && name.chars().all(|c| c.is_ascii_alphabetic() || c == '.');
+    let is_kafkas = ["username", "password", "clientId", "clientSecret", "scope"].contains(&name);
+    match is_kafkas || is_word && name.starts_with(prefix) {
+        true => format!("the option {name}"),
+        false => format!("an option that does not start with {prefix}"),
+    }
 }
 
 /// Checks the classes that log in. Returns the login callback handler, if one is set.
@@ -121,12 +177,7 @@ pub(crate) fn login_handler(
     settings: &Settings,
     mechanism: Mechanism,
 ) -> Result<Option<&'static str>, ConfigError> {
-    let login = match mechanism {
-        Mechanism::OAuthBearer => "oauthbearer.internals.OAuthBearerRefreshingLogin",
-        Mechanism::Gssapi => "kerberos.KerberosLogin",
-        _ => "authenticator.DefaultLogin",
-    };
-    builtin(settings.find_prefixed("sasl.login.class"), &[login])?;
+    check_login_class(settings, mechanism)?;
     let handlers: &[_] = match mechanism {
         Mechanism::OAuthBearer => &[
             "oauthbearer.OAuthBearerLoginCallbackHandler",
@@ -135,7 +186,7 @@ pub(crate) fn login_handler(
         ],
         _ => &["authenticator.AbstractLogin$DefaultLoginCallbackHandler"],
     };
-    builtin(settings.find_prefixed("sasl.login.callback.handler.class"), handlers)
+    builtin(settings.find_prefixed(LOGIN_HANDLER), handlers)
 }
 
 /// Checks the client callback handler.
@@ -148,7 +199,7 @@ pub(crate) fn check_client_handler(
         Mechanism::Gssapi => "kerberos.KerberosClientCallbackHandler",
         _ => "authenticator.SaslClientCallbackHandler",
     };
-    builtin(settings.find("sasl.client.callback.handler.class"), &[handler]).map(drop)
+    builtin(settings.find(CLIENT_HANDLER), &[handler]).map(drop)
 }
 
 pub(crate) const SERVER_HANDLER: &str = "sasl.server.callback.handler.class";

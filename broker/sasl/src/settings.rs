@@ -2,7 +2,6 @@
 
 use std::str::FromStr;
 
-use crate::error::quoted;
 use crate::{ConfigError, Mechanism};
 
 /// Returns the value that the user gave to a full setting name, or `None` for the default.
@@ -24,7 +23,7 @@ impl Setting {
     pub(crate) fn mechanism(&self, name: &str) -> Result<Mechanism, ConfigError> {
         Mechanism::from_name(name).ok_or_else(|| {
             let known = Mechanism::ALL.map(Mechanism::name).join(", ");
-            self.error(format!("unknown mechanism {}; use one of {known}", quoted(name)))
+            self.error(format!("unknown mechanism; use one of {known}"))
         })
     }
 
@@ -53,6 +52,11 @@ impl<'a> Settings<'a> {
 
     pub(crate) fn with_mechanism(&self, mechanism: Option<Mechanism>) -> Self {
         Self { mechanism, ..self.clone() }
+    }
+
+    /// The value of a setting as the user gave it.
+    pub(crate) fn raw(&self, key: &str) -> Option<String> {
+        (self.get)(key)
     }
 
     pub(crate) fn listener(&self) -> Option<&str> {
@@ -101,7 +105,7 @@ impl<'a> Settings<'a> {
     /// A number or a boolean.
     pub(crate) fn parse<T: FromStr>(&self, name: &str, default: T) -> Result<T, ConfigError> {
         let Some(setting) = self.find(name) else { return Ok(default) };
-        let invalid = |_| setting.error(format!("invalid value {}", quoted(&setting.value)));
+        let invalid = |_| setting.error("invalid value");
         setting.value.to_lowercase().parse().map_err(invalid)
     }
 }

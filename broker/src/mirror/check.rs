@@ -59,7 +59,7 @@ async fn check_source(
     let selection = Selection::new(&settings.topics, &settings.groups, settings.schemas)?;
     let source = Arc::new(Source::new(name));
     source.reload(&core.shared).await?;
-    findings.warnings.extend(source.warnings());
+    findings.warnings.extend(source.warnings(settings.schemas));
     let client = SourceClient::new(core, &source);
     let view = client.view_of(&client.bootstrap()).await?;
     let selected = Vec::from_iter(view.topics.keys().filter(|it| view.selects(&selection, it)));

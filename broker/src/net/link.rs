@@ -422,7 +422,7 @@ impl Task {
 }
 
 /// What brokers call themselves where they ask others.
-pub const CLIENT_ID: &str = "kelda-broker";
+pub const CLIENT_ID: &str = crate::security::dialer::NODE_CLIENT_ID;
 
 /// The header of a request to another broker, version 2: without tagged fields.
 #[must_use]

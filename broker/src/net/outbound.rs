@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::authenticator::blocking;
 use super::dial::Destination;
 use super::identity::{self, Identity};
-use super::link::{frame, request_header};
+use super::link::{frame, header_of, request_header};
 use super::tls::Tls;
 use super::transport::{self, Reader, Writer};
 use super::versions::Versions;
@@ -185,6 +185,10 @@ impl Outbound {
         })
     }
 
+    pub(crate) fn client_id(&self) -> &str {
+        &self.dialer.client_id
+    }
+
     /// The versions that the peer advertised on this connection.
     pub(crate) fn versions(&self) -> &Versions {
         &self.versions
@@ -252,7 +256,7 @@ impl Outbound {
 
     async fn log_in(&mut self, limit: usize) -> io::Result<()> {
         let Some(config) = self.sasl.clone() else { return Ok(()) };
-        let mechanism = config.mechanism().name();
+        let mechanism = config.mechanism_name();
         // The peer serves no other request after SaslHandshake, so any token is fetched first.
         let (mut message, mut session) = step(config.start(&self.to.host), Bytes::new()).await?;
         let request = m::SaslHandshakeRequest::default().with_mechanism(mechanism.into());
@@ -275,6 +279,9 @@ impl Outbound {
                 self.call(SASL_AUTHENTICATE, &request, limit).await?;
             if response.error_code != 0 {
                 let hint = match self.dialer.is_foreign {
+                    true if config.is_aws() => {
+                        "the broker's AWS keys and clock, the region, and the IAM policy".to_owned()
+                    }
                     true => format!("the {mechanism} credentials in the mirror's file"),
                     false => format!("this node's {mechanism} credentials in sasl.jaas.config"),
                 };
@@ -302,7 +309,7 @@ impl Outbound {
     ) -> io::Result<R> {
         let version = self.versions.newest(key, 0..=GREETING_VERSION).unwrap_or(GREETING_VERSION);
         let body = codec::encode_request(version, request).map_err(io::Error::other)?;
-        let header = request_header(key, version, GREETING_ID);
+        let header = header_of(self.client_id(), key, version, GREETING_ID);
         // Without the count of tagged fields.
         let response = self.exchange(&frame(&header[..header.len() - 1], &body), limit).await?;
         codec::decode_answer(key, version, response).map_err(io::Error::other)

@@ -1,5 +1,6 @@
 //! What the connections to brokers, or those to controllers, share: credentials and outcomes.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -15,6 +16,9 @@ use crate::runtime::log_limiter::Quiet;
 use crate::runtime::peer_failures::PeerFailures;
 use crate::runtime::reachability::Reachability;
 use crate::runtime::resolver::Resolver;
+
+/// What nodes call themselves in requests to each other.
+pub(crate) const NODE_CLIENT_ID: &str = "kelda-broker";
 
 /// The listener at which other nodes are reached.
 #[derive(Debug)]
@@ -74,6 +78,8 @@ pub(crate) struct Dialer {
     other_clusters: Mutex<Quiet>,
     /// The peers belong to another cluster, and may be older than any node of this one.
     pub(crate) is_foreign: bool,
+    /// The client id of the handshakes, and of every request to another cluster.
+    pub(crate) client_id: Cow<'static, str>,
     /// The failures of requests on the connections.
     pub(crate) requests: PeerFailures,
     pub(crate) reachability: Reachability,
@@ -105,6 +111,7 @@ impl Dialer {
             interruptions: lines(),
             other_clusters: lines(),
             is_foreign: false,
+            client_id: Cow::Borrowed(NODE_CLIENT_ID),
             requests: PeerFailures::default(),
             reachability: Reachability::default(),
             resolver: Resolver::system(),
@@ -113,7 +120,7 @@ impl Dialer {
 
     /// A client of a mirror's source.
     pub(crate) fn to_mirror_source(
-        mirror: &str,
+        (mirror, client_id): (&str, &str),
         protocol: SecurityProtocol,
         tls: Option<kelda_tls::Client>,
         sasl: Option<ClientConfig>,
@@ -122,7 +129,12 @@ impl Dialer {
         let target =
             Target { listener, protocol, mechanism: "", is_required: false, is_bound: false };
         let current = Mutex::new(Ok(Arc::new(Credentials { tls, sasl, ..Credentials::default() })));
-        Self { current, is_foreign: true, ..Self::new(target) }
+        Self {
+            current,
+            is_foreign: true,
+            client_id: client_id.to_owned().into(),
+            ..Self::new(target)
+        }
     }
 
     /// Loads only the credentials for controllers, which a node needs to discover them. Blocks.

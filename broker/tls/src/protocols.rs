@@ -6,6 +6,7 @@ use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::version::{TLS12, TLS13};
 use rustls::{SupportedCipherSuite, SupportedProtocolVersion};
 
+use crate::repeat::is_name;
 use crate::{Error, Side};
 
 const OBSOLETE: [&str; 4] = ["SSLv2Hello", "SSLv3", "TLSv1", "TLSv1.1"];
@@ -28,7 +29,7 @@ impl Protocols {
         let protocol = protocol.unwrap_or("TLSv1.3");
         let is = |name: &str| protocol.eq_ignore_ascii_case(name);
         if !["TLS", "SSL", "Default", "TLSv1.2", "TLSv1.3"].into_iter().chain(OBSOLETE).any(is) {
-            let reason = format!("{protocol:?} is unknown; use TLSv1.3 or TLSv1.2");
+            let reason = "the value is unknown; use TLSv1.3 or TLSv1.2";
             return Err(Error::new("ssl.protocol", reason));
         }
         let mut warnings = Vec::new();
@@ -87,7 +88,7 @@ fn versions(
                 warnings.push(format!("{SETTING}: {name} is obsolete and was ignored"));
             }
             _ => {
-                let reason = format!("{name:?} is unknown; use TLSv1.2, TLSv1.3 or both");
+                let reason = "has an unknown version; use TLSv1.2, TLSv1.3 or both";
                 return Err(Error::new(SETTING, reason));
             }
         }
@@ -108,9 +109,11 @@ fn named_suites(
         match aws_lc_rs::ALL_CIPHER_SUITES.iter().find(|suite| java_name(suite) == name) {
             Some(suite) if suites.contains(suite) => {}
             Some(suite) => suites.push(*suite),
-            None if name.starts_with("TLS_") || name.starts_with("SSL_") => ignored.push(name),
+            None if is_name(name) && (name.starts_with("TLS_") || name.starts_with("SSL_")) => {
+                ignored.push(name);
+            }
             None => {
-                let reason = format!("{name:?} is not a Java name such as TLS_AES_256_GCM_SHA384");
+                let reason = "has an entry that is not a Java name such as TLS_AES_256_GCM_SHA384";
                 return Err(Error::new(SETTING, reason));
             }
         }

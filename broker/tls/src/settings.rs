@@ -257,7 +257,7 @@ impl Lookup<'_> {
             Some(choice) => Ok(Some(choice)),
             None => Err(Error::new(
                 name,
-                format!("{:?} is not supported; use {}", *value, choices.join(", ")),
+                format!("the value is not supported; use {}", choices.join(", ")),
             )),
         }
     }

@@ -100,7 +100,10 @@ impl Profiles {
             Action::List { json } => list(json)?,
             Action::Show { name, json } => {
                 let profile = profiles::read(&name)?;
-                let shown = profile.iter().map(|(name, value)| (&**name, public(name, value)));
+                let shown = profile.iter().map(|(name, value)| {
+                    let is_name = properties::is_repeatable(name, value);
+                    (if is_name { &**name } else { "(hidden)" }, public(name, value))
+                });
                 if json {
                     say!("{}", shown.collect::<Value>());
                 } else {
@@ -125,7 +128,9 @@ impl Profiles {
 
 fn public<'a>(name: &str, value: &'a str) -> Option<&'a str> {
     let may_have_login = name.ends_with(".url") && value.contains(['@', '?']);
-    (PUBLIC.split(' ').any(|ending| name.ends_with(ending)) && !may_have_login).then_some(value)
+    (PUBLIC.split(' ').any(|ending| name.ends_with(ending)) && !may_have_login)
+        .then_some(value)
+        .filter(|value| properties::is_plain(name, value))
 }
 
 fn list(json: bool) -> Result<(), CliError> {
@@ -134,6 +139,8 @@ fn list(json: bool) -> Result<(), CliError> {
     let (mut objects, mut rows) = (Vec::new(), Vec::new());
     for name in profiles::names()? {
         let servers = profiles::read(&name)?.remove("bootstrap.servers").unwrap_or_default();
+        let servers =
+            if properties::is_server_list(&servers) { servers } else { "(hidden)".into() };
         let is_selected = name == selected;
         objects.push(json!({"name": name, "bootstrap_servers": servers, "selected": is_selected}));
         rows.push(vec![name, servers, if is_selected { "yes" } else { "no" }.to_owned()]);

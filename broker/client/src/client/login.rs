@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use kafka_protocol::messages::{SaslAuthenticateRequest, SaslHandshakeRequest};
 use kafka_protocol::protocol::{Request, StrBytes};
-use kelda_sasl::Mechanism;
+use kelda_sasl::{ClientConfig, Mechanism};
 use kelda_tls::Side;
 use protocol_compat::ErrorCode;
 
@@ -67,7 +67,8 @@ impl Client {
     /// The broker rejects the login, or the connection fails.
     pub fn reauthenticate(&mut self) -> Result<(), ClientError> {
         let Some(config) = self.security.sasl() else { return Ok(()) };
-        let (mechanism, mut session) = (config.mechanism(), config.start(host(&self.address)));
+        let (mechanism, mut session) = (config.mechanism_name(), config.start(host(&self.address)));
+        let fix = fix(config);
         let version = self.version(SaslAuthenticateRequest::KEY, 0, 2)?;
         self.select(mechanism)?;
         let (mut challenge, mut renewal) = (Vec::new(), None);
@@ -83,7 +84,7 @@ impl Client {
             if response.error_code != 0 {
                 let reason = response.error_message.as_deref().map(escape::line);
                 let reason = reason.unwrap_or_else(|| name_of(response.error_code).into());
-                let reason = format!("{}; {}", reason.trim_end_matches('.'), fix(mechanism));
+                let reason = format!("{}; {fix}", reason.trim_end_matches('.'));
                 return Err(rejected(&self.address, reason));
             }
             if let Ok(lifetime @ 1..) = u64::try_from(response.session_lifetime_ms) {
@@ -101,8 +102,8 @@ impl Client {
         self.renewal.is_some_and(|renewal| Instant::now() >= renewal)
     }
 
-    fn select(&mut self, mechanism: Mechanism) -> Result<(), ClientError> {
-        let request = SaslHandshakeRequest::default().with_mechanism(text(mechanism.name()));
+    fn select(&mut self, mechanism: &str) -> Result<(), ClientError> {
+        let request = SaslHandshakeRequest::default().with_mechanism(text(mechanism));
         let response = self.exchange(&request, 1)?;
         let reason = match ErrorCode::from_code(response.error_code) {
             Some(ErrorCode::None) => return Ok(()),
@@ -131,8 +132,12 @@ impl Client {
     }
 }
 
-fn fix(mechanism: Mechanism) -> &'static str {
-    match mechanism {
+fn fix(config: &ClientConfig) -> &'static str {
+    match config.mechanism() {
+        _ if config.is_aws() => {
+            "check the AWS keys, the region, this machine's clock, and that the IAM policy allows \
+             kafka-cluster:Connect"
+        }
         Mechanism::Plain => "check the user name and password",
         Mechanism::ScramSha256 | Mechanism::ScramSha512 => {
             "check the user name and password, and that the user has a credential for this \

@@ -92,7 +92,8 @@ impl Server {
         if !(https || scheme == "http")
             || name.is_empty()
             || !has_port
-            || base.contains(['@', '?', '#'])
+            || base.contains(['@', '?', '#', '='])
+            || base.contains(char::is_whitespace)
         {
             return Err(invalid_url());
         }

@@ -74,9 +74,7 @@ impl Endpoint {
     /// A warning if the URL leaves this machine without TLS.
     pub(super) fn cleartext_warning(&self) -> Option<String> {
         let Location::Http(_, uri) = &self.location else { return None };
-        let host = uri.host()?.trim_matches(['[', ']']);
-        let is_local = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
-        (uri.scheme_str() == Some("http") && !is_local).then(|| {
+        (uri.scheme_str() == Some("http") && !is_local(uri.host()?)).then(|| {
             format!("{} does not use https, so others can read and forge its content", self.setting)
         })
     }
@@ -105,6 +103,11 @@ impl Endpoint {
     }
 }
 
+pub(super) fn is_local(host: &str) -> bool {
+    let host = host.trim_matches(['[', ']']);
+    host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+}
+
 fn read(source: impl Read) -> io::Result<Content> {
     let mut content = Content::default();
     if source.take(MAX_BYTES + 1).read_to_end(&mut content)? as u64 > MAX_BYTES {
@@ -115,7 +118,9 @@ fn read(source: impl Read) -> io::Result<Content> {
 
 pub(super) fn read_file(path: &Path) -> Result<Content, ClientError> {
     let content = File::open(path).and_then(read);
-    content.map_err(|e| ClientError::fatal(format!("cannot read {}: {e}", path.display())))
+    content.map_err(|e| {
+        ClientError::fatal(format!("cannot read {}: {e}", kelda_tls::repeatable_path(path)))
+    })
 }
 
 fn exchange(

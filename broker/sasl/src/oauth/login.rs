@@ -16,14 +16,15 @@ use zeroize::Zeroizing;
 use super::assertion::Assertion;
 use super::endpoint::Endpoint;
 use super::jwt::Jwt;
-use super::{Backoff, SEPARATOR, is_extension, is_token, now_ms, unsecured};
+use super::{Backoff, SEPARATOR, is_client_extension, is_token, now_ms, unsecured};
 use crate::login::{Login, builtin};
 use crate::settings::Settings;
 use crate::{ClientError, ConfigError, Mechanism, lock};
 
-const URL: &str = "sasl.oauthbearer.token.endpoint.url";
+pub(super) const URL: &str = "sasl.oauthbearer.token.endpoint.url";
 const FILE: &str = "oauthbearer.FileJwtRetriever";
-const JWT_BEARER: &str = "oauthbearer.JwtBearerJwtRetriever";
+pub(super) const JWT_BEARER: &str = "oauthbearer.JwtBearerJwtRetriever";
+pub(super) const JWT_BEARER_GRANT: &str = "urn:ietf:params:oauth:grant-type:jwt-bearer";
 const RETRIEVERS: [&str; 4] = [
     "oauthbearer.DefaultJwtRetriever",
     "oauthbearer.ClientCredentialsJwtRetriever",
@@ -48,7 +49,13 @@ enum Grant {
 enum Source {
     Unsecured(unsecured::Issuer),
     File(Endpoint),
-    Provider { endpoint: Endpoint, grant: Grant, scope: Option<String>, backoff: Backoff },
+    /// `scope` is the end of the form, with any audience.
+    Provider {
+        endpoint: Endpoint,
+        grant: Grant,
+        scope: String,
+        backoff: Backoff,
+    },
 }
 
 /// The settings `sasl.login.refresh.*`.
@@ -107,7 +114,11 @@ fn form_encode(text: &str) -> String {
 }
 
 impl Source {
-    fn provider(settings: &Settings, login: &Login) -> Result<Self, ConfigError> {
+    fn provider(
+        settings: &Settings,
+        login: &Login,
+        audience: Option<&str>,
+    ) -> Result<Self, ConfigError> {
         let retriever =
             builtin(settings.find("sasl.oauthbearer.jwt.retriever.class"), &RETRIEVERS)?;
         let validators = [
@@ -132,7 +143,7 @@ impl Source {
         };
         let id = value("client.credentials.client.id", "clientId");
         let grant = if retriever == Some(JWT_BEARER) {
-            let grant = form_encode("urn:ietf:params:oauth:grant-type:jwt-bearer");
+            let grant = form_encode(JWT_BEARER_GRANT);
             Grant::Assertion(format!("grant_type={grant}&assertion="), Assertion::new(settings)?)
         } else if Assertion::is_configured(settings) {
             let kind = form_encode("urn:ietf:params:oauth:client-assertion-type:jwt-bearer");
@@ -155,7 +166,12 @@ impl Source {
             Grant::Secret(Zeroizing::new(format!("Basic {}", BASE64_STANDARD.encode(&*pair))))
         };
         let backoff = Backoff::new(settings, "sasl.login")?;
-        Ok(Self::Provider { endpoint, grant, scope: value("scope", "scope"), backoff })
+        let fields =
+            [("scope", value("scope", "scope")), ("audience", audience.map(str::to_owned))];
+        let field =
+            |(name, value): (_, Option<String>)| Some(format!("&{name}={}", form_encode(&value?)));
+        let scope = fields.into_iter().filter_map(field).collect();
+        Ok(Self::Provider { endpoint, grant, scope, backoff })
     }
 
     /// Returns a token, and its lifetime in seconds if the provider states it.
@@ -164,8 +180,6 @@ impl Source {
             Self::Unsecured(issuer) => return Ok((Zeroizing::new(issuer.token(now_ms())), None)),
             Self::File(endpoint) => (endpoint, endpoint.get()),
             Self::Provider { endpoint, grant, scope, backoff } => {
-                let scope = scope.as_ref().map(|scope| format!("&scope={}", form_encode(scope)));
-                let scope = scope.unwrap_or_default();
                 let request = || match grant {
                     Grant::Secret(header) => endpoint
                         .post(Some(header), &format!("grant_type=client_credentials{scope}")),
@@ -200,16 +214,32 @@ impl Client {
         settings: &Settings,
         login: &Login,
     ) -> Result<Self, ConfigError> {
-        let (source, prefix) = if handler.is_some_and(|class| !class.contains("Unsecured")) {
-            (Source::provider(settings, login)?, "extension_")
-        } else {
-            let issuer = unsecured::Issuer::new(login, login.entry(Mechanism::OAuthBearer)?)?;
-            (Source::Unsecured(issuer), "unsecuredLoginExtension_")
-        };
+        if handler.is_some_and(|class| !class.contains("Unsecured")) {
+            return Self::of_provider(settings, login, None);
+        }
+        let issuer = unsecured::Issuer::new(login, login.entry(Mechanism::OAuthBearer)?)?;
+        Self::of_source(Source::Unsecured(issuer), "unsecuredLoginExtension_", settings, login)
+    }
+
+    pub(super) fn of_provider(
+        settings: &Settings,
+        login: &Login,
+        audience: Option<&str>,
+    ) -> Result<Self, ConfigError> {
+        Self::of_source(Source::provider(settings, login, audience)?, "extension_", settings, login)
+    }
+
+    /// The options that start with `prefix` are extensions.
+    fn of_source(
+        source: Source,
+        prefix: &str,
+        settings: &Settings,
+        login: &Login,
+    ) -> Result<Self, ConfigError> {
         let mut extensions = Zeroizing::new(String::new());
         for (key, value) in login.entries(Mechanism::OAuthBearer).flat_map(|it| it.prefixed(prefix))
         {
-            if key == "auth" || !is_extension(key, value) {
+            if !is_client_extension(key, value) {
                 return Err(login.error(format!(
                     "an option {prefix}NAME needs a NAME of letters other than auth, and an ASCII \
                      value"

@@ -1,6 +1,7 @@
 //! OAUTHBEARER (RFC 7628): the client's message, and the server's choice of a token validator.
 
 mod assertion;
+pub(crate) mod dialects;
 mod endpoint;
 mod jwks;
 mod jwt;
@@ -102,6 +103,11 @@ impl Server {
         }
         Ok(Verdict::Accepted(identity))
     }
+}
+
+/// The key `auth` is the token's.
+fn is_client_extension(key: &str, value: &str) -> bool {
+    key != "auth" && is_extension(key, value)
 }
 
 fn is_extension(key: &str, value: &str) -> bool {

@@ -1,11 +1,13 @@
 //! The file with a source's addresses and credentials. No request can name or change it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
 use kelda_client::Security;
 use kelda_client::client::bootstrap_servers;
+use kelda_client::properties::{ignored_by_mirror, is_server_list};
+use kelda_config::properties::Property;
 use storage::disk::{FileSystem, OpenMode};
 
 use super::{Address, Source};
@@ -15,20 +17,39 @@ use crate::runtime::lock;
 use crate::security::dialer::Dialer;
 
 const FILE_BYTES_MAX: usize = 1 << 20;
+/// The client id by which the source's quotas and logs know a mirror, unless its file has another.
+const CLIENT_ID: &str = "kelda-mirror";
+/// Every request repeats the id, and a connection sends many before it reads.
+const CLIENT_ID_BYTES_MAX: usize = 255;
 
 type Properties = BTreeMap<String, String>;
 
 pub(super) struct Access {
     properties: Properties,
+    /// The lines of the file, before references are replaced.
+    entries: Vec<Property>,
+    /// The properties that the connections use.
+    used: BTreeSet<String>,
     pub(super) bootstrap: Vec<Address>,
     pub(super) dialer: Arc<Dialer>,
 }
 
+impl Access {
+    fn warnings(&self, copies_schemas: bool) -> Vec<String> {
+        let mut warnings = ignored_by_mirror(&self.entries, &self.used, copies_schemas);
+        let credentials = self.dialer.credentials().unwrap_or_default();
+        // The others are about certificates, of which a copy of the system's store has hundreds.
+        let of_tls = credentials.tls.iter().flat_map(|it| it.warnings());
+        warnings.extend(of_tls.filter(|it| it.starts_with("ssl.")).cloned());
+        warnings
+    }
+}
+
 impl Source {
-    /// What the file has that no connection uses.
-    pub(in crate::mirror) fn warnings(&self) -> Vec<String> {
+    /// What the file has that the mirror does not use.
+    pub(in crate::mirror) fn warnings(&self, copies_schemas: bool) -> Vec<String> {
         let access = lock(&self.access).clone();
-        let all = access.iter().flat_map(|it| kelda_client::properties::warnings(&it.properties));
+        let all = access.iter().flat_map(|it| it.warnings(copies_schemas));
         all.map(|warning| format!("{}.properties: {warning}", self.name)).collect()
     }
 
@@ -60,11 +81,8 @@ fn load(
     name: &str,
     old: Option<Arc<Access>>,
 ) -> Result<Option<Access>, Failure> {
-    let properties = read(fs, path)?;
-    let get = |name: &str| properties.get(name).cloned();
-    let has_tls = get("security.protocol").is_some_and(|it| it.to_uppercase().contains("SSL"));
-    let settings = has_tls.then(|| kelda_tls::Settings::from_lookup(get)).transpose();
-    let settings = settings.map_err(invalid)?;
+    let (entries, properties) = read(fs, path)?;
+    let settings = Security::tls_settings(&properties).map_err(invalid)?;
     let is_current = |old: Arc<Access>| {
         let known =
             old.dialer.credentials().ok().and_then(|it| Some(it.tls.as_ref()?.fingerprint()));
@@ -73,21 +91,27 @@ fn load(
     if old.is_some_and(is_current) {
         return Ok(None);
     }
-    let security = Security::from_properties(&properties).map_err(invalid)?;
+    let (security, used) = Security::with_used_names(&properties).map_err(invalid)?;
     let tls = settings.as_ref().map(kelda_tls::Client::new).transpose().map_err(invalid)?;
-    let servers = get("bootstrap.servers").unwrap_or_default();
-    let bootstrap = bootstrap_servers(&servers).map(|server| {
+    let servers = properties.get("bootstrap.servers").filter(|it| is_server_list(it));
+    let bootstrap = bootstrap_servers(servers.map_or("", String::as_str)).map(|server| {
         let (host, port) = server.rsplit_once(':')?;
         Some(Address { host: host.into(), port: port.parse().ok()? })
     });
     let bootstrap = bootstrap.collect::<Option<Vec<_>>>().filter(|it| !it.is_empty());
     let bootstrap =
         bootstrap.ok_or_else(|| invalid("bootstrap.servers must be a list of HOST:PORT"))?;
-    let dialer = Dialer::to_mirror_source(name, security.protocol(), tls, security.sasl().cloned());
-    Ok(Some(Access { properties, bootstrap, dialer: Arc::new(dialer) }))
+    let client_id =
+        security.client_id().map(str::trim).filter(|it| !it.is_empty()).unwrap_or(CLIENT_ID);
+    if client_id.len() > CLIENT_ID_BYTES_MAX {
+        return Err(invalid(format!("client.id is longer than {CLIENT_ID_BYTES_MAX} bytes")));
+    }
+    let (protocol, sasl) = (security.protocol(), security.sasl().cloned());
+    let dialer = Dialer::to_mirror_source((name, client_id), protocol, tls, sasl);
+    Ok(Some(Access { properties, entries, used, bootstrap, dialer: Arc::new(dialer) }))
 }
 
-fn read(fs: &dyn FileSystem, path: &Path) -> Result<Properties, Failure> {
+fn read(fs: &dyn FileSystem, path: &Path) -> Result<(Vec<Property>, Properties), Failure> {
     let file = fs.open(path, OpenMode::Read).map_err(invalid)?;
     let size = file.size().map_err(invalid)?;
     let size = usize::try_from(size).ok().filter(|size| *size <= FILE_BYTES_MAX);
@@ -95,8 +119,9 @@ fn read(fs: &dyn FileSystem, path: &Path) -> Result<Properties, Failure> {
     let count = file.read_at(&mut bytes, 0).map_err(invalid)?;
     let parsed = kelda_config::properties::parse(&bytes[..count])
         .map_err(|bad| invalid(format!("line {} has a malformed \\u escape", bad.line)))?;
-    let properties = parsed.into_iter().map(|it| (it.name, it.value)).collect();
+    let properties = parsed.iter().map(|it| (it.name.clone(), it.value.clone())).collect();
     let environment = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
-    kelda_config::expand_client_properties(&properties, &environment.collect()).map_err(invalid)
+    let expanded = kelda_config::expand_client_properties(&properties, &environment.collect());
+    Ok((parsed, expanded.map_err(invalid)?))
 }

@@ -18,8 +18,6 @@ use crate::runtime::budget::{Account, Kind, LocalCharge, Owner};
 use crate::runtime::lock;
 use crate::security::dialer::Dialer;
 
-/// The client id by which the other cluster's quotas and logs know a mirror.
-const CLIENT_ID: &str = "kelda-mirror";
 /// How long the broker may be silent, unless its cluster has been slow lately.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
 /// A service may throttle by delaying its responses.
@@ -147,7 +145,7 @@ impl ForeignConnection {
     ) -> io::Result<Sent> {
         let is_flexible = api_table::find(*key).is_some_and(|row| row.is_flexible(*version));
         self.correlation_id = self.correlation_id.wrapping_add(1) & i32::MAX;
-        let header = header_of(CLIENT_ID, *key, *version, self.correlation_id);
+        let header = header_of(self.stream.client_id(), *key, *version, self.correlation_id);
         let request = frame(&header[..header.len() - usize::from(!is_flexible)], body);
         let limit = self.patience.limit() + transfer_time(request.len());
         timeout(limit, self.stream.write(&request, RESPONSE_BYTES_MAX)).await??;

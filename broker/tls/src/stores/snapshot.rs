@@ -9,7 +9,7 @@ use aws_lc_rs::digest::{Context, SHA256};
 use zeroize::Zeroizing;
 
 use crate::settings::{Content, Source};
-use crate::{Error, Settings};
+use crate::{Error, Settings, repeatable_path};
 
 const MAX_BYTES: u64 = 16 << 20;
 
@@ -63,8 +63,9 @@ impl Loaded {
                 } else {
                     read_file(path, &mut bytes)
                 };
-                result
-                    .map_err(|why| Error::new(setting, format!("cannot read {path:?}: {why}")))?;
+                result.map_err(|why| {
+                    Error::new(setting, format!("cannot read {}: {why}", repeatable_path(path)))
+                })?;
                 format!("{path:?}")
             }
         };
