@@ -1,20 +1,26 @@
 //! Mirrors between real processes, through `kelda mirror`.
 
 mod access;
+mod audit;
 mod clients;
 mod contents;
 mod drills;
 #[cfg(feature = "kafka")]
 mod features;
+mod gateway;
+mod iam;
 #[cfg(feature = "kafka")]
 mod kafka;
 mod life;
+mod logins;
 mod managed;
 mod manual;
 mod omissions;
+mod refusals;
 mod relay;
 mod released;
 mod returns;
+mod secrets;
 #[cfg(feature = "kafka")]
 mod standby;
 #[cfg(feature = "kafka")]
