@@ -3,6 +3,7 @@
 //! ```text
 //! records of `_schemas` > record.rs > State
 //! HTTP request > Request::decide(State) > api/ > Response, with the records to commit first
+//! another registry's responses > copy/ > the records that this one lacks
 //! ```
 //!
 //! Only [`State::apply`] changes the state. The caller must append a response's records directly
@@ -10,6 +11,7 @@
 
 mod api;
 mod content;
+pub mod copy;
 mod error;
 mod ids;
 mod record;

@@ -12,7 +12,7 @@ use crate::subject;
 
 /// Direct and indirect references of one schema.
 pub(crate) const REFERENCES_MAX: usize = 500;
-const CHAIN_MAX: usize = 100;
+pub(crate) const CHAIN_MAX: usize = 100;
 
 struct Imports<'a> {
     state: &'a State,

@@ -17,7 +17,7 @@ use crate::subject;
 const ENTRY_BYTES: usize = 350;
 
 /// A subject and a version number.
-type Name = (Arc<str>, i32);
+pub(crate) type Name = (Arc<str>, i32);
 
 /// One version of a subject.
 #[derive(Clone, Debug)]
@@ -34,7 +34,7 @@ pub(crate) struct Version {
 }
 
 impl Version {
-    fn name(&self) -> Name {
+    pub(crate) fn name(&self) -> Name {
         (Arc::clone(&self.subject), self.number)
     }
 
@@ -71,12 +71,12 @@ impl Version {
         (self.key(), Some(crate::record::to_json(&value)))
     }
 
-    fn targets(&self) -> impl Iterator<Item = Name> {
+    pub(crate) fn targets(&self) -> impl Iterator<Item = Name> {
         let references = self.content.references.iter();
         references.map(|it| (subject::qualify(self.context(), &it.subject).into(), it.version))
     }
 
-    fn size_bytes(&self) -> usize {
+    pub(crate) fn size_bytes(&self) -> usize {
         let Content { text, references, contract, .. } = &*self.content;
         let references = references.iter().map(|it| ENTRY_BYTES + it.name.len() + it.subject.len());
         let packed = contract.size_bytes() + self.unknown.size_bytes();
@@ -173,6 +173,14 @@ impl State {
             _ => {}
         }
         Ok(())
+    }
+
+    /// Applies a record that is not in the log yet, at the next offset.
+    ///
+    /// # Errors
+    /// As for [`Self::apply`].
+    pub fn apply_next(&mut self, (key, value): &Record) -> Result<(), String> {
+        self.apply(self.offset.max(self.gap_end).saturating_add(1), key, value.as_deref())
     }
 
     /// Notes that a repair or retention has removed records before this offset.

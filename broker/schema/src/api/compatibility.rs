@@ -15,7 +15,7 @@ use crate::state::Version;
 use crate::subject;
 
 /// The first is the default.
-pub(super) const LEVELS: [&str; 7] = [
+pub(crate) const LEVELS: [&str; 7] = [
     "BACKWARD",
     "BACKWARD_TRANSITIVE",
     "FORWARD",
@@ -24,7 +24,7 @@ pub(super) const LEVELS: [&str; 7] = [
     "FULL_TRANSITIVE",
     "NONE",
 ];
-pub(super) const LEVEL: &str = "compatibilityLevel";
+pub(crate) const LEVEL: &str = "compatibilityLevel";
 /// The first is the default.
 pub(super) const POLICIES: [&str; 2] = ["STRICT", "LENIENT"];
 pub(super) const POLICY: &str = "compatibilityPolicy";

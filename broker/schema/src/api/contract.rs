@@ -6,7 +6,7 @@ use crate::content::CONTRACT_FIELDS;
 use crate::record::{Object, Packed};
 
 /// The size of a config, of metadata and of a rule set.
-pub(super) const BYTES_MAX: usize = 64 << 10;
+pub(crate) const BYTES_MAX: usize = 64 << 10;
 /// For each contract field, the configs that come before and after a schema's own value.
 pub(super) const CONFIGS: [[&str; 2]; 2] =
     [["defaultMetadata", "overrideMetadata"], ["defaultRuleSet", "overrideRuleSet"]];

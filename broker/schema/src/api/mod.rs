@@ -13,6 +13,11 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use self::Operation::{Configure, Delete, Read, Register};
+pub(crate) use self::compatibility::{LEVEL, LEVELS};
+pub(crate) use self::contract::BYTES_MAX as CONTRACT_BYTES_MAX;
+pub(crate) use self::register::{context_record, counter_record};
+pub(crate) use self::settings::config_field;
+pub(crate) use self::submitted::contract_field;
 use crate::error::{BAD_REQUEST, DENIED, EARLY, Error, NO_CONFIG, NO_ROUTE, Result, failure};
 use crate::ids::Losses;
 use crate::record::{KeyType, Record, append_json};

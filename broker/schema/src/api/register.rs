@@ -17,12 +17,12 @@ use crate::record::{
 use crate::state::Version;
 use crate::{resolve, subject};
 
-pub(super) fn counter_record(context: &str, counter: IdCounter) -> Record {
+pub(crate) fn counter_record(context: &str, counter: IdCounter) -> Record {
     (Key::bytes(KeyType::Noop, &format!("{context}{ID_COUNTER}"), None), Some(to_json(&counter)))
 }
 
 /// Confluent's registry lists the contexts from these records.
-fn context_record(context: &str) -> Record {
+pub(crate) fn context_record(context: &str) -> Record {
     let fields = format!(r#""tenant":"default","context":{}"#, json!(context.trim_matches(':')));
     let key = format!(r#"{{"keytype":"CONTEXT",{fields},"magic":0}}"#);
     (key.into_bytes(), Some(format!("{{{fields}}}").into_bytes()))

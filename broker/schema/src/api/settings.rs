@@ -21,6 +21,48 @@ fn one_of(names: &[&'static str], value: Option<&Value>) -> Option<&'static str>
     names.iter().copied().find(|name| name.eq_ignore_ascii_case(text))
 }
 
+/// The stored name and value of a config's field, or `None` if the field has no effect.
+pub(crate) fn config_field(
+    scope: &str,
+    name: String,
+    value: Value,
+) -> Result<Option<(String, Value)>> {
+    let name = if name == "compatibility" { LEVEL.to_owned() } else { name };
+    let choice = |names: &[&'static str]| {
+        one_of(names, Some(&value)).map(Value::from).ok_or_else(|| {
+            let what = if name == LEVEL { "level" } else { "policy" };
+            failure!(
+                INVALID_CONFIG,
+                "Invalid compatibility {what}: use one of {}",
+                names.join(", ")
+            )
+        })
+    };
+    let valid = |is_valid: bool| {
+        is_valid
+            .then(|| value.clone())
+            .ok_or_else(|| failure!(INVALID_CONFIG, "The config {name} cannot be {value} here"))
+    };
+    let value = match name.as_str() {
+        _ if value.is_null() => Value::Null,
+        LEVEL => choice(&LEVELS)?,
+        POLICY => choice(&POLICIES)?,
+        "normalize" | "validateFields" | "validateNewSchemas" => {
+            let quoted = value.as_str().and_then(|it| it.parse::<bool>().ok());
+            quoted.map_or_else(|| valid(value.is_boolean()), |it| Ok(it.into()))?
+        }
+        "alias" => valid(value.is_string() && !subject::split(scope).1.is_empty())?,
+        "compatibilityGroup" => valid(value.is_string())?,
+        name if contract::CONFIGS.as_flattened().contains(&name) => {
+            valid(contract::is_well_formed(&value))?
+        }
+        // Some clients send every switch that they know.
+        _ if value == false => return Ok(None),
+        _ => return Err(failure!(INVALID_CONFIG, "This registry has no config {name}")),
+    };
+    Ok(Some((name, value)))
+}
+
 impl Call<'_> {
     fn own_mode(&self, scope: &str) -> Option<&'static str> {
         one_of(&MODES, self.state.setting(KeyType::Mode, scope)?.get("mode"))
@@ -109,39 +151,7 @@ impl Call<'_> {
     pub(super) fn put_config(&self, scope: &str) -> Result<Response> {
         let mut changed = Object::new();
         for (name, value) in self.fields()? {
-            let name = if name == "compatibility" { LEVEL.to_owned() } else { name };
-            let choice = |names: &[&'static str]| {
-                one_of(names, Some(&value)).map(Value::from).ok_or_else(|| {
-                    let what = if name == LEVEL { "level" } else { "policy" };
-                    failure!(
-                        INVALID_CONFIG,
-                        "Invalid compatibility {what}: use one of {}",
-                        names.join(", ")
-                    )
-                })
-            };
-            let valid = |is_valid: bool| {
-                is_valid.then(|| value.clone()).ok_or_else(|| {
-                    failure!(INVALID_CONFIG, "The config {name} cannot be {value} here")
-                })
-            };
-            let value = match name.as_str() {
-                _ if value.is_null() => Value::Null,
-                LEVEL => choice(&LEVELS)?,
-                POLICY => choice(&POLICIES)?,
-                "normalize" | "validateFields" | "validateNewSchemas" => {
-                    let quoted = value.as_str().and_then(|it| it.parse::<bool>().ok());
-                    quoted.map_or_else(|| valid(value.is_boolean()), |it| Ok(it.into()))?
-                }
-                "alias" => valid(value.is_string() && !subject::split(scope).1.is_empty())?,
-                "compatibilityGroup" => valid(value.is_string())?,
-                name if contract::CONFIGS.as_flattened().contains(&name) => {
-                    valid(contract::is_well_formed(&value))?
-                }
-                // Some clients send every switch that they know.
-                _ if value == false => continue,
-                _ => return Err(failure!(INVALID_CONFIG, "This registry has no config {name}")),
-            };
+            let Some((name, value)) = config_field(scope, name, value)? else { continue };
             // The level has two names, of which a client may set one to null.
             if !value.is_null() || !changed.contains_key(&name) {
                 changed.insert(name, value);

@@ -53,7 +53,7 @@ pub(super) struct Submitted {
     pub(super) given: Object,
 }
 
-fn contract_field(name: &str, raw: &RawValue) -> Result<(String, Value)> {
+pub(crate) fn contract_field(name: &str, raw: &RawValue) -> Result<(String, Value)> {
     let small = Some(raw.get()).filter(|it| it.len() <= contract::BYTES_MAX);
     // The stored record nests the value one level deeper, and must still parse.
     match small.and_then(|it| serde_json::from_str::<[Value; 1]>(&format!("[{it}]")).ok()) {
