@@ -6,17 +6,29 @@ use std::time::Duration;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use kelda_tls::rustls::{ClientConnection, StreamOwned};
-use ureq::Agent;
 use ureq::config::{Config, ConfigBuilder};
-use ureq::http::Request;
+use ureq::http::{Request, Response};
 use ureq::typestate::AgentScope;
 use ureq::unversioned::resolver::DefaultResolver;
 use ureq::unversioned::transport::{
     Buffers, ConnectionDetails, Connector, Either, LazyBuffers, NextTimeout, TcpConnector,
     Transport, TransportAdapter,
 };
+use ureq::{Agent, Body};
 
 const RESPONSE_BYTES_MAX: u64 = 16 << 20;
+
+/// The response to [`Client::get`].
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Reply {
+    /// The HTTP status.
+    pub status: u16,
+    /// The body, or its start.
+    pub body: Vec<u8>,
+    /// The header `Retry-After`, if it has a number of seconds.
+    pub retry_after: Option<Duration>,
+}
 
 /// Sends each request on a new connection. It uses no proxy and follows no redirect, so credentials
 /// reach only the host in the URL.
@@ -46,17 +58,42 @@ impl Client {
         headers: &[(&str, &str)],
         body: Option<&[u8]>,
     ) -> io::Result<(u16, Vec<u8>)> {
+        self.exchange((method, url), headers, body, |mut response| {
+            let body = response.body_mut().with_config().limit(RESPONSE_BYTES_MAX).read_to_vec()?;
+            Ok((response.status().as_u16(), body))
+        })
+    }
+
+    /// Sends a GET request, and reads no more than `bytes_max` of the body.
+    ///
+    /// # Errors
+    /// As for [`Self::send`].
+    pub fn get(&self, url: &str, headers: &[(&str, &str)], bytes_max: usize) -> io::Result<Reply> {
+        self.exchange(("GET", url), headers, None, |mut response| {
+            let seconds = response.headers().get("retry-after");
+            let seconds = seconds.and_then(|it| it.to_str().ok()?.trim().parse().ok());
+            let (status, mut body) = (response.status().as_u16(), Vec::new());
+            response.body_mut().as_reader().take(bytes_max as u64).read_to_end(&mut body)?;
+            Ok(Reply { status, body, retry_after: seconds.map(Duration::from_secs) })
+        })
+    }
+
+    fn exchange<T>(
+        &self,
+        (method, url): (&str, &str),
+        headers: &[(&str, &str)],
+        body: Option<&[u8]>,
+        read: impl FnOnce(Response<Body>) -> Result<T, ureq::Error>,
+    ) -> io::Result<T> {
         let mut request = Request::builder().method(method).uri(url);
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
         let result = unlogged(|| {
-            let mut response = match body {
+            read(match body {
                 Some(body) => self.agent.run(request.body(body)?)?,
                 None => self.agent.run(request.body(())?)?,
-            };
-            let body = response.body_mut().with_config().limit(RESPONSE_BYTES_MAX).read_to_vec()?;
-            Ok((response.status().as_u16(), body))
+            })
         });
         result.map_err(|error| match error {
             ureq::Error::Timeout(_) => {

@@ -29,6 +29,8 @@ enum Login {
 struct Server {
     /// The URL without credentials and without a trailing slash.
     base: String,
+    /// What errors call the server.
+    name: String,
     client: http::Client,
     login: Login,
 }
@@ -45,6 +47,21 @@ impl Http {
     /// `bearer.auth.*` and `schema.registry.ssl.*`. Responses are limited to 16 MiB.
     pub fn new(urls: &str, properties: &Properties, timeout: Duration) -> Result<Self, CliError> {
         Self::beside(None, urls, properties, timeout)
+    }
+
+    /// Errors then have no part of a URL, for readers who may not see the settings.
+    #[must_use]
+    pub fn without_urls(mut self) -> Self {
+        self.servers.iter_mut().for_each(|it| "schema registry".clone_into(&mut it.name));
+        self
+    }
+
+    /// Sends a GET request, and reads no more than `bytes_max` of the body.
+    pub fn get(&self, path: &str, bytes_max: usize) -> Result<http::Reply, Error> {
+        self.exchange("GET", path, |client, url, headers| {
+            client.get(url, headers, bytes_max).map(|it| (it.status, it))
+        })
+        .map(|(_, reply)| reply)
     }
 
     /// A server on the host of a bootstrap server of `kafka` also gets its TLS settings and login.
@@ -106,7 +123,8 @@ impl Server {
             None => kafka.and_then(|it| inherited_login(it, name, https)).unwrap_or(Login::None),
         };
         let tls = https.then(|| tls_client(properties, kafka.is_some())).transpose()?;
-        Ok(Self { base, client: http::Client::new(tls, timeout), login })
+        let name = format!("schema registry {base}");
+        Ok(Self { base, name, client: http::Client::new(tls, timeout), login })
     }
 
     fn authorization(&self) -> Result<Option<String>, Error> {
@@ -126,12 +144,11 @@ impl Server {
              basic.auth.credentials.source=SASL_INHERIT; for a client certificate, the \
              brokers need listener.name.kelda_schema_registry.ssl.client.auth=requested"
         };
-        Error::of_response(401, &[])
-            .with_message(format!("the schema registry {} {reason}", self.base))
+        Error::of_response(401, &[]).with_message(format!("the {} {reason}", self.name))
     }
 
     fn explain(&self, error: &std::io::Error) -> Error {
-        let name = format!("schema registry {}", self.base);
+        let name = &self.name;
         match explain_io(error, Side::Client) {
             Some(reason) => Error::unusable(format!(
                 "{name}: TLS failed: {reason} (for a registry, prefix ssl.* properties with {PREFIX})"
@@ -197,6 +214,18 @@ fn tls_client(properties: &Properties, is_broker: bool) -> Result<kelda_tls::Cli
 
 impl Transport for Http {
     fn send(&self, method: &str, path: &str, body: Option<&[u8]>) -> Result<(u16, Vec<u8>), Error> {
+        self.exchange(method, path, |client, url, headers| client.send(method, url, headers, body))
+    }
+}
+
+impl Http {
+    /// `send` gets a server's client, the URL and the headers, and returns the status with the rest.
+    fn exchange<T>(
+        &self,
+        method: &str,
+        path: &str,
+        send: impl Fn(&http::Client, &str, &[(&str, &str)]) -> std::io::Result<(u16, T)>,
+    ) -> Result<(u16, T), Error> {
         let mut untried = self.servers.len();
         let mut index = self.current.load(Ordering::Relaxed);
         loop {
@@ -205,7 +234,7 @@ impl Transport for Http {
             let mut headers = vec![("Accept", MEDIA_TYPE), ("Content-Type", MEDIA_TYPE)];
             headers.extend(authorization.as_deref().map(|value| ("Authorization", value)));
             let url = format!("{}{path}", server.base);
-            let error = match server.client.send(method, &url, &headers, body) {
+            let error = match send(&server.client, &url, &headers) {
                 Ok((401, _)) => return Err(server.unauthorized(authorization.is_some())),
                 Ok(response) => {
                     self.current.store(index, Ordering::Relaxed);
