@@ -91,7 +91,7 @@ fn crates_depend_downwards_only() {
 }
 
 /// The top-level modules of `broker`. A module may import only those after it, and `core`.
-const MODULES: &str = "cli server api metrics schema_registry authorization cluster mirror share produce coordination fetch replication \
+const MODULES: &str = "cli server api metrics cluster mirror schema_registry authorization share produce coordination fetch replication \
     remote_log maintenance partition_client partition replica health log_dirs kraft telemetry net security quota runtime";
 /// The composition root, the crate roots and the released paths may import any module.
 const ROOTS: [&str; 5] = ["core", "lib", "main", "memory", "compat"];

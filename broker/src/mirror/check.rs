@@ -17,6 +17,7 @@ use super::rules::comparison;
 use super::rules::homes::Topics;
 use super::rules::marks::{Marks, Named};
 use super::rules::selection::Selection;
+use super::schemas;
 use super::source::{Address, Interest, Listed, Source, SourceClient, SourceView};
 use super::survey::facts::{self, Sides};
 use crate::core::Core;
@@ -60,6 +61,8 @@ async fn check_source(
     let source = Arc::new(Source::new(name));
     source.reload(&core.shared).await?;
     findings.warnings.extend(source.warnings(settings.schemas));
+    selection.select_schemas(schemas::selects_topic(settings, &source));
+    findings.differences.extend(schemas::predict(core, (name, settings), &source).await);
     let client = SourceClient::new(core, &source);
     let view = client.view_of(&client.bootstrap()).await?;
     let selected = Vec::from_iter(view.topics.keys().filter(|it| view.selects(&selection, it)));

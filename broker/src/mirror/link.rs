@@ -24,7 +24,7 @@ use super::rules::selection::Selection;
 use super::source::{Source, SourceClient, refresh};
 use super::survey::{self, Surveyor};
 use super::write_back::{ReadMemory, WriteBack};
-use super::{manager, rounds};
+use super::{manager, rounds, schemas};
 use crate::core::Core;
 use crate::kraft::active::applied;
 use crate::partition::Partition;
@@ -96,6 +96,7 @@ impl LocalLink {
             link.spawn(core, Task::MirrorRefresh, refresh::run);
             link.spawn(core, Task::MirrorOffsets, rounds::run);
             link.spawn(core, Task::MirrorTopics, survey::run);
+            link.spawn(core, Task::MirrorSchemas, schemas::run);
             link.spawn(core, Task::MirrorManager, manager::run);
         }
         link
@@ -159,7 +160,8 @@ impl LocalLink {
     }
 
     pub(super) fn selection(&self) -> Result<Rc<Selection>, Failure> {
-        self.selection.borrow().clone()
+        let has_schemas = schemas::selects_topic(&self.definition().settings, &self.source);
+        self.selection.borrow().clone().inspect(|it| it.select_schemas(has_schemas))
     }
 
     pub(super) fn topics(&self, core: &Core) -> Rc<LinkTopics> {

@@ -14,9 +14,9 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::halt::{Failure, Halt, Subject, Wait};
 use super::link::LocalLink;
 use super::report::{self, ClusterReport};
-use super::rewind;
 use super::rules::marks::{self, Marks};
 use super::survey::{self, Depth};
+use super::{rewind, schemas};
 use crate::core::Core;
 use crate::runtime::{lock, tasks};
 
@@ -166,8 +166,9 @@ async fn find_losses(
     if let Some(line) = Difference::lines(&of(Severity::Pending)).pop() {
         return Err(Wait::Reported(line).into());
     }
+    let of_schemas = schemas::promotion::find_losses(core, link).await?;
     marks::check_quiet(marks, &promoted_marks(core, link, promotion).await?)?;
-    Ok(of(Severity::Loss))
+    Ok([of(Severity::Loss), of_schemas].concat())
 }
 
 async fn promoted_marks(

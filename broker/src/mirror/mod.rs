@@ -11,6 +11,7 @@
 //! every broker         source/refresh  the source's metadata, for all cores
 //!                      census ─ rounds, rewind, hand_back   the groups that it coordinates
 //! the first broker     survey/         topics, configs and ACLs, and their comparison
+//!                      schemas/        the schemas of a registry outside the source
 //!                      manager         the end of each operation
 //! on request           report ─ status, check
 //! rules/               the decisions, without I/O; `halt` has the reasons against a step
@@ -42,6 +43,7 @@ mod resync;
 mod rewind;
 mod rounds;
 pub(crate) mod rules;
+mod schemas;
 mod source;
 mod status;
 mod survey;

@@ -246,7 +246,8 @@ pub(crate) async fn of_broker(
         link.source.outdated.notify_one();
         link.source.refreshes.send_modify(|count| *count += 1);
     }
-    let health = lock(&link.source.health).clone();
+    let mut health = lock(&link.source.health).clone();
+    health.schemas = super::schemas::compared(core, &link);
     let lacks_partitions = health.differences().any(|it| it.cause == Cause::NotCreated);
     let verification = link.definition().verification;
     let mut report = BrokerReport {

@@ -117,6 +117,7 @@ fn of_link(core: &Core, link: &LocalLink, cluster: &ClusterReport) -> MirrorStat
     let groups = cluster.brokers.values().map(|it| it.as_ref()?.health.groups.as_ref());
     let parts =
         groups.chain([health().filter_map(|it| it.topics.as_ref()).max_by_key(|it| it.time_ms)]);
+    let parts = parts.chain(health().filter_map(|it| it.schemas.as_ref()).map(Some));
     status.comparison = parts.collect::<Option<Vec<_>>>().and_then(|parts| {
         let mut oldest = Comparison::default();
         oldest.age_ms = age(parts.iter().map(|it| it.time_ms).min())?;

@@ -4,6 +4,7 @@
 //!   reader.rs   follows `_schemas`, and publishes each state as an immutable view
 //!   call.rs     decides one request against a view, with the sender's ACLs
 //!   writer.rs   commits a decision's records
+//!   direct.rs   reads and writes for a mirror
 //! ```
 //!
 //! Every broker decides and writes. The partition leader appends a batch only if its log still
@@ -12,6 +13,7 @@
 //! conflict or a failover, the writer reads on and decides again.
 
 mod call;
+mod direct;
 mod lane;
 mod reader;
 mod writer;
@@ -29,6 +31,7 @@ use protocol_compat::ids::{LeaderEpoch, PartitionIndex, TopicId};
 use tokio::sync::{Mutex, Notify, oneshot, watch};
 use tokio::time::timeout;
 
+pub(crate) use self::direct::{Direct, DirectError};
 pub(crate) use self::lane::Lane;
 use crate::core::Core;
 use crate::core::shared::Shared;

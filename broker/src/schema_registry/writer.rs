@@ -16,7 +16,7 @@ use protocol_compat::batch::{BatchBuilder, BatchOptions, NewRecord};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::call::{Call, unreadable};
-use super::{PARTITION, REQUEST_TIMEOUT, UNAVAILABLE, View};
+use super::{PARTITION, REQUEST_TIMEOUT, Service, UNAVAILABLE, View};
 use crate::coordination::host;
 use crate::core::Core;
 use crate::kraft::auto_create;
@@ -34,8 +34,11 @@ const BACKOFF_MAX: Duration = Duration::from_millis(100);
 const DESCRIBE_GROUPS_VERSION: i16 = 5;
 const REPLICATION_FACTOR: &str = "offsets.topic.replication.factor";
 
+/// A key, and a value or `None` for a tombstone.
+type Record = (Vec<u8>, Option<Vec<u8>>);
+
 /// Why one attempt has not committed its records.
-enum Failure {
+pub(super) enum Failure {
     Create(ErrorCode),
     NotCompacted,
     DescribeWriters(ErrorCode),
@@ -45,7 +48,7 @@ enum Failure {
 
 impl Failure {
     /// The writer retries for as long as the status is 503.
-    fn response(&self) -> Response {
+    pub(super) fn response(&self) -> Response {
         let (code, message) = match self {
             Self::Create(ErrorCode::InvalidReplicationFactor) => (
                 UNAVAILABLE,
@@ -104,6 +107,10 @@ impl Failure {
         Response::error(code, &message)
     }
 
+    pub(super) fn is_conflict(&self) -> bool {
+        matches!(self, Self::Append(CONFLICT))
+    }
+
     /// Whether the batch may be in the log.
     fn is_uncertain(&self) -> bool {
         matches!(self, Self::Append(code) if ![CONFLICT, RESERVED, ErrorCode::NotEnoughReplicas].contains(code))
@@ -139,7 +146,10 @@ impl Call {
                     (false, _) => decision = next,
                 }
             }
-            let Err(failure) = self.attempt(&view, &decision, conflicts).await else { break };
+            let Err(failure) = self.service.attempt(&view, &decision.records, conflicts).await
+            else {
+                break;
+            };
             let response = failure.response();
             if response.status != 503 && !is_uncertain {
                 audited.finish([ErrorCode::PolicyViolation.code()].into());
@@ -149,7 +159,7 @@ impl Call {
                 return Err(response);
             }
             is_uncertain |= failure.is_uncertain();
-            conflicts += u32::from(matches!(failure, Failure::Append(CONFLICT)));
+            conflicts += u32::from(failure.is_conflict());
             sleep(backoff).await;
             backoff = BACKOFF_MAX.min(backoff * 3 / 2);
         }
@@ -158,39 +168,40 @@ impl Call {
         drop(registry.current_view(Duration::from_secs(1)).await);
         Ok(decision)
     }
+}
 
-    async fn attempt(
+impl Service {
+    pub(super) async fn attempt(
         &self,
         view: &View,
-        decision: &Response,
+        records: &[Record],
         conflicts: u32,
     ) -> Result<(), Failure> {
-        let service = &self.service;
-        if service.on_core(has_other_writer).await.map_err(Failure::DescribeWriters)? {
+        if self.on_core(has_other_writer).await.map_err(Failure::DescribeWriters)? {
             return Err(Failure::OtherWriter);
         }
         let Some((_, epoch)) = view.source.topic else {
-            let created = service.on_core(auto_create::create_schemas_topic).await;
+            let created = self.on_core(auto_create::create_schemas_topic).await;
             return Err(Failure::Create(created.err().unwrap_or(ErrorCode::LeaderNotAvailable)));
         };
-        let image = service.shared.controller.image();
+        let image = self.shared.controller.image();
         let policy = image.configs().of_topic(TOPIC).and_then(|it| it.get("cleanup.policy"));
         if policy.is_none_or(|policy| policy.trim() != "compact") {
             return Err(Failure::NotCompacted);
         }
         let condition = Condition::new(view.position.offset.0, conflicts);
-        let batch = build(decision).and_then(|batch| conditional::mark(&batch, condition, epoch));
+        let batch = build(records).and_then(|batch| conditional::mark(&batch, condition, epoch));
         let batch = batch.map_err(Failure::Append)?;
         let append = |core| async move {
             partition_client::append(&core, PARTITION, batch, append_own, COMMIT_TIMEOUT).await
         };
-        service.on_core(append).await.map(drop).map_err(Failure::Append)
+        self.on_core(append).await.map(drop).map_err(Failure::Append)
     }
 }
 
-fn build(decision: &Response) -> Result<Bytes, ErrorCode> {
+fn build(records: &[Record]) -> Result<Bytes, ErrorCode> {
     let (mut batch, timestamp) = (BatchBuilder::new(BatchOptions::default()), wall_clock());
-    for (key, value) in &decision.records {
+    for (key, value) in records {
         let record = NewRecord {
             timestamp,
             key: Some(key),

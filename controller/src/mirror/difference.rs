@@ -96,10 +96,26 @@ pub enum Cause {
     OtherConfig { name: String, theirs: String, ours: String },
     #[error("has a replication factor of {ours} here, and {theirs} at the source")]
     FewerReplicas { theirs: usize, ours: usize },
-    #[error("is not at the source, so --schemas copies nothing")]
+    #[error(
+        "is not at the source, so --schemas copies nothing: set schema.registry.url in the mirror's file, allow the login to read the topic, or alter the mirror with --schemas=false"
+    )]
     NoSchemas,
     #[error("has the source's schemas, which only --schemas copies")]
     UnselectedSchemas,
+    #[error("the mirror's file names a schema registry, which only --schemas copies")]
+    UnselectedRegistry,
+    #[error("the schemas are not all copied yet")]
+    StaleSchemas,
+    #[error("the copy of the schemas is incomplete: {reason}")]
+    FailedSchemas { reason: String },
+    #[error("the schema registries differ: {reason}")]
+    OtherSchemas { reason: String },
+    #[error("the source's schema registry shows no subject to the login")]
+    NoSubjects,
+    #[error(
+        "schemas that are registered here do not return to the source's registry: import them there with their ids"
+    )]
+    SchemasStay,
     #[error("has ACLs that are not copied yet")]
     StaleAcls,
     #[error("the ACLs are not copied: {reason}")]
@@ -193,6 +209,8 @@ impl Cause {
         use Cause::*;
         match self {
             NotCreated | StaleConfigs | StaleAcls | StaleOffsets => Severity::Pending,
+            StaleSchemas => Severity::Pending,
+            NoSchemas | FailedSchemas { .. } => Severity::Loss,
             LatePartitions | LateRecords { .. } | UnreadableConfigs { .. } => Severity::Problem,
             CommitsAtSource | Circular | HeldAcls { .. } | Unknown => Severity::Problem,
             ExistsHere { .. } | OtherSource { .. } | Refused { .. } | Deleted | Recreated => {
@@ -246,6 +264,7 @@ impl Difference {
     pub fn concerns(&self, is_selected: impl Fn(&str) -> bool) -> bool {
         match &self.cause {
             Cause::UnfollowedOffsets { topic } => is_selected(topic),
+            Cause::NoSchemas => true,
             _ => self.topic.as_deref().is_none_or(is_selected),
         }
     }

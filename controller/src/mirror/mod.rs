@@ -94,7 +94,7 @@ pub struct LinkSettings {
     pub groups: String,
     /// Whether the ACLs of the selected topics and groups are copied.
     pub acls: bool,
-    /// Whether the schema registry's topic is copied.
+    /// Whether the schemas are copied, through their topic or from a registry in the link's file.
     pub schemas: bool,
     /// Whether local retention replaces the source's log start offset.
     pub keep: bool,

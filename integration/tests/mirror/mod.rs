@@ -20,6 +20,7 @@ mod refusals;
 mod relay;
 mod released;
 mod returns;
+mod schemas;
 mod secrets;
 #[cfg(feature = "kafka")]
 mod standby;

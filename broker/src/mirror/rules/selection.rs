@@ -1,5 +1,6 @@
 //! The topics, groups and ACLs of the source that a link copies.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 
 use controller::acl::{PatternType, WILDCARD};
@@ -16,7 +17,7 @@ type Matcher = Box<dyn Fn(&str) -> bool>;
 pub(crate) struct Selection {
     topics: Matcher,
     groups: Option<Matcher>,
-    has_schemas: bool,
+    has_schemas: Cell<bool>,
     is_default: bool,
     /// The groups that the pattern spells out, and whether it selects no others.
     named_groups: (BTreeSet<String>, bool),
@@ -42,13 +43,19 @@ impl Selection {
         let named_groups = (named.into_iter().flatten().collect(), is_exhaustive);
         let is_default = topics == DEFAULT_TOPICS;
         let groups = (!groups.is_empty()).then(|| compile(groups)).transpose()?;
+        let has_schemas = has_schemas.into();
         Ok(Self { topics: compile(topics)?, groups, has_schemas, is_default, named_groups })
+    }
+
+    /// The link's file, which may name a registry instead, changes apart from its settings.
+    pub(crate) fn select_schemas(&self, has_schemas: bool) {
+        self.has_schemas.set(has_schemas);
     }
 
     /// Brokers of all kinds keep their own state in topics whose names start with two underscores.
     pub(crate) fn has_topic(&self, name: &str, is_internal: bool) -> bool {
         match system_topics::rules(name) {
-            rules if *rules == SCHEMAS => self.has_schemas,
+            rules if *rules == SCHEMAS => self.has_schemas.get(),
             _ if name.starts_with("__") || is_internal && self.is_default => false,
             _ => (self.topics)(name),
         }

@@ -25,7 +25,7 @@ const CLIENT_ID_BYTES_MAX: usize = 255;
 type Properties = BTreeMap<String, String>;
 
 pub(super) struct Access {
-    properties: Properties,
+    pub(super) properties: Properties,
     /// The lines of the file, before references are replaced.
     entries: Vec<Property>,
     /// The properties that the connections use.

@@ -65,6 +65,8 @@ pub(crate) struct LinkHealth {
     /// Only the manager compares the topics.
     pub(crate) topics: Option<Compared>,
     pub(crate) groups: Option<Compared>,
+    /// Only in the manager's report, and only with a registry outside the source.
+    pub(crate) schemas: Option<Compared>,
     /// Selected topics of the source that exist here as topics of their own. Earlier releases read
     /// and write this and `late_records` in place of the comparison.
     pub(crate) conflicts: Vec<String>,
@@ -77,6 +79,6 @@ pub(crate) struct LinkHealth {
 
 impl LinkHealth {
     pub(crate) fn differences(&self) -> impl Iterator<Item = &Difference> {
-        self.topics.iter().chain(&self.groups).flat_map(|it| &it.differences)
+        self.topics.iter().chain(&self.groups).chain(&self.schemas).flat_map(|it| &it.differences)
     }
 }

@@ -15,6 +15,7 @@ use std::sync::atomic::AtomicI64;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use kelda_client::properties::Properties;
 use tokio::sync::{Notify, watch};
 
 use self::access::Access;
@@ -25,6 +26,7 @@ pub(super) use self::groups::{GroupList, GroupOffsets, Interest, Listed};
 pub(super) use self::health::{Compared, Job, LinkHealth};
 pub(super) use self::view::{Address, SourceView};
 use super::halt::Halt;
+use super::schemas::Schemas;
 use crate::quota::bucket::Bucket;
 use crate::runtime::lock;
 
@@ -77,6 +79,7 @@ pub(super) struct Source {
     /// Rises whenever a command asks for a new comparison.
     pub(super) refreshes: watch::Sender<u64>,
     pub(super) connections: Connections,
+    pub(super) schemas: Arc<Schemas>,
     rate: Mutex<Option<Bucket>>,
 }
 
@@ -94,6 +97,7 @@ impl Source {
             examined_ms: AtomicI64::new(i64::MIN),
             refreshes: watch::Sender::default(),
             connections: Connections::new(),
+            schemas: Arc::default(),
             rate: Mutex::default(),
         }
     }
@@ -104,6 +108,11 @@ impl Source {
 
     pub(super) fn view(&self) -> Arc<SourceView> {
         Arc::clone(&self.view.borrow())
+    }
+
+    /// `None` until the link's file is loaded.
+    pub(super) fn with_properties<T>(&self, read: impl FnOnce(&Properties) -> T) -> Option<T> {
+        lock(&self.access).as_ref().map(|it| read(&it.properties))
     }
 
     /// Whether the last request for the source's metadata has failed.

@@ -18,6 +18,7 @@ use crate::mirror::rules::comparison::{
 };
 use crate::mirror::rules::selection::Selection;
 use crate::mirror::rules::services::Service;
+use crate::mirror::schemas::are_needed;
 use crate::mirror::source::{Address, SourceClient, SourceView};
 
 pub(super) const TOPICS_PER_REQUEST: usize = 200;
@@ -184,9 +185,12 @@ impl Sides<'_> {
             self.selection.omits_vendor_topic(name, it.is_internal) && !own.contains_key(*name)
         });
         differences.extend(vendors.map(|(name, _)| Cause::VendorTopic.of_topic(name)));
+        let needs_topic = self.selection.has_topic(SCHEMAS.name, false) && are_needed(self.link.1, &own);
         let schemas =
             match (self.link.1.settings.schemas, self.view.topics.contains_key(SCHEMAS.name)) {
-                (true, false) if !own.contains_key(SCHEMAS.name) => Some(Cause::NoSchemas),
+                (true, false) if needs_topic && !own.contains_key(SCHEMAS.name) => {
+                    Some(Cause::NoSchemas)
+                }
                 (false, true) if self.coverage(SCHEMAS.name) == Coverage::Uncopied => {
                     Some(Cause::UnselectedSchemas)
                 }

@@ -104,6 +104,7 @@ tasks! {
     MirrorRefresh: "mirror-refresh", Loop, Restart, Warning;
     MirrorOffsets: "mirror-offsets", Loop, Exit, Warning;
     MirrorTopics: "mirror-topics", Loop, Exit, Warning;
+    MirrorSchemas: "mirror-schemas", Loop, Restart, Warning;
     MirrorManager: "mirror-manager", Loop, Exit, Warning;
     MirrorWriteBack: "mirror-write-back", Job, Exit, Warning;
     PoolJob: "pool-job", Job, Exit, Degraded;

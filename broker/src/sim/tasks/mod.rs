@@ -52,7 +52,7 @@ fn stage(task: Task) -> Stage {
         Upload | RemoteExpiry | RemoteCleanup | Transfer => Stage::Tiered,
         Backup | BackupLease | BackupCut | SchemaBackup | SchemaReader => Stage::Backup,
         MirrorDispatcher | MirrorFeed | MirrorNotes | MirrorRefresh | MirrorOffsets
-        | MirrorTopics | MirrorManager | MirrorWriteBack => Stage::Mirror,
+        | MirrorTopics | MirrorSchemas | MirrorManager | MirrorWriteBack => Stage::Mirror,
         HttpListener | Descriptors | History | Certificates | AuditLog | LogOutput => Stage::Real,
     }
 }

@@ -156,7 +156,7 @@ struct Definition {
     /// Copy the ACLs of those topics and groups.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     acls: Option<bool>,
-    /// Copy the schema registry's topic.
+    /// Copy the schemas: from schema.registry.url in the mirror's file, or else the registry's topic.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     schemas: Option<bool>,
     /// Keep records that the source deletes: the topics' own retention applies, by default none.

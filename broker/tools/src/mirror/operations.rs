@@ -324,7 +324,7 @@ impl Session {
                 errln!("Returning. Ctrl-C does not cancel this; `kelda mirror return {} --cancel` does.", session.name);
             }
             let is_named = |it: &&Difference| {
-                matches!(it.cause, Cause::ChangedHere { .. }) && it.concerns(|name| operation.topics().contains(name))
+                matches!(it.cause, Cause::ChangedHere { .. } | Cause::SchemasStay) && it.concerns(|name| operation.topics().contains(name))
             };
             notes = Difference::lines(status.differences.iter().filter(is_named));
             let expired = status.topics_with(|it| *it == Cause::ExpiredAfterCut).into_iter();
