@@ -25,6 +25,8 @@ javac -Xlint:all -Werror -XDignore.symbol.file --add-exports java.base/sun.secur
 "$tools/ruff" check --quiet --no-cache apps/*.py apps/*/*.py
 (cd .. && git ls-files -z '*.md' | xargs -0 python3 integration/packages/links.py)
 
+(cd kfake && gofmt -d . | diff /dev/null - && go vet -gcflags='all=-N -l -dwarf=false' .)
+
 # go vet takes whole packages, so only its findings in these files count.
 cd compat/go
 gofmt -d security.go registry.go registry_formats.go | diff /dev/null -

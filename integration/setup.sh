@@ -20,6 +20,7 @@
 #   kcat, openssl, ss
 #   kdc        MIT Kerberos
 #   oidc       the OpenID Connect provider
+#   kfake      franz-go's implementation of a broker, and Go
 #   samples    the programs that load the shipped samples, such as Prometheus
 #   clients    the system packages of the groups from java to samples
 #   downloads  the downloads of those groups
@@ -103,6 +104,7 @@ download_clients() {
   if wants librdkafka stock downloads; then compat/compat.sh --installed rust || status=1; fi
   if wants stock downloads; then packages/python-tools.sh || status=1; fi
   if wants oidc downloads; then oidc/oidc.sh || status=1; fi
+  if wants kfake downloads; then kfake/kfake.sh || status=1; fi
   wait "$jars"
   return "$status"
 }
@@ -167,8 +169,8 @@ find_missing() {
     need node nodejs
     need npm npm
   fi
+  if wants kfake stock clients; then need go golang-go; fi
   if wants stock clients; then
-    need go golang-go
     pkg-config --exists openssl 2> /dev/null || missing+=(pkg-config libssl-dev)
   fi
   if wants stock clients clickhouse debezium quix; then
@@ -230,7 +232,7 @@ remedy() {
     package_remedy
   elif [ -n "${conda_programs[$1]:-}" ]; then
     conda_remedy "$1"
-  elif wants stock; then
+  elif wants stock kfake; then
     # From 1.21 on, go downloads the version that go.mod names. Debian 12 has 1.19.
     version=$(GOTOOLCHAIN=local go version | cut -d ' ' -f 3)
     printf '%s\n' go1.21 "$version" | sort -CV || echo "needs Go 1.21 or later on PATH, instead of $version"
@@ -257,7 +259,7 @@ wants() {
 only=
 case ${1:-} in --system | --downloads | --missing) only=$1; shift ;; esac
 wanted=" $* "
-known=" lint advisories runner faults java kafka releases apps stock kcat openssl kdc oidc samples clients"
+known=" lint advisories runner faults java kafka releases apps stock kcat openssl kdc oidc kfake samples clients"
 known+=" librdkafka javaclient ss downloads gssapi packages kubernetes minio azurite seaweedfs browser clickhouse debezium quix "
 for group in "$@"; do
   [[ $known = *" $group "* ]] || { echo "setup.sh: unknown group $group" >&2; exit 2; }

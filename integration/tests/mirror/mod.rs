@@ -11,6 +11,8 @@ mod gateway;
 mod iam;
 #[cfg(feature = "kafka")]
 mod kafka;
+#[cfg(feature = "kafka")]
+mod kfake;
 mod life;
 mod logins;
 mod managed;
