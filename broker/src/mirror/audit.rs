@@ -66,6 +66,8 @@ fn entries(link: &str, change: &Change) -> Vec<Value> {
                     | Change::Verified { .. }
                     | Change::Rewound { .. }
                     | Change::GroupsFollow { .. }
+                    | Change::AclsCopied { .. }
+                    | Change::HidesOffsets
             );
             fields.insert(BOOKKEEPING.to_owned(), is_routine.into());
             Box::new(one_for_each_topic(fields).map(entry))
