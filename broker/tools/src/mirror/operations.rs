@@ -202,7 +202,8 @@ impl Session {
         let is_compared = !before.compares || is_recent(before.comparison.map(|it| it.age_ms));
         let is_healthy =
             is_compared && is_recent(before.contact_age_ms) && before.problems().is_empty();
-        if is_copying && !applies && is_healthy && !before.settings.paused {
+        let expires = !before.topics_with(|it| matches!(it, Cause::Overdue { .. })).is_empty();
+        if is_copying && !applies && is_healthy && !expires && !before.settings.paused {
             say!(
                 "The source still responds. `kelda mirror promote {}` would lose no record.",
                 self.name
@@ -319,7 +320,11 @@ impl Session {
         is_final: bool,
     ) -> Result<(), CliError> {
         let (mut late, mut notes) = (Vec::new(), Vec::new());
-        self.run(&mut operation, |session, operation, status| {
+        let (status, ended) = self.drive(&mut operation, |session, operation, status| {
+            if !operation.left_out().is_empty() {
+                let names = Vec::from_iter(operation.left_out().iter().map(String::as_str));
+                errln!("Leaving out what can return only with --translate: {}", print::some_of(&names));
+            }
             if is_final {
                 errln!("Returning. Ctrl-C does not cancel this; `kelda mirror return {} --cancel` does.", session.name);
             }
@@ -338,6 +343,12 @@ impl Session {
             print::some_of(&Vec::from_iter(all.map(String::as_str)))
         };
         print::lines("Note", &notes);
+        if let Some(Err(failure)) = ended {
+            if is_final && operation.has_returned_others() {
+                say!("Returned only these topics: {}", names(&mut operation.topics().iter()));
+            }
+            return Err(self.explain(&status, &failure));
+        }
         if !is_final {
             say!(
                 "The source follows this cluster. Stop the clients here, and repeat the command without --prepare."

@@ -65,6 +65,7 @@ pub struct Operation {
     progress: (u64, Duration),
     topics: BTreeSet<String>,
     translated: BTreeSet<String>,
+    left_out: BTreeSet<String>,
     /// The log end offsets that [`Self::wait`] has seen.
     ends: BTreeMap<(String, i32), i64>,
 }
@@ -82,7 +83,7 @@ fn is_absent(cause: &Cause) -> bool {
 
 impl Operation {
     fn new(command: Command, filter: Filter) -> Self {
-        let (since, floor, refreshes_again, progress, topics, translated, ends) =
+        let (since, floor, refreshes_again, progress, topics, translated, left_out, ends) =
             Default::default();
         let (patience, stage) = (Duration::from_secs(300), Stage::Start);
         Self {
@@ -97,6 +98,7 @@ impl Operation {
             progress,
             topics,
             translated,
+            left_out,
             ends,
         }
     }

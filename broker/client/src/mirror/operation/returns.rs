@@ -1,5 +1,6 @@
 //! A return, and its cancellation.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use controller::mirror::{Cause, Change, Phase};
@@ -41,14 +42,14 @@ impl Operation {
         unequal
             .extend(own.iter().filter(|it| it.late_records.is_some()).map(|it| it.name.as_str()));
         unequal.retain(|name| is_promoted(name));
-        if !is_refused && !translates && !unequal.is_empty() {
-            return Err(Failure::NeedsTranslation(
-                unequal.into_iter().map(str::to_owned).collect(),
-            ));
+        if !is_refused && !translates {
+            self.topics.retain(|it| !unequal.contains(it.as_str()));
+            self.left_out.extend(unequal.into_iter().map(str::to_owned));
         }
         // An earlier command's return may have ended meanwhile.
-        if !own.is_empty() && own.iter().all(|it| it.phase.is_copying()) {
-            return Ok(Step::Done);
+        let own = self.own(status);
+        if !is_refused && own.iter().all(|it| it.phase.is_copying()) {
+            return self.end_return(Vec::new());
         }
         // The topics stay writable until the source has accepted most records.
         let is_final = own.iter().any(|it| it.phase == Phase::Returning);
@@ -62,7 +63,8 @@ impl Operation {
         now: Duration,
     ) -> Step {
         let left = self.own(status).into_iter().filter(|it| !it.phase.is_copying());
-        let topics = self.filter.as_ref().map(|_| left.map(|it| it.name.clone()).collect());
+        let is_part = self.filter.is_some() || !self.left_out.is_empty();
+        let topics = is_part.then(|| left.map(|it| it.name.clone()).collect());
         let stage = if is_final { Stage::Running } else { Stage::Preparing };
         self.submit(Change::Return { is_final, topics, translates }, stage, now)
     }
@@ -99,15 +101,36 @@ impl Operation {
         }
         let unequal = stopped.iter().filter(|it| self.translated.contains(&it.name) && !translates);
         match Vec::from_iter(unequal.map(|it| it.name.clone())) {
-            names if !names.is_empty() => Err(Failure::NeedsTranslation(names)),
+            names if !names.is_empty() => self.end_return(names),
             _ if !stopped.is_empty() => {
                 Err(Failure::ReturnStopped(stopped.iter().map(|it| it.name.clone()).collect()))
             }
             _ if is_final && self.stage == Stage::Preparing => {
                 Ok(self.submit_return(status, (true, translates), now))
             }
-            _ => Ok(Step::Done),
+            _ => self.end_return(Vec::new()),
         }
+    }
+
+    /// `unequal` has the topics that have stopped on their way.
+    fn end_return(&mut self, mut unequal: Vec<String>) -> Decided {
+        if unequal.is_empty() {
+            self.stage = Stage::Ending;
+        }
+        unequal.extend(self.left_out.iter().cloned());
+        if unequal.is_empty() { Ok(Step::Done) } else { Err(Failure::NeedsTranslation(unequal)) }
+    }
+
+    /// The selected topics that a return does not write, because they need a translation.
+    #[must_use]
+    pub fn left_out(&self) -> &BTreeSet<String> {
+        &self.left_out
+    }
+
+    /// Whether a return has failed only for the topics that it has left out.
+    #[must_use]
+    pub fn has_returned_others(&self) -> bool {
+        self.stage == Stage::Ending && !self.topics.is_empty()
     }
 
     pub(super) fn cancelling(&mut self, status: &MirrorStatus, now: Duration) -> Decided {

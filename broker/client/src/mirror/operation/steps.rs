@@ -80,7 +80,7 @@ pub enum Failure {
     CannotReturn(Vec<Difference>),
     #[error(
         "equal offsets have become impossible in {}. `return --translate` finishes with all records and \
-         translated group offsets, and --topics selects the other topics",
+         translated group offsets",
         few(.0)
     )]
     NeedsTranslation(Vec<String>),
