@@ -23,10 +23,17 @@ pub(super) enum Case {
     DeletedTopicSegment,
     /// The log start of the remote log metadata has advanced.
     TrimmedMetadata,
+    // The episodes of a mirror's source.
+    EmptyFetches,
+    Throttle,
+    RetentionByArrival,
+    ExtremeResponses,
+    ExtremeBatches,
+    DeniedRole,
 }
 
 impl Case {
-    pub(super) const ALL: [Self; 14] = [
+    pub(super) const TIERED: [Self; 14] = [
         Self::Upload,
         Self::FailedRequest,
         Self::LostResponse,

@@ -22,7 +22,7 @@ fn brokers_keep_what_they_acknowledged() {
 #[test]
 fn both_tiers_keep_what_was_acknowledged() {
     let summaries = Runner::new(faulty_store).run_all(seeds(0..12));
-    for case in Case::ALL {
+    for case in Case::TIERED {
         let counts: Vec<_> = summaries.iter().filter_map(|it| case.in_summary(it)).collect();
         println!("{case:?}: {} times in {} seeds", counts.iter().sum::<u64>(), counts.len());
         // A few seeds can miss a rare case.

@@ -166,9 +166,9 @@ impl Site {
         self.create_named_link(LINK, settings).await;
     }
 
-    /// The link selects all groups.
+    /// By default, the link selects all groups.
     pub(super) async fn create_named_link(&self, link: &str, mut settings: SettingsChange) {
-        settings.groups = Some(".*".to_owned());
+        settings.groups.get_or_insert_with(|| ".*".to_owned());
         let change = Change::Create { settings };
         eventually("no link", async || {
             let created = self.change_link(link, &change).await;

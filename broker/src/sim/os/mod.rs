@@ -7,6 +7,7 @@ pub(super) mod interpose;
 pub(super) mod machine;
 pub(super) mod network;
 pub(super) mod process;
+pub(super) mod proxy;
 mod socket;
 pub(super) mod tasks;
 mod threads;

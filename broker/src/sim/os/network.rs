@@ -13,6 +13,7 @@ use tokio::io::ReadBuf;
 use tokio::time::{Instant, sleep};
 
 use super::process::Process;
+use super::proxy;
 use crate::sim::cluster::BROKER_PORT;
 use crate::sim::{random, trace};
 
@@ -21,7 +22,7 @@ pub(in crate::sim) fn address(machine: u8, port: u16) -> SocketAddr {
     SocketAddr::from(([127, 0, 1, machine], port))
 }
 
-fn machine_of(address: SocketAddr) -> u8 {
+pub(super) fn machine_of(address: SocketAddr) -> u8 {
     match address.ip() {
         IpAddr::V4(ip) => ip.octets()[3],
         IpAddr::V6(ip) => panic!("{ip} is not a simulated machine"),
@@ -353,7 +354,13 @@ impl Stream {
         })
     }
 
-    pub(super) fn write(&self, mut bytes: Bytes) -> io::Result<()> {
+    pub(super) fn write(&self, bytes: Bytes) -> io::Result<()> {
+        let ends = NETWORK.with_borrow(|it| (it.sockets[self.0].local, it.sockets[self.0].peer));
+        let mut parts = proxy::pass(self.0 / 2, ends, bytes).into_iter();
+        parts.try_for_each(|(bytes, pause)| self.send(bytes, pause))
+    }
+
+    fn send(&self, mut bytes: Bytes, pause: Duration) -> io::Result<()> {
         let process = Process::current();
         let is_flaky = process.machine.conditions.flaky_network.is_held();
         trace::record(&bytes);
@@ -371,7 +378,7 @@ impl Stream {
                 let Socket { local, peer, .. } = network.sockets[self.0];
                 let delay =
                     network.delays.get(&machine_of(local)).filter(|_| local.ip() != peer.ip());
-                let latency = latency + delay.copied().unwrap_or_default();
+                let latency = latency + pause + delay.copied().unwrap_or_default();
                 let (size, latency) = match network.rates.get(&(local, machine_of(peer))) {
                     None => (size, latency),
                     Some(rate) => {

@@ -6,11 +6,12 @@ use std::rc::Rc;
 use controller::mirror::{Cause, GroupHome, Phase};
 use kelda_client::mirror::MirrorStatus;
 
-use super::Chain;
+use super::access::{GROUP, TOPIC};
 use super::commands::{Command, Exit, Link};
 use super::contents::Contents;
-use super::topics::{self, Topic, USERS};
+use super::topics::{self, GROUPS, Topic, USERS};
 use super::traffic::is_stray;
+use super::{Chain, REVERSE};
 use crate::sim::client::{Outcome, ensure};
 
 impl Chain {
@@ -70,6 +71,9 @@ impl Chain {
         let copy = Contents::read(&link.copy, topic).await.expect("a copy");
         copy.has_partitions_of(&source)?;
         copy.has_configs_of(&source)?;
+        if link.name != REVERSE {
+            self.confirm_access(status, topic)?;
+        }
         if matches!(command, Command::Verify) {
             return copy.is_prefix_of(&source);
         }
@@ -85,6 +89,17 @@ impl Chain {
             ensure!(!skips || is_named, "{key:?} skips to {offset}, which the source lacks");
         }
         Ok(())
+    }
+
+    fn confirm_access(&self, status: &MirrorStatus, topic: Topic) -> Outcome {
+        for (group, _) in GROUPS {
+            // Another mirror of the group may not have followed the source yet.
+            let is_named = status.differences.contains(&Cause::ExtraAcls.of_group(group));
+            if status.groups.get(group) == Some(&GroupHome::Source) && !is_named {
+                self.access.compare(&self.run, (GROUP, group))?;
+            }
+        }
+        self.access.compare(&self.run, (TOPIC, topic))
     }
 
     async fn confirm_failover(&self, link: &Link, status: &MirrorStatus, topic: Topic) -> Outcome {

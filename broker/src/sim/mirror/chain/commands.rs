@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep};
 
 use super::topics::{self, Names, Topic};
 use crate::sim::checks::eventually;
+use crate::sim::client::ensure;
 use crate::sim::mirror::site::Site;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -19,6 +20,7 @@ const QUIET_TIME: Duration = Duration::from_millis(500);
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A mirror, as its operator knows it.
+#[derive(Clone)]
 pub(super) struct Link {
     pub name: &'static str,
     pub source: Rc<Site>,
@@ -114,6 +116,16 @@ impl Link {
         let mut settings = SettingsChange::default();
         settings.paused = Some(is_paused);
         self.alter(settings).await;
+    }
+
+    pub(super) async fn delete(&self) {
+        eventually("a mirror is not deleted", async || {
+            let deleted = self.copy.change_link(self.name, &Change::Delete).await;
+            let image = self.copy.cluster.metadata.image();
+            ensure!(controller::mirror::link(&image, self.name).is_none(), "{deleted:?}");
+            Ok(())
+        })
+        .await;
     }
 
     /// Runs a command to its end, or until the operator interrupts it.

@@ -46,7 +46,7 @@ pub(super) struct Log {
 pub(super) struct Contents {
     topic: Topic,
     pub logs: Vec<Log>,
-    configs: BTreeMap<String, String>,
+    pub configs: BTreeMap<String, String>,
     /// By group and partition.
     pub offsets: BTreeMap<(&'static str, usize), i64>,
 }
@@ -98,7 +98,7 @@ async fn read_configs(
 }
 
 impl Contents {
-    async fn try_read(site: &Site, topic: Topic) -> Outcome<Self> {
+    pub(super) async fn try_read(site: &Site, topic: Topic) -> Outcome<Self> {
         let (mut client, mut logs, mut offsets) = (site.client(), Vec::new(), BTreeMap::new());
         for (group, _) in GROUPS.iter().filter(|it| it.1.contains(&topic)) {
             let coordinator = client.coordinator(0, group).await?;

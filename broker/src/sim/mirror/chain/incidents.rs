@@ -83,14 +83,16 @@ impl Chain {
         }
     }
 
-    /// The source adds a partition or changes a config, right before a command.
+    /// The source adds a partition, or changes a config or ACLs, right before a command.
     pub(super) async fn change_topic(&mut self, link: &mut Link) -> bool {
         let mut candidates = &link.selected - &self.moved;
         candidates.retain(|it| topics::exists(&link.source, it));
         let Some(topic) = one_of(candidates) else { return false };
         let count = topics::partition_count(&link.source, topic) + 1;
         tracing::info!(topic, "SIM source changes a topic");
-        if count <= PARTITIONS_MAX && random::one_in(2) {
+        if random::one_in(3) {
+            self.access.change(&link.source).await;
+        } else if count <= PARTITIONS_MAX && random::one_in(2) {
             topics::grow(&link.source, topic, count).await;
         } else {
             let bytes = random::within(100_000..1_000_000).to_string();

@@ -25,6 +25,8 @@ impl Chain {
         let mut link = Link { name, source, copy, planned, selected };
         self.occupy_a_name(&link, &link.selected).await;
         let mut settings = link.selection();
+        settings.groups = Some(self.service.group_selection());
+        settings.acls = Some(self.access.is_copied);
         if link.planned.contains(ARCHIVE) || random::one_in(4) {
             let local =
                 random::pick(&[("local.retention.ms", "500"), ("local.retention.bytes", "1")]);

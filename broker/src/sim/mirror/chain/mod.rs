@@ -5,6 +5,10 @@
 //! migration  waves, promotions and returns
 //! standby    drills and failbacks
 //! incidents  outages, pauses, and changes of the source's topics
+//! episodes   what a hosted source does for a while
+//! service    its habits, in a proxy
+//! extremes   its extreme numbers
+//! access     its ACLs, and what each user may do on both sites
 //! progress   repeats a command, and repairs what it has truly failed for
 //! claims     what each command promises with its success
 //! commands   drives the rules of `kelda mirror`
@@ -13,12 +17,16 @@
 //! topics     the topics and groups, and their administration
 //! ```
 
+mod access;
 mod claims;
 mod commands;
 mod contents;
+mod episodes;
+mod extremes;
 mod incidents;
 mod migration;
 mod progress;
+mod service;
 mod standby;
 mod topics;
 mod traffic;
@@ -26,11 +34,16 @@ mod traffic;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
+use self::access::Access;
 use self::commands::{Command, Link};
 use self::contents::Contents;
-use self::topics::{ARCHIVE, EVENTS, EXTRA, Names, ORDERS, Topic, USERS};
+use self::service::Service;
+use self::topics::{ARCHIVE, EVENTS, EXTRA, LOCAL, Names, ORDERS, Topic, USERS};
 use super::Run;
+use super::clients::commit;
 use super::site::Site;
+use crate::sim::checks::eventually;
+use crate::sim::os::proxy;
 use crate::sim::random;
 
 const OPERATIONS: usize = 10;
@@ -38,9 +51,13 @@ const MIRRORS: [(&str, &[Topic]); 2] =
     [("first", &[ORDERS, USERS, EVENTS]), ("second", &[ARCHIVE, EXTRA])];
 /// The mirror of the standby on the main site, during a failback.
 const REVERSE: &str = "reverse";
+/// The mirror that gets extreme batches.
+const NOISY: &str = "noisy";
 
 /// Prompt compaction and retention, and little other background work.
 const SETTINGS: &[&str] = &[
+    "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+    "super.users=User:ANONYMOUS",
     "kelda.cores=1",
     "kelda.scrub.interval.ms=600000",
     "log.cleaner.backoff.ms=700",
@@ -50,6 +67,8 @@ const SETTINGS: &[&str] = &[
 /// What the operator knows without the mirrors' status.
 struct Chain {
     run: Rc<Run>,
+    service: Rc<Service>,
+    access: Rc<Access>,
     /// Each topic as its clients have left it, on the site that they use.
     expected: BTreeMap<Topic, Contents>,
     /// The topics whose clients use the standby.
@@ -73,8 +92,12 @@ pub(in crate::sim) async fn chained_operations() -> usize {
     for (name, topics) in MIRRORS {
         links.push(chain.create_mirror(name, topics).await);
     }
-    let mut done = 0;
+    let (mut done, mut episodes) =
+        (0, [(); 2].map(|()| random::within(0..OPERATIONS as u64)).to_vec());
     while done < OPERATIONS {
+        for _ in episodes.extract_if(.., |it| *it == done as u64) {
+            chain.run_episode(&mut links).await;
+        }
         let link = &mut links[random::pick(&[0, 0, 1])];
         done += usize::from(chain.operate(link).await);
     }
@@ -95,11 +118,16 @@ fn some_of(names: &Names) -> Names {
 
 impl Chain {
     async fn start() -> Self {
+        let (service, access) = (Rc::new(Service::random()), Rc::new(Access::random()));
+        let is_open = format!("allow.everyone.if.no.acl.found={}", access.is_open);
+        let (links, settings) =
+            ([MIRRORS[0].0, MIRRORS[1].0, NOISY], [SETTINGS, &[&is_open]].concat());
         let run = Rc::new(Run {
             source: Site::start_with((0, 1), &[REVERSE], false, SETTINGS),
-            mirror: Site::start_with((1, 0), &MIRRORS.map(|it| it.0), true, SETTINGS),
+            mirror: Site::start_with((1, 0), &links, true, &settings),
             ledger: Rc::default(),
         });
+        proxy::install(run.mirror.machines(), run.source.machines(), Rc::clone(&service) as _);
         run.heal().await;
         // Resyncs remove committed records on both sites.
         [&run.source, &run.mirror].into_iter().for_each(|it| it.expect_truncation());
@@ -107,6 +135,8 @@ impl Chain {
             Default::default();
         let mut chain = Self {
             run,
+            service,
+            access,
             expected,
             moved,
             recreated,
@@ -119,6 +149,16 @@ impl Chain {
             chain.create_at_source(topic).await;
         }
         chain.work().await;
+        topics::create(&chain.run.mirror, LOCAL, 1).await;
+        chain.access.change(&chain.run.source).await;
+        if random::one_in(3) {
+            // Its name is that of the wildcard in an ACL.
+            let client = &mut chain.run.source.client();
+            eventually("no commit", async || commit(client, "*", (ORDERS, 0), 0).await).await;
+        }
+        if chain.access.is_copied {
+            tokio::task::spawn_local(Rc::clone(&chain.access).watch(Rc::clone(&chain.run)));
+        }
         chain
     }
 

@@ -2,13 +2,11 @@
 
 use std::rc::Rc;
 
-use controller::mirror::{Change, Phase};
+use controller::mirror::Phase;
 
 use super::commands::{Command, Link};
 use super::topics::{self, Names};
 use super::{Chain, REVERSE};
-use crate::sim::checks::eventually;
-use crate::sim::client::ensure;
 use crate::sim::random;
 
 impl Chain {
@@ -66,13 +64,7 @@ impl Chain {
             }
         }
         self.achieve(&mut reverse, &Command::Promote(None)).await;
-        eventually("a mirror is not deleted", async || {
-            let deleted = reverse.copy.change_link(REVERSE, &Change::Delete).await;
-            let image = reverse.copy.cluster.metadata.image();
-            ensure!(controller::mirror::link(&image, REVERSE).is_none(), "{deleted:?}");
-            Ok(())
-        })
-        .await;
+        reverse.delete().await;
         if random::one_in(2) {
             self.work().await;
         }

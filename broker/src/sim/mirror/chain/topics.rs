@@ -27,7 +27,13 @@ pub(super) const USERS: Topic = "users";
 pub(super) const EVENTS: Topic = "events";
 /// Has transactions, and its mirror always tiers it.
 pub(super) const ARCHIVE: Topic = "archive";
+/// Has timestamps from hours ago.
 pub(super) const EXTRA: Topic = "extra";
+pub(super) const TOPICS: [Topic; 5] = [ORDERS, USERS, EVENTS, ARCHIVE, EXTRA];
+/// Is compacted, has transactions, and exists only while the source sends extreme batches.
+pub(super) const NOISE: Topic = "noise";
+/// A topic and a group of the standby's own.
+pub(super) const LOCAL: Topic = "local";
 
 pub(super) const RETENTION_MS: i64 = 4000;
 pub(super) const DELETE_RETENTION_MS: i64 = 4000;
@@ -43,7 +49,7 @@ pub(super) const GROUPS: [(&str, &[Topic]); 5] = [
 ];
 
 pub(super) fn has_transactions(topic: Topic) -> bool {
-    matches!(topic, ORDERS | ARCHIVE)
+    matches!(topic, ORDERS | ARCHIVE | NOISE)
 }
 
 /// 0 if the site lacks the topic.
@@ -80,7 +86,7 @@ pub(super) fn has_earlier_cut(site: &Site, (topic, index): Place) -> bool {
 
 pub(super) async fn create(site: &Site, topic: Topic, partitions: i32) {
     let configs = match topic {
-        USERS => vec![
+        USERS | NOISE => vec![
             ("cleanup.policy", "compact".to_owned()),
             ("delete.retention.ms", DELETE_RETENTION_MS.to_string()),
             ("min.cleanable.dirty.ratio", "0.01".to_owned()),

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Chain;
 use super::contents::{Contents, Record};
-use super::topics::{self, DELETE_RETENTION_MS, EVENTS, GROUPS, Names, Topic, USERS};
+use super::topics::{self, DELETE_RETENTION_MS, EVENTS, EXTRA, GROUPS, Names, Topic, USERS};
 use crate::sim::checks::eventually;
 use crate::sim::client::Outcome;
 use crate::sim::mirror::clients::{commit, end_transaction, init_producer, send_batch};
@@ -21,6 +21,7 @@ use crate::sim::random;
 const STRAY: &[u8] = b"stray";
 /// After a failover the cleaner waits for `delete.retention.ms`, and then keeps a tombstone that long.
 const AGING_TIME: Duration = Duration::from_millis(2 * DELETE_RETENTION_MS as u64 + 3500);
+const OLD_AGE_MS: i64 = 3 * 3_600_000;
 const TRANSACTION_TIMEOUT_MS: i32 = 600_000;
 
 pub(super) fn is_stray(record: &Record) -> bool {
@@ -40,7 +41,8 @@ impl Chain {
             BatchBuilder::new(BatchOptions { producer, transactional, ..BatchOptions::default() });
         for (key, has_value) in keys {
             self.sent += 1;
-            let timestamp = wall_clock();
+            let mut timestamp = wall_clock();
+            timestamp.0 -= if place.0 == EXTRA { OLD_AGE_MS } else { 0 };
             let value = format!("{} {}", self.sent, timestamp.0);
             let (key, value) = (Some(&key[..]), has_value.then_some(value.as_bytes()));
             builder.push(NewRecord { timestamp, key, value, ..NewRecord::default() })?;
@@ -109,18 +111,22 @@ impl Chain {
         let all = Names::from_iter(self.expected.keys().copied());
         tracing::info!(moved = ?self.moved, "SIM clients work");
         for &topic in &all {
-            let site = self.site_of(topic);
-            if topics::has_transactions(topic) && !random::one_in(4) {
-                let producer = self.begin(topic).await;
-                self.end(topic, producer).await;
-            } else {
-                for index in 0..topics::partition_count(&site, topic) {
-                    self.append((&site, (topic, index)), &random_keys(topic)).await;
-                }
-            }
+            self.write_burst(topic).await;
         }
         for &topic in &all {
             self.observe(topic).await;
+        }
+    }
+
+    pub(super) async fn write_burst(&mut self, topic: Topic) {
+        let site = self.site_of(topic);
+        if topics::has_transactions(topic) && !random::one_in(4) {
+            let producer = self.begin(topic).await;
+            self.end(topic, producer).await;
+        } else {
+            for index in 0..topics::partition_count(&site, topic) {
+                self.append((&site, (topic, index)), &random_keys(topic)).await;
+            }
         }
     }
 
