@@ -28,7 +28,7 @@ const HUGE_COUNT: u8 = 2;
 const BAD_CRC: u8 = 3;
 const BAD_OFFSET: u8 = 4;
 const BAD_START: u8 = 5;
-/// Partition 1 has no batch, as after the compaction of an old message format.
+/// Partition 1 gets no batch, as under a throttle.
 const EMPTY_TAIL: u8 = 6;
 
 pub(super) fn read_frame(stream: &mut TcpStream) -> Result<Vec<u8>> {
@@ -172,7 +172,7 @@ fn a_service_without_ids_epochs_or_configs_is_copied_and_cannot_harm_the_copy() 
 }
 
 #[test]
-fn a_tail_without_batches_is_passed_beside_a_busy_partition() {
+fn only_a_later_batch_proves_a_gap_and_the_wait_is_reported() {
     let (source, mirror) = (Broker::start(&[]), Site::start(&[]));
     let (address, mood) = proxy(source.address());
     mood.store(EMPTY_TAIL, Ordering::Relaxed);
@@ -182,10 +182,13 @@ fn a_tail_without_batches_is_passed_beside_a_busy_partition() {
     let batch = || Batch::of(vec![Record::keyed("key", "value")]).bytes();
     assert_eq!(client.produce("table", 1, batch()).error_code, 0);
     mirror.run("mirror create old");
-    mirror.await_status("2 copying");
-    let is_passed = wait_for(LIMIT, || {
+    let is_reported = wait_for(LIMIT, || {
         assert_eq!(client.produce("table", 0, batch()).error_code, 0);
-        (mirror.client().list_offset(7, "table", 1, -1).offset == 1).then_some(())
+        mirror.status().to_string().contains("sends no record from offset 0").then_some(())
     });
-    assert!(is_passed.is_some());
+    assert!(is_reported.is_some());
+    assert_eq!(mirror.client().list_offset(7, "table", 1, -1).offset, 0);
+    mood.store(HONEST, Ordering::Relaxed);
+    let copy = || committed(&mut mirror.client(), "table", 1);
+    assert!(wait_for(LIMIT, || (copy() == committed(client, "table", 1)).then_some(())).is_some());
 }

@@ -8,6 +8,8 @@ mod drills;
 #[cfg(feature = "kafka")]
 mod features;
 mod gateway;
+mod grants;
+mod hosted;
 mod iam;
 #[cfg(feature = "kafka")]
 mod kafka;
@@ -24,6 +26,7 @@ mod released;
 mod returns;
 mod schemas;
 mod secrets;
+mod service;
 #[cfg(feature = "kafka")]
 mod standby;
 #[cfg(feature = "kafka")]

@@ -1,0 +1,66 @@
+//! `--acls` grants nothing beyond the source, and nothing on this cluster's own topics and groups.
+
+use integration::wire::create_named;
+
+use super::Site;
+use super::clients::{AUTHORIZER, append_to, commit, first_of, numbered};
+
+/// The source has `orders` with three records.
+fn secured(more: &[(&str, &str)]) -> (Site, Site) {
+    let (source, mirror) = (Site::start(&AUTHORIZER), Site::start(&[&AUTHORIZER, more].concat()));
+    mirror.point_at(&source.address(), "");
+    create_named(&mut source.client(), "orders", 1, &[]);
+    append_to(&source.router(), "orders", numbered("shop", 0..3));
+    (source, mirror)
+}
+
+/// Each ACL as `PRINCIPAL NAME`.
+fn acls(site: &Site) -> Vec<String> {
+    let list = site.run("acl list");
+    let rows = list.lines().map(|it| Vec::from_iter(it.split_whitespace()));
+    let mut all = Vec::from_iter(rows.filter_map(|row| {
+        let (principal, at) =
+            (row.iter().find(|it| it.contains(':'))?, row.iter().position(|it| *it == "LITERAL")?);
+        Some(format!("{principal} {}", row[at + 1]))
+    }));
+    all.sort();
+    all
+}
+
+#[test]
+fn a_denial_for_a_role_holds_back_the_grants_that_it_limits() {
+    let (source, mirror) = secured(&[]);
+    source.run("acl allow User:* --operation read --topic orders");
+    source.run("acl allow shop --operation write --topic orders");
+    source.run("acl deny RedpandaRole:interns --operation read --topic orders");
+    let said = mirror.run("mirror create old --acls");
+    assert!(said.contains("DENY for RedpandaRole:interns"), "{said}");
+    assert!(mirror.fail("mirror status old --wait", 6).contains("ALLOW for User:* is not copied"));
+    assert_eq!(acls(&mirror), ["User:shop orders"]);
+}
+
+#[test]
+fn neither_a_group_with_the_wildcards_name_nor_a_local_group_gets_acls() {
+    let (source, mirror) = secured(&[]);
+    source.run("acl allow shop --operation read --topic orders --group *");
+    for group in ["*", "billing", "hr"] {
+        commit(&source.router(), group, [(first_of("orders"), 1)]);
+    }
+    create_named(&mut mirror.client(), "payroll", 1, &[]);
+    commit(&mirror.router(), "hr", [(first_of("payroll"), 0)]);
+    mirror.run("mirror create old --acls");
+    mirror.await_copy();
+    mirror.await_status("its name is the wildcard");
+    assert_eq!(acls(&mirror), ["User:shop billing", "User:shop orders"]);
+}
+
+#[test]
+fn a_copy_without_acls_is_closed_on_an_open_cluster() {
+    let (source, mirror) = secured(&[("allow.everyone.if.no.acl.found", "true")]);
+    mirror.run("mirror create old --acls");
+    mirror.await_copy();
+    assert_eq!(acls(&mirror), ["Mirror:nobody orders"]);
+    source.run("acl allow shop --operation read --topic orders");
+    mirror.await_copy();
+    assert_eq!(acls(&mirror), ["User:shop orders"]);
+}
