@@ -11,7 +11,7 @@ use kelda_config::nearest::nearest;
 use kelda_config::properties::parse;
 use kelda_config::{SecurityProtocol, definition};
 
-pub use self::ignored::ignored_by_mirror;
+pub use self::ignored::{ignored_by_mirror, misspelled};
 pub(crate) use self::secrets::check_lines;
 use self::secrets::is_secret;
 pub use self::secrets::{is_plain, is_repeatable, is_server_list};

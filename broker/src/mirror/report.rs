@@ -15,6 +15,7 @@ use protocol_compat::ids::{BrokerId, Offset, PartitionIndex, TopicId};
 use protocol_compat::system_topics::OFFSETS;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use storage::log::LocalRetention;
 use tokio::time::timeout;
 
 use super::copier::Copier;
@@ -185,7 +186,12 @@ fn expiring(core: &Rc<Core>, partition: &Rc<Partition>) -> (u64, bool) {
         u64::try_from(end.min(log.high_watermark()).0 - log.log_start_offset().0).unwrap_or(0)
     };
     let (all, segment) = (count(limits), (config.segment_ms, config.segment_bytes.into()));
-    (all, all > 0 && count(expiry::overdue(limits, segment)) > 0)
+    // No segment of the source can have a newer record than the whole log.
+    let size = log.high_watermark().0 - log.log_start_offset().0;
+    let is_whole = || {
+        count(expiry::overdue(LocalRetention::new(limits.ms, None), (0, 0))) == size.unsigned_abs()
+    };
+    (all, all > 0 && (count(expiry::overdue(limits, segment)) > 0 || is_whole()))
 }
 
 fn of_partition(core: &Rc<Core>, link: &LocalLink, partition: &Rc<Partition>) -> PartitionStatus {

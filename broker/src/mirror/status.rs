@@ -174,6 +174,14 @@ fn differences(
             .filter(is_copied)
             .map(|it| Cause::Unawaited.of_topic(it)),
     );
+    let definition = link.definition();
+    let has_failed = all.iter().any(|it| matches!(it.cause, Cause::FailedAcls { .. }));
+    if definition.settings.acls && !definition.is_closed && !has_failed {
+        let new = topics.iter().filter(|(_, (_, it))| it.awaits_acls && it.phase.is_copying());
+        all.extend(new.map(|(name, _)| Cause::StaleAcls.of_topic(name)));
+        let held = mirror::groups_awaiting_acls(&image, &link.name);
+        all.extend(held.iter().map(|id| Cause::StaleAcls.of_group(id)));
+    }
     let is_cut = topics.values().any(|(_, it)| it.cut.is_some());
     for (other, _) in mirror::links(&image).filter(|(name, _)| *name != link.name && is_cut) {
         let held =

@@ -30,6 +30,8 @@ pub enum Cause {
     ExistsHere { mirror: String },
     #[error("belongs to mirror {mirror}, which copies another cluster")]
     OtherSource { mirror: String },
+    #[error("is left to mirror {mirror}, which copies the same cluster")]
+    OtherMirror { mirror: String },
     #[error("has partitions that do not exist here yet")]
     NotCreated,
     #[error("cannot follow the source: {reason}")]
@@ -110,7 +112,9 @@ pub enum Cause {
     FailedSchemas { reason: String },
     #[error("the schema registries differ: {reason}")]
     OtherSchemas { reason: String },
-    #[error("the source's schema registry shows no subject to the login")]
+    #[error(
+        "the source's schema registry shows no subject to the login: let it read all subjects, or alter the mirror with --schemas=false"
+    )]
     NoSubjects,
     #[error(
         "schemas that are registered here do not return to the source's registry: import them there with their ids"
@@ -129,9 +133,9 @@ pub enum Cause {
     )]
     OtherAcls { resources: String, count: usize },
     #[error(
-        "has a DENY for {principal} at the source that would have no effect here, so the ALLOWs that it limits are not copied: allow each user by name, here or there"
+        "has a DENY for {principal} at the source that would have no effect here, so its ALLOW for {user} is not copied: add ACLs for the users here, or replace that DENY at the source with one for each user"
     )]
-    HeldAcls { principal: String },
+    HeldAcls { principal: String, user: String },
     #[error(
         "has a DENY for {principal} at the source, which does not limit the ACLs that were added here"
     )]
@@ -165,7 +169,7 @@ pub enum Cause {
     #[error("has {} that retention deletes here as soon as the topic is writable", records(*count))]
     Expiring { count: u64 },
     #[error(
-        "has {} that the source keeps although retention deletes them here as soon as the topic is writable: raise its retention at the source, or with `alter --config`",
+        "has {} that the source keeps although retention deletes them here as soon as the topic is writable: raise its retention at the source, or in the mirror's --config, which replaces the source's",
         records(*count)
     )]
     Overdue { count: u64 },
@@ -210,9 +214,9 @@ impl Cause {
         match self {
             NotCreated | StaleConfigs | StaleAcls | StaleOffsets => Severity::Pending,
             StaleSchemas => Severity::Pending,
-            NoSchemas | FailedSchemas { .. } => Severity::Loss,
+            NoSchemas | NoSubjects | FailedSchemas { .. } | HeldAcls { .. } => Severity::Loss,
             LatePartitions | LateRecords { .. } | UnreadableConfigs { .. } => Severity::Problem,
-            CommitsAtSource | Circular | HeldAcls { .. } | Unknown => Severity::Problem,
+            CommitsAtSource | Circular | Unknown => Severity::Problem,
             ExistsHere { .. } | OtherSource { .. } | Refused { .. } | Deleted | Recreated => {
                 Severity::Loss
             }

@@ -35,7 +35,7 @@ pub fn ignored_by_mirror(
         let is_used = used.contains(name)
             || name == "bootstrap.servers"
             || name.starts_with("config.providers")
-            || is_registrys && copies_schemas;
+            || is_registrys && copies_schemas && is_registry_property(name);
         let is_explained =
             || explained.iter().any(|it| it.starts_with(&format!("ignored {name}:")));
         (!is_used && !is_explained()).then_some(())?;
@@ -43,7 +43,10 @@ pub fn ignored_by_mirror(
             _ if !is_repeatable(name, &entry.value) => {
                 return Some(format!("ignored line {line}: it has no property that a mirror uses"));
             }
-            _ if is_registrys => "only --schemas uses it",
+            _ if is_registrys && !copies_schemas => "only --schemas uses it",
+            _ if name.starts_with("kelda.aws.") && known().any(|it| it == name) => {
+                "only a login with IAM uses it"
+            }
             "client.rack" => {
                 "a mirror reads from the leaders; if the service selects a zone by the client id, \
                  set client.id"
@@ -66,6 +69,18 @@ pub fn ignored_by_mirror(
     warnings.truncate(WARNINGS_MAX);
     warnings.extend((more > 0).then(|| format!("ignored {more} more lines")));
     warnings
+}
+
+fn is_registry_property(name: &str) -> bool {
+    let own = name.strip_prefix(REGISTRY[0]).unwrap_or(name);
+    let is_kind = ["ssl.", REGISTRY[1], REGISTRY[2]].iter().any(|it| own.starts_with(it));
+    own == "url" || is_kind && known().any(|it| it == own)
+}
+
+/// The warning for the first name that looks misspelled, which may explain an error.
+#[must_use]
+pub fn misspelled(properties: &Properties) -> Option<String> {
+    properties.iter().find_map(|(name, value)| warning(name, value))
 }
 
 /// What asks for other TLS than the connections have.

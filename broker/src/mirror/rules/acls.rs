@@ -134,15 +134,22 @@ impl Applying<'_> {
         let (mut wanted, others): (Vec<&Entry>, Vec<_>) =
             self.theirs.iter().partition(|it| is_expressible(it));
         let (grants, denials): (Vec<&Entry>, Vec<_>) = others.iter().partition(|it| is_allow(it));
-        let (mut denied, count) = (Denied::default(), wanted.len());
+        let mut denied = Denied::default();
         denials.iter().for_each(|it| denied.add(it));
-        wanted.retain(|it| !denied.limits(it) || Protection::HeldAllows.is_disabled());
-        let denial = denials.first().map(|it| principal_of(it)).and_then(|principal| {
-            match self.own.iter().any(|it| denied.limits(it)) {
-                true => Some(Cause::IneffectiveDenial { principal }),
-                false => (wanted.len() < count).then_some(Cause::HeldAcls { principal }),
-            }
+        let is_held = |it: &mut &Entry| denied.limits(it) && !Protection::HeldAllows.is_disabled();
+        let held = Vec::from_iter(wanted.extract_if(.., is_held));
+        // An operator decides on a user with an ACL here, and on all users with any ALLOW.
+        let is_unlimited = self.own.iter().any(|it| denied.limits(it));
+        let decided = BTreeSet::from_iter(self.own.iter().map(|it| it.principal.as_str()));
+        let undecided = held.iter().find(|it| match it.principal.as_str() {
+            WILDCARD_PRINCIPAL => !is_unlimited,
+            user => !decided.contains(user),
         });
+        let denial =
+            denials.first().map(|it| principal_of(it)).and_then(|principal| match undecided {
+                Some(it) => Some(Cause::HeldAcls { principal, user: principal_of(it) }),
+                None => is_unlimited.then_some(Cause::IneffectiveDenial { principal }),
+            });
         let grant = grants.iter().find(|it| it.principal != NOBODY);
         let grant = grant.map(|it| Cause::IneffectiveGrant { principal: principal_of(it) });
         (wanted, denial.into_iter().chain(grant).collect())
@@ -292,7 +299,10 @@ pub(crate) fn compare<'a>(
                 (it.copied.is_empty() && it.lacks_any()).then_some(Cause::LocalGroupAcls),
             )
         } else if !policy.is_selected {
-            Vec::from_iter(it.lacks_any().then_some(Cause::UnselectedAcls))
+            let is_open = policy.is_open && is_topic && it.own.is_empty() && it.copied.is_empty();
+            let causes =
+                [Cause::UnselectedAcls].into_iter().chain(is_open.then_some(Cause::OpenHere));
+            Vec::from_iter(causes.filter(|_| it.lacks_any()))
         } else if name == WILDCARD {
             Vec::from_iter(it.lacks_any().then_some(Cause::WildcardName))
         } else {

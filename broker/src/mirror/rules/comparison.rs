@@ -60,8 +60,9 @@ pub(crate) fn of_topic(
     let is_ignored = Protection::WholeComparison.is_disabled();
     let (source, local, phase) = match (source, local) {
         (None, Some((_, Owner::Link(phase)))) => return vec![absence(phase, Cause::Deleted)],
-        (None, _) | (_, Some((_, Owner::OtherLink { has_same_source: true, .. }))) => {
-            return Vec::new();
+        (None, _) => return Vec::new(),
+        (_, Some((_, Owner::OtherLink { has_same_source: true, name }))) => {
+            return vec![Cause::OtherMirror { mirror: name.to_owned() }];
         }
         (Some(source), Some((local, Owner::Link(phase)))) => (source, local, phase),
         (_, Some((_, Owner::Cluster))) if link.is_closed => return vec![Cause::OwnAfterCut],
@@ -267,7 +268,7 @@ mod tests {
             (Some(("a", 2)), Some(Owner::Cluster), false, "ExistsHere"),
             (Some(("a", 2)), Some(Owner::Cluster), true, "OwnAfterCut"),
             (Some(("a", 1)), Some(Owner::Cluster), false, "ExistsHere ExtraPartitions"),
-            (Some(("a", 2)), Some(other(true)), false, ""),
+            (Some(("a", 2)), Some(other(true)), false, "OtherMirror"),
             (Some(("a", 2)), Some(other(false)), false, "OtherSource"),
             (Some(("a", 3)), Some(copying), false, "NotCreated"),
             (Some(("a", 3)), Some(promoted), true, "LatePartitions"),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use kelda_client::Security;
 use kelda_client::client::bootstrap_servers;
-use kelda_client::properties::{ignored_by_mirror, is_server_list};
+use kelda_client::properties::{ignored_by_mirror, is_server_list, misspelled};
 use kelda_config::properties::Property;
 use storage::disk::{FileSystem, OpenMode};
 
@@ -91,7 +91,11 @@ fn load(
     if old.is_some_and(is_current) {
         return Ok(None);
     }
-    let (security, used) = Security::with_used_names(&properties).map_err(invalid)?;
+    let explained = |error: &dyn std::fmt::Display| match misspelled(&properties) {
+        Some(warning) => invalid(format!("{error} ({warning})")),
+        None => invalid(error),
+    };
+    let (security, used) = Security::with_used_names(&properties).map_err(|it| explained(&it))?;
     let tls = settings.as_ref().map(kelda_tls::Client::new).transpose().map_err(invalid)?;
     let servers = properties.get("bootstrap.servers").filter(|it| is_server_list(it));
     let bootstrap = bootstrap_servers(servers.map_or("", String::as_str)).map(|server| {
@@ -99,8 +103,8 @@ fn load(
         Some(Address { host: host.into(), port: port.parse().ok()? })
     });
     let bootstrap = bootstrap.collect::<Option<Vec<_>>>().filter(|it| !it.is_empty());
-    let bootstrap =
-        bootstrap.ok_or_else(|| invalid("bootstrap.servers must be a list of HOST:PORT"))?;
+    let bootstrap = bootstrap
+        .ok_or_else(|| explained(&"bootstrap.servers must be set to a list of HOST:PORT"))?;
     let client_id =
         security.client_id().map(str::trim).filter(|it| !it.is_empty()).unwrap_or(CLIENT_ID);
     if client_id.len() > CLIENT_ID_BYTES_MAX {

@@ -24,6 +24,8 @@ use crate::runtime::tasks::{self, Task};
 const CONNECTIONS_MAX: usize = 8;
 /// A load balancer may drop an idle connection without a word, which would cost a timeout.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(60);
+/// A service behind a proxy can gain an API without closing a connection.
+const UNSUPPORTED_TIME: Duration = Duration::from_secs(20);
 /// Neither side may block in a write while the other does. The responses to this many Produce
 /// requests fit into a socket's buffer, and so do this many bytes of requests with larger responses.
 const WRITES_MAX: usize = 256;
@@ -45,8 +47,8 @@ pub(super) struct Pool {
     idle: RefCell<Vec<(ForeignConnection, Instant)>>,
     queue: RefCell<VecDeque<Call>>,
     workers: Cell<usize>,
-    /// The versions of the last connection.
-    versions: RefCell<Option<Versions>>,
+    /// The versions of the last connection, and when it was opened.
+    versions: RefCell<Option<(Versions, Instant)>>,
     /// Held by the caller that connects first. It keeps the last failure for those that have waited.
     opening: tokio::sync::Mutex<Option<(Instant, Failure)>>,
 }
@@ -60,7 +62,7 @@ impl Pool {
 
     async fn connect(&self) -> Result<ForeignConnection, Failure> {
         let connection = Box::pin(self.connector.connect(&self.to)).await?;
-        self.versions.replace(Some(connection.versions().clone()));
+        self.versions.replace(Some((connection.versions().clone(), Instant::now())));
         Ok(connection)
     }
 
@@ -70,13 +72,16 @@ impl Pool {
         if let Some((_, failure)) = failed.as_ref().filter(|(at, _)| *at > start) {
             return Err(failure.clone());
         }
+        self.versions.borrow_mut().take_if(|(known, since)| {
+            since.elapsed() >= UNSUPPORTED_TIME && known.negotiate(key, min..=max).is_err()
+        });
         if self.versions.borrow().is_none() {
             let connection = self.connect().await;
             *failed = connection.as_ref().err().map(|it| (Instant::now(), it.clone()));
             self.idle.borrow_mut().push((connection?, Instant::now()));
         }
         let versions = self.versions.borrow();
-        let version = versions.as_ref().ok_or(Failure::Unreachable)?.negotiate(key, min..=max);
+        let version = versions.as_ref().ok_or(Failure::Unreachable)?.0.negotiate(key, min..=max);
         version.map_err(|error| Failure::Unsupported(error.to_string().replace("peer", "source")))
     }
 

@@ -185,7 +185,8 @@ impl Sides<'_> {
             self.selection.omits_vendor_topic(name, it.is_internal) && !own.contains_key(*name)
         });
         differences.extend(vendors.map(|(name, _)| Cause::VendorTopic.of_topic(name)));
-        let needs_topic = self.selection.has_topic(SCHEMAS.name, false) && are_needed(self.link.1, &own);
+        let needs_topic =
+            self.selection.has_topic(SCHEMAS.name, false) && are_needed(self.link.1, &own);
         let schemas =
             match (self.link.1.settings.schemas, self.view.topics.contains_key(SCHEMAS.name)) {
                 (true, false) if needs_topic && !own.contains_key(SCHEMAS.name) => {
