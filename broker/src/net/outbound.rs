@@ -100,7 +100,7 @@ impl Outbound {
             early: VecDeque::new(),
             versions: Versions::default(),
         };
-        let result = timeout(LOGIN_TIMEOUT, Box::pin(this.greet(is_secured))).await;
+        let result = timeout(to.login_timeout, Box::pin(this.greet(is_secured))).await;
         match result.unwrap_or_else(|elapsed| Err(elapsed.into())) {
             Ok(()) => Ok(this),
             Err(error) if is_secured => Err(back_off(dialer, address, error).await),

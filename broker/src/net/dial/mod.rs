@@ -49,6 +49,8 @@ pub(crate) struct Destination {
     pub(super) epoch: Option<BrokerEpoch>,
     /// Whether another controller of the cluster serves the purpose as well.
     pub(crate) accepts_any_controller: bool,
+    /// For TLS, ApiVersions and SASL together.
+    pub(super) login_timeout: Duration,
 }
 
 impl Destination {
@@ -91,6 +93,7 @@ impl Destination {
             host,
             port,
             cluster_id: Arc::default(),
+            login_timeout: super::outbound::LOGIN_TIMEOUT,
             epoch: None,
             accepts_any_controller: false,
         }

@@ -114,9 +114,13 @@ impl ForeignConnection {
         (memory, owner): (&Rc<Account>, Owner),
         patience: Arc<Patience>,
     ) -> io::Result<Self> {
-        let to = Destination::bootstrap(host, port);
-        let stream = Box::pin(dial::connect(dialer, &to, SILENCE_MAX)).await?;
-        Ok(Self { stream, memory: Rc::clone(memory), owner, patience, correlation_id: 0 })
+        let (start, mut to) = (Instant::now(), Destination::bootstrap(host, port));
+        to.login_timeout = patience.limit();
+        let stream = Box::pin(dial::connect(dialer, &to, SILENCE_MAX)).await;
+        if stream.is_ok() || start.elapsed() >= to.login_timeout {
+            patience.note(start.elapsed());
+        }
+        Ok(Self { stream: stream?, memory: Rc::clone(memory), owner, patience, correlation_id: 0 })
     }
 
     pub(crate) fn versions(&self) -> &Versions {
