@@ -42,6 +42,8 @@ pub(super) struct Found {
 pub(super) struct Count {
     /// The groups that follow the source in some topic, with their offsets in those.
     pub(super) followers: Vec<Found>,
+    /// Those that would be followers if they had their ACLs.
+    pub(super) awaiting_acls: Vec<String>,
     /// The last one with any other group.
     pub(super) failure: Option<Failure>,
     /// Only of a full census.
@@ -355,15 +357,14 @@ impl Pass<'_> {
         let (image, definition) = (self.core.image(), link.definition());
         let copies_acls = definition.settings.acls && !definition.is_closed;
         found.retain(|it| local.is_held(&it.id));
+        let awaits_acls =
+            |it: &mut Found| copies_acls && mirror::awaits_acls(&image, &link.name, &it.id);
+        self.count.awaiting_acls.extend(found.extract_if(.., awaits_acls).map(|it| it.id));
         let allowance = link.client.allowance();
         let settle = async |mut group: Found| {
             let phases =
                 Vec::from_iter(group.topics.iter().filter_map(|it| Some(topics.get(it)?.1.phase)));
-            let awaits_acls = copies_acls && mirror::awaits_acls(&image, &link.name, &group.id);
-            if moves
-                && !awaits_acls
-                && homes::wants_to_move(wanted.contains(&group.id), is_copying, &phases)
-            {
+            if moves && homes::wants_to_move(wanted.contains(&group.id), is_copying, &phases) {
                 let read = async {
                     let coordinator = link.client.group_coordinator(&view, &group.id).await?;
                     if !link.client.has_members(&coordinator, &self.list, &group.id).await? {

@@ -94,7 +94,8 @@ async fn check_source(
         .extend(sides.predict(&facts::describe(&client, via, selected.iter().copied()).await?));
     let topics = BTreeSet::from_iter(selected.iter().map(ToString::to_string));
     let (new_topics, groups) = (topics.clone(), findings.groups.clone());
-    let resources = Resources { topics, groups, new_topics, ..Resources::default() };
+    let new_groups = groups.clone();
+    let resources = Resources { topics, groups, new_topics, new_groups, ..Resources::default() };
     check_acls(&client, (via, &sides), &resources, findings).await
 }
 

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use super::dispatcher::Route;
 use super::halt::{Failure, Halt, Stop, Wait};
 use super::link::LocalLink;
-use super::rules::batches::{self, Compared, Plain};
+use super::rules::batches::{self, Compared, Gaps, Plain};
 use super::rules::cursor::{Cursor, Purpose, Verdict};
 use super::rules::lacking::Lacking;
 use super::rules::marks::Named;
@@ -68,7 +68,12 @@ pub(super) struct Copier {
     failing_since: Cell<Option<Instant>>,
     /// A position for which the source has sent no record for a while.
     withheld: Cell<Option<Offset>>,
+    gaps: Cell<Gaps>,
     lacking: RefCell<Lacking>,
+    /// A share in the memory for suspects, while the verification has any.
+    suspecting: Cell<Option<Rc<()>>>,
+    /// The source's Fetch responses have no log start offset.
+    pub(super) lacks_start: Cell<bool>,
 }
 
 impl Copier {
@@ -95,7 +100,10 @@ impl Copier {
             began_ms: Cell::new(None),
             failing_since: Cell::new(None),
             withheld: Cell::default(),
+            gaps: Cell::default(),
             lacking: RefCell::default(),
+            suspecting: Cell::default(),
+            lacks_start: Cell::default(),
         })
     }
 
@@ -198,8 +206,9 @@ impl Copier {
             Verdict::Fetch => Ok(()),
             Verdict::Confirmed if self.purpose == Purpose::Verify => {
                 let new = self.position()..self.leader()?.replica.borrow().log().high_watermark();
-                let next = self.lacking.borrow_mut().next_pass(new).ok_or(Halt::Done)?;
-                self.cursor.borrow_mut().revisit(next);
+                let next = self.lacking.borrow_mut().next_pass(new);
+                self.suspecting.take();
+                self.cursor.borrow_mut().revisit(next.ok_or(Halt::Done)?);
                 Ok(())
             }
             Verdict::Confirmed => self.confirmed(core, link),
@@ -360,12 +369,13 @@ impl Copier {
             let verdict = self.cursor.borrow_mut().compared(compared);
             return self.follow(core, link, verdict);
         }
+        self.check_acls(link)?;
         scan_bound::wait(core, &self.partition, records.len()).await;
         current()?;
         let from = self.position();
         while !records.is_empty() {
             let position = self.position();
-            let batches =
+            let mut batches =
                 match batches::take_plain(&mut records, position).map_err(Failure::from)? {
                     Plain::Batches(batches) => batches,
                     Plain::End => break,
@@ -378,12 +388,17 @@ impl Copier {
                         Vec::from_iter(batch)
                     }
                 };
-            batches::check_gaps(&batches, position, source_end).map_err(Failure::from)?;
+            let is_bounded = batches::check_gaps(&mut batches, position, source_end);
             let (batches, checked) = check_all(core, batches).await;
             current()?;
-            self.note_hidden_offsets(link, &batches)?;
             self.append(core, batches)?;
+            if self.gaps.get().are_hidden_offsets()
+                && !self.leader()?.topic.config().log.cleanup_policy.compact
+            {
+                link.note_hidden_offsets();
+            }
             checked?;
+            is_bounded.map_err(Failure::from)?;
             if !records.is_empty() {
                 tokio::task::yield_now().await;
                 current()?;
@@ -409,24 +424,14 @@ impl Copier {
         let partition = self.leader()?;
         let may_be_cleaned = partition.topic.config().log.cleanup_policy.compact
             || partition.replica.borrow().log().first_dirty_offset().is_some();
-        let partitions = link.work.borrow().len().max(1) * core.shared.placement.cores().count();
+        let partitions = Rc::strong_count(&link.suspecting) * core.shared.placement.cores().count();
         let capacity =
             (core.shared.memory.limit(Kind::Mirror) / SUSPECT_BYTES / partitions).max(64);
         let mut lacking = self.lacking.borrow_mut();
         let mut seen = seen.into_iter().filter(|_| compared.mismatch.is_none());
         let lost = seen.find(|it| !lacking.take(*it, may_be_cleaned, capacity));
+        self.suspecting.set(lacking.has_suspects().then(|| Rc::clone(&link.suspecting)));
         lost.map_or(Ok(compared), |it| Err(Stop::Lacks(it.offset).into()))
-    }
-
-    fn note_hidden_offsets(&self, link: &LocalLink, batches: &[CheckedBatch]) -> Result<(), Halt> {
-        let ends = std::iter::once(self.position())
-            .chain(batches.iter().map(|it| it.header.next_offset()));
-        if ends.zip(batches).any(|(end, it)| batches::hides_offset(end, &it.header))
-            && !self.leader()?.topic.config().log.cleanup_policy.compact
-        {
-            link.note_hidden_offsets();
-        }
-        Ok(())
     }
 
     fn append(&self, core: &Rc<Core>, batches: Vec<CheckedBatch>) -> Result<(), Halt> {
@@ -442,6 +447,7 @@ impl Copier {
                 self.check_staleness(&partition, now_ms)?;
             }
             admitted.append(batch)?;
+            self.gaps.update(|it| it.with(self.position(), &header));
             self.cursor.borrow_mut().copied(header.next_offset());
             self.complete_ms
                 .update(|it| it.max(Some(header.max_timestamp.0.min(now_ms)).filter(|it| *it > 0)));
@@ -506,10 +512,13 @@ async fn check_all(
     for at in (0..batches.len()).filter(|_| !Protection::SourceBounds.is_disabled()) {
         match local::check(core, &batches[at]).await {
             Ok(was_compressed) => decompressed += usize::from(was_compressed),
-            Err(failure) => {
-                batches.truncate(at);
-                return (batches, Err(failure));
-            }
+            Err(failure) => match local::renumber(core, &batches[at]).await {
+                Some(batch) => batches[at] = batch,
+                None => {
+                    batches.truncate(at);
+                    return (batches, Err(failure));
+                }
+            },
         }
         if decompressed == STEP_CHECKS {
             decompressed = 0;

@@ -106,8 +106,16 @@ pub(super) async fn run(core: Rc<Core>, link: Rc<LocalLink>, feed: Rc<Feed>) {
         Ok(connection) => {
             let (core, link, feed, now) = (&core, &link, &feed, Instant::now());
             let uncommitted = VecDeque::new();
-            let mut fetcher =
-                Fetcher { core, link, feed, connection, uncommitted, looked: now, swept: now };
+            let mut fetcher = Fetcher {
+                core,
+                link,
+                feed,
+                connection,
+                uncommitted,
+                looked: now,
+                swept: now,
+                starts_listed: now,
+            };
             fetcher.run().await.map_err(|error| Failure::connection(&feed.address, error))
         }
         Err(problem) => Err(problem),
@@ -130,6 +138,7 @@ struct Fetcher<'a> {
     uncommitted: VecDeque<(usize, JoinHandle<()>)>,
     looked: Instant,
     swept: Instant,
+    starts_listed: Instant,
 }
 
 /// A copier, and its turn when the request was made.
@@ -150,6 +159,7 @@ impl Fetcher<'_> {
             self.admit().await?;
             if !self.feed.session.borrow().is_empty() {
                 self.fetch().await?;
+                self.list_starts().await?;
             }
         }
         Ok(())
@@ -201,6 +211,35 @@ impl Fetcher<'_> {
                 [Err(code), _] | [_, Err(code)] => Err(self.rejected(code, "DESCRIBE")),
             };
             self.conclude(asked, outcome);
+        }
+        Ok(())
+    }
+
+    /// Asks for the log start offsets that Fetch responses lack, as often as retention would run.
+    async fn list_starts(&mut self) -> io::Result<()> {
+        let interval = Duration::from_millis(self.core.config().log_retention_check_interval_ms);
+        if self.starts_listed.elapsed() < interval.max(LOOK_INTERVAL) {
+            return Ok(());
+        }
+        self.starts_listed = Instant::now();
+        let members = self.feed.asked().into_iter().filter(|it| it.lacks_start.get());
+        let members = Vec::from_iter(members.map(asked));
+        if members.is_empty() {
+            return Ok(());
+        }
+        let partitions = members.iter().map(|(it, _)| (it.name.clone(), it.route.borrow().epoch));
+        let request = requests::foreign_offsets(&Vec::from_iter(partitions), EARLIEST);
+        let version = self.connection.version::<ListOffsetsRequest>(6)?;
+        let starts = offsets_of(self.connection.call(version, &request).await?.0);
+        for (copier, _) in members.iter().filter(|it| is_current(it)) {
+            // The next Fetch response has the same error, or is out of range.
+            if let (Some(Ok(start)), Some((_, end))) =
+                (starts.get(&copier.name), copier.source.get())
+                && Offset(*start) <= copier.position()
+            {
+                copier.source.set(Some((Offset(*start), end)));
+                self.link.dispatcher.settle_later(copier.key);
+            }
         }
         Ok(())
     }
@@ -326,7 +365,11 @@ impl Fetcher<'_> {
         if !copier.cursor.borrow().is_copying() {
             return Ok(());
         }
-        let start = Offset(data.log_start_offset.max(0));
+        copier.lacks_start.set(data.log_start_offset < 0);
+        let start = match data.log_start_offset {
+            ..0 => copier.source.get().unwrap_or_default().0.min(copier.position()),
+            start => Offset(start),
+        };
         if start > copier.position() {
             return Err(Failure::StartsBeyond(start).into());
         }

@@ -126,7 +126,7 @@ pub(crate) enum Failure {
     )]
     NoGroupList,
     #[error(
-        "the source's {0} need more than {1} bytes of memory: raise kelda.memory.bytes, or let the login see fewer"
+        "the source's {0} need more than {1} bytes of memory: raise kelda.memory.bytes, select fewer topics or groups, or let the login see fewer"
     )]
     TooMany(&'static str, usize),
     #[error("the source lists more than {0} brokers")]

@@ -54,6 +54,8 @@ pub(super) struct LocalLink {
     pub(super) read_memory: ReadMemory,
     /// The manager's jobs take turns with it.
     pub(super) surveyor: tokio::sync::Mutex<Surveyor>,
+    /// Each verification with suspects holds a reference.
+    pub(super) suspecting: Rc<()>,
     /// Rises with every change of the link or of its topics.
     pub(super) generation: Cell<u64>,
     definition: watch::Sender<Rc<MirrorLink>>,
@@ -79,6 +81,7 @@ impl LocalLink {
             work: RefCell::default(),
             read_memory: ReadMemory::new(core),
             surveyor: tokio::sync::Mutex::default(),
+            suspecting: Rc::default(),
             generation: Cell::new(0),
             definition: watch::Sender::default(),
             selection: RefCell::new(Err(Failure::NotLoaded)),

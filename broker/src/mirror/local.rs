@@ -117,6 +117,14 @@ pub(super) async fn check(core: &Core, batch: &CheckedBatch) -> Result<bool, Fai
     Ok(header.attributes.codec() != Some(Codec::None))
 }
 
+/// A valid batch in place of one that has failed [`check`] only for its offset deltas.
+pub(super) async fn renumber(core: &Core, batch: &CheckedBatch) -> Option<CheckedBatch> {
+    let (size, batch) = (batch.bytes.len(), batch.clone());
+    let batch =
+        convert(core, size, move |limit| batches::renumbered(&batch, limit)).await.ok()??;
+    check(core, &batch).await.is_ok().then_some(batch)
+}
+
 /// Runs a job that decompresses a source's records, on the pool and within the limit of a client's.
 pub(super) async fn convert<T: Send + 'static>(
     core: &Core,

@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::halt::{Failure, Halt, Subject, Wait};
 use super::link::LocalLink;
 use super::report::{self, ClusterReport};
+use super::rules::comparison;
 use super::rules::marks::{self, Marks};
 use super::survey::{self, Depth};
 use super::{rewind, schemas};
@@ -133,6 +134,10 @@ async fn await_records(
         let health = &report.as_ref().ok_or(Failure::SilentBroker(*id))?.health;
         if health.round_promotion != Some(promotion.id) {
             let reported = health.problems.values().chain(health.waits.values()).next();
+            // The time of a census follows the number of groups, and its requests have their own timeouts.
+            if reported.is_none() && health.is_reading_groups {
+                patience.deadline = Instant::now() + patience.limit;
+            }
             return Err(reported
                 .map_or(Wait::Offsets(*id), |it| Wait::Reported(it.clone()))
                 .into());
@@ -168,7 +173,16 @@ async fn find_losses(
     }
     let of_schemas = schemas::promotion::find_losses(core, link).await?;
     marks::check_quiet(marks, &promoted_marks(core, link, promotion).await?)?;
-    Ok([of(Severity::Loss), of_schemas].concat())
+    let mut losses = [of(Severity::Loss), of_schemas].concat();
+    for (name, (id, topic)) in
+        topics.iter().filter(|it| is_promoted(it.0) && !promotion.allows_expiry)
+    {
+        let partitions = cluster.of_topic(core, link, (name, *id));
+        let causes = comparison::of_records(topic, &link.definition().settings, &partitions);
+        let overdue = causes.into_iter().filter(|it| matches!(it, Cause::Overdue { .. }));
+        losses.extend(overdue.map(|it| it.of_topic(name)));
+    }
+    Ok(losses)
 }
 
 async fn promoted_marks(

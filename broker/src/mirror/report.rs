@@ -253,6 +253,8 @@ pub(crate) async fn of_broker(
         link.source.refreshes.send_modify(|count| *count += 1);
     }
     let mut health = lock(&link.source.health).clone();
+    health.is_reading_groups =
+        link.definition().promotion.is_some_and(|it| health.census_promotion != Some(it.id));
     health.schemas = super::schemas::compared(core, &link);
     let lacks_partitions = health.differences().any(|it| it.cause == Cause::NotCreated);
     let verification = link.definition().verification;

@@ -58,9 +58,32 @@ struct Round {
     groups: Vec<Found>,
     failure: Option<Failure>,
     start: Start,
+    /// See [`Omitted::note`].
+    covers: Option<Start>,
     topics: Rc<LinkTopics>,
     view: SourceView,
     marks: Marks,
+}
+
+/// The groups that rounds omit until they have their ACLs.
+#[derive(Default)]
+struct Omitted {
+    /// With the start of the last census that did not have the group.
+    groups: BTreeMap<String, Option<Start>>,
+    last: Option<Start>,
+}
+
+impl Omitted {
+    /// Takes those of a census. Returns the time whose groups the census has all, if there is one.
+    fn note(&mut self, groups: Vec<String>, start: Start) -> Option<Start> {
+        let (mut known, last) = (std::mem::take(&mut self.groups), self.last.replace(start));
+        for id in groups {
+            let since = known.remove(&id).unwrap_or(last);
+            self.groups.insert(id, since);
+        }
+        let all = self.groups.values().copied().chain([Some(start)]);
+        all.min_by_key(|it| it.map(|it| it.instant)).flatten()
+    }
 }
 
 struct Rounds {
@@ -68,6 +91,7 @@ struct Rounds {
     link: Rc<LocalLink>,
     census: Census,
     barrier: Barrier,
+    omitted: Omitted,
     round: Option<Round>,
     /// The source's offsets that were committed last, and when.
     committed: BTreeMap<String, (GroupOffsets, Instant)>,
@@ -81,13 +105,14 @@ struct Rounds {
 }
 
 pub(super) async fn run(core: Rc<Core>, link: Rc<LocalLink>) {
-    let (census, barrier, round, committed, epochs, cost) = Default::default();
+    let (census, barrier, omitted, round, committed, epochs, cost) = Default::default();
     let (refreshes, next_full) = (link.source.refreshes.subscribe(), Instant::now());
     let mut rounds = Rounds {
         core,
         link: Rc::clone(&link),
         census,
         barrier,
+        omitted,
         round,
         committed,
         epochs,
@@ -101,7 +126,11 @@ pub(super) async fn run(core: Rc<Core>, link: Rc<LocalLink>) {
         link.source
             .report(Job::Rewinds, rewind::apply(&rounds.core, &link).await.map_err(Halt::from));
         link.source.report(Job::HandBack, hand_back::run(&rounds.core, &link).await);
+        let promotion = link.definition().promotion.filter(|_| rounds.round.is_none());
         let outcome = rounds.step().await;
+        if let Some(promotion) = promotion {
+            lock(&link.source.health).census_promotion = Some(promotion.id);
+        }
         let waited = rounds.round.as_ref().map(|it| it.start.instant.elapsed());
         match outcome {
             Err(Halt::Waiting(_)) if waited < Some(PATIENCE) => {}
@@ -166,7 +195,7 @@ impl Rounds {
         }
         let shards = Some(Vec::from_iter(host::shards(core).iter().map(|it| it.0)));
         if self.shards != shards {
-            (self.round, self.committed) = Default::default();
+            (self.round, self.committed, self.omitted) = Default::default();
             (self.shards, self.next_full) = (shards, Instant::now());
         }
         self.round.take_if(|round| !round.follow(&topics));
@@ -186,8 +215,9 @@ impl Rounds {
                 self.publish(start, std::mem::take(&mut count.differences));
                 self.next_full = Instant::now() + PATIENCE + cost * 10;
             }
+            let covers = self.omitted.note(std::mem::take(&mut count.awaiting_acls), start);
             if self.round.is_none() {
-                self.begin(count, start, topics).await?;
+                self.begin(count, (start, covers), topics).await?;
             }
         }
         self.advance().await
@@ -214,7 +244,7 @@ impl Rounds {
     async fn begin(
         &mut self,
         Count { followers: mut groups, failure, .. }: Count,
-        start: Start,
+        (start, covers): (Start, Option<Start>),
         topics: Rc<LinkTopics>,
     ) -> Result<(), Failure> {
         let (link, rewinds) = (&self.link, self.link.rewinds(&self.core));
@@ -232,7 +262,7 @@ impl Rounds {
         if groups.is_empty() && topics.values().all(|(_, it)| !it.is_unawaited) {
             self.barrier.reset();
             failure.map_or(Ok(()), Err)?;
-            self.finish(start, &Topics::new());
+            covers.inspect(|it| self.finish(*it, &Topics::new()));
             return Ok(());
         }
         // A coordinator has seen each leader that took a part of its transactions.
@@ -243,7 +273,8 @@ impl Rounds {
         } else {
             link.client.view_of(coordinators).await?
         };
-        self.round = Some(Round { groups, failure, start, topics, view, marks: Marks::new() });
+        self.round =
+            Some(Round { groups, failure, start, covers, topics, view, marks: Marks::new() });
         Ok(())
     }
 
@@ -272,7 +303,7 @@ impl Rounds {
                 self.record_passed(&passed).await?;
                 self.commit_all(&round, &reports, &passed).await?;
                 round.failure.map_or(Ok(()), Err)?;
-                self.finish(round.start, &passed);
+                round.covers.inspect(|it| self.finish(*it, &passed));
                 Ok(())
             }
         }

@@ -175,10 +175,7 @@ fn differences(
             .map(|it| Cause::Unawaited.of_topic(it)),
     );
     let definition = link.definition();
-    let has_failed = all.iter().any(|it| matches!(it.cause, Cause::FailedAcls { .. }));
-    if definition.settings.acls && !definition.is_closed && !has_failed {
-        let new = topics.iter().filter(|(_, (_, it))| it.awaits_acls && it.phase.is_copying());
-        all.extend(new.map(|(name, _)| Cause::StaleAcls.of_topic(name)));
+    if definition.settings.acls && !definition.is_closed {
         let held = mirror::groups_awaiting_acls(&image, &link.name);
         all.extend(held.iter().map(|id| Cause::StaleAcls.of_group(id)));
     }

@@ -27,6 +27,8 @@ pub enum Change {
         topics: Option<Vec<String>>,
         quiet_ms: u64,
         timeout_ms: u64,
+        #[serde(default, skip_serializing_if = "is_default")]
+        allows_expiry: bool,
     },
     Failover,
     /// The topics may be stopped, promoted, or ordinary topics of this cluster.
@@ -114,6 +116,8 @@ pub enum Change {
         topics: Vec<(String, i32)>,
         groups: Vec<String>,
     },
+    /// The link cannot follow the source's ACLs any more.
+    AclsUnknown,
     /// See [`MirrorLink::hides_offsets`](super::MirrorLink::hides_offsets).
     HidesOffsets,
 }

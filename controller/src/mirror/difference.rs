@@ -122,7 +122,7 @@ pub enum Cause {
     SchemasStay,
     #[error("has ACLs that are not copied yet")]
     StaleAcls,
-    #[error("the ACLs are not copied: {reason}")]
+    #[error("the ACLs are not copied, so the records wait too: {reason}")]
     FailedAcls { reason: String },
     #[error("has ACLs at the source, which only --acls copies")]
     UnselectedAcls,
@@ -144,7 +144,7 @@ pub enum Cause {
         "has ACLs for {principal} at the source that cannot apply here: allow each user by name"
     )]
     IneffectiveGrant { principal: String },
-    #[error("cannot get the source's ACLs, because its name is the wildcard")]
+    #[error("cannot get the source's ACLs, because its name is the wildcard, or empty")]
     WildcardName,
     #[error("consumes here, so the mirror does not give it the source's ACLs")]
     LocalGroupAcls,
@@ -207,6 +207,12 @@ fn records(count: u64) -> String {
 }
 
 impl Cause {
+    /// Whether it says what retention deletes once a topic is writable.
+    #[must_use]
+    pub fn is_expiry(&self) -> bool {
+        matches!(self, Self::Expiring { .. } | Self::Overdue { .. })
+    }
+
     /// What the cause means for an operator.
     #[must_use]
     pub fn severity(&self) -> Severity {

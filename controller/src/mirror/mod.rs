@@ -151,6 +151,9 @@ pub struct Promotion {
     pub timeout_ms: u64,
     /// Whether it includes all topics of the link.
     pub is_whole: bool,
+    /// Whether retention may then delete records that the source keeps.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub allows_expiry: bool,
 }
 
 /// The state of a link when its source became unreachable.

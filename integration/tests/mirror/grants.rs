@@ -1,9 +1,13 @@
 //! `--acls` grants nothing beyond the source, and nothing on this cluster's own topics and groups.
 
+use integration::harness::wait_for;
 use integration::wire::create_named;
+use kafka_protocol::messages::{ApiKey, DescribeAclsResponse};
+use protocol_compat::ErrorCode;
 
-use super::Site;
 use super::clients::{AUTHORIZER, append_to, commit, first_of, numbered};
+use super::service::Service;
+use super::{LIMIT, Site, committed};
 
 /// The source has `orders` with three records.
 fn secured(more: &[(&str, &str)]) -> (Site, Site) {
@@ -63,4 +67,38 @@ fn a_copy_without_acls_is_closed_on_an_open_cluster() {
     source.run("acl allow shop --operation read --topic orders");
     mirror.await_copy();
     assert_eq!(acls(&mirror), ["User:shop orders"]);
+}
+
+#[test]
+fn a_group_that_the_mirror_gives_up_loses_its_acls() {
+    let (source, mirror) = secured(&[]);
+    source.run("acl allow shop --operation read --group *");
+    for group in ["", "billing", "gone"] {
+        commit(&source.router(), group, [(first_of("orders"), 1)]);
+    }
+    mirror.run("mirror create old --acls");
+    mirror.await_copy();
+    assert_eq!(acls(&mirror), ["User:shop billing", "User:shop gone"]);
+    mirror.run("mirror alter old --groups billing");
+    assert!(wait_for(LIMIT, || (acls(&mirror) == ["User:shop billing"]).then_some(())).is_some());
+}
+
+#[test]
+fn records_wait_while_the_source_refuses_to_show_its_acls() {
+    let (source, mirror) = secured(&[]);
+    let service = Service::between(&source, &mirror);
+    mirror.run("mirror create old --acls");
+    mirror.await_copy();
+    service.adopt(|response| {
+        response.change(ApiKey::DescribeAcls, |it: &mut DescribeAclsResponse| {
+            it.error_code = ErrorCode::ClusterAuthorizationFailed.code();
+        });
+    });
+    assert!(mirror.fail("mirror status old --wait", 6).contains("the records wait too"));
+    append_to(&source.router(), "orders", numbered("shop", 3..4));
+    mirror.await_status("1 waiting");
+    assert_eq!(committed(&mut mirror.client(), "orders", 0).len(), 3);
+    service.adopt(|_| {});
+    mirror.await_copy();
+    assert_eq!(committed(&mut mirror.client(), "orders", 0).len(), 4);
 }

@@ -1,17 +1,24 @@
 //! Mirrors of a source with the documented habits of hosted services.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+
 use anyhow::Result;
 use integration::harness::wait_for;
-use integration::wire::batch::{Batch, Record, now_ms};
+use integration::wire::batch::{self, Batch, Record, now_ms};
 use integration::wire::transactions::{Generation, Transactional};
 use integration::wire::{create_named, requests};
+use kafka_protocol::messages::delete_records_request::{
+    DeleteRecordsPartition, DeleteRecordsTopic,
+};
 use kafka_protocol::messages::{self as m, ApiKey};
 use protocol_compat::batch::BatchIter;
 
 use super::clients::{append_to, commit, first_of, numbered};
 use super::contents::{Contents, assert_same};
 use super::service::{Response, Service, TWIN};
-use super::{LIMIT, Site, committed};
+use super::{LIMIT, Site, committed, kelda, text};
 
 const DAY_MS: i64 = 86_400_000;
 const HIDDEN: &str = "no consumer gets this";
@@ -103,8 +110,10 @@ fn transact(site: &Site, value: &str) {
 fn transactions_return_translated_to_a_source_that_takes_offsets_for_itself() -> Result<()> {
     let (source, service, mirror) = hosted(&["orders", "plain"], &[]);
     service.adopt(hide_batches);
-    append_to(&source.router(), "orders", Batch::value(HIDDEN));
-    transact(&source, "before 0");
+    for value in ["before 0", "before 1"] {
+        append_to(&source.router(), "orders", Batch::of(vec![Record::value(HIDDEN).at(now_ms())]));
+        transact(&source, value);
+    }
     mirror.run("mirror create old");
     mirror.await_copy();
     mirror.run("mirror promote old --quiet 0.1s");
@@ -214,4 +223,74 @@ fn a_list_of_groups_beyond_the_memory_budget_is_refused_and_local_topics_work() 
     append_to(&mirror.router(), "local", Batch::value("served"));
     service.adopt(|_| {});
     mirror.await_copy();
+}
+
+#[test]
+fn a_promotion_checks_the_retention_of_records_that_arrive_while_it_waits() {
+    let (source, service, mirror) = hosted(&["orders"], &[]);
+    let mut show = show_config("retention.ms", "604800000");
+    let is_withheld = Arc::new(AtomicBool::new(true));
+    let withholds = Arc::clone(&is_withheld);
+    service.adopt(move |response| {
+        show(response);
+        if withholds.load(Ordering::Relaxed) {
+            hide_batches(response);
+        }
+    });
+    let old = Record::value(HIDDEN).at(now_ms() - 30 * DAY_MS);
+    append_to(&source.router(), "orders", Batch::of(vec![old]));
+    mirror.run("mirror create old");
+    mirror.await_status("1 copying");
+    let address = mirror.address();
+    let promotion = thread::spawn(move || kelda(&address, "mirror promote old --quiet 0.1s"));
+    mirror.await_status("promoting");
+    is_withheld.store(false, Ordering::Relaxed);
+    let output = promotion.join().expect("no panic");
+    assert!(!output.status.success() && text(&output).contains("--allow-expiry"), "{output:?}");
+}
+
+#[test]
+fn a_copy_follows_a_log_start_offset_that_only_list_offsets_reports() {
+    let (source, service, mirror) =
+        hosted(&["orders"], &[("log.retention.check.interval.ms", "100")]);
+    service.adopt(|response| {
+        response.change(ApiKey::Fetch, |it: &mut m::FetchResponse| {
+            it.responses
+                .iter_mut()
+                .flat_map(|it| &mut it.partitions)
+                .for_each(|it| it.log_start_offset = -1);
+        });
+    });
+    append_to(&source.router(), "orders", numbered("shop", 0..3));
+    mirror.run("mirror create old");
+    mirror.await_copy();
+    let partition = DeleteRecordsPartition::default().with_offset(2);
+    let topic = DeleteRecordsTopic::default().with_name(requests::topic_name("orders"));
+    let request = m::DeleteRecordsRequest::default().with_timeout_ms(30_000);
+    source.client().call(2, &request.with_topics(vec![topic.with_partitions(vec![partition])]));
+    let start = || mirror.client().try_offset("orders", 0, -2).ok();
+    assert!(wait_for(LIMIT, || start().filter(|it| *it == 2)).is_some());
+}
+
+#[test]
+fn records_whose_offset_deltas_are_all_zero_are_numbered() {
+    let (source, service, mirror) = hosted(&["orders"], &[]);
+    service.adopt(|response| {
+        response.change(ApiKey::Fetch, |it: &mut m::FetchResponse| {
+            let partitions = it.responses.iter_mut().flat_map(|it| &mut it.partitions);
+            for records in
+                partitions.filter_map(|it| it.records.as_mut()).filter(|it| !it.is_empty())
+            {
+                let mut batch = Batch::of(batch::read(records).1);
+                batch.records.iter_mut().for_each(|it| it.offset = 0);
+                batch.last_offset_delta = Some(2);
+                *records = batch.bytes().into();
+            }
+        });
+    });
+    append_to(&source.router(), "orders", numbered("shop", 0..3));
+    mirror.run("mirror create old");
+    mirror.await_copy();
+    mirror.run("mirror verify old");
+    assert_same(&source.router(), &mirror.router(), "orders");
 }

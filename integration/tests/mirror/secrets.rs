@@ -37,9 +37,8 @@ fn files(address: &str, secret: &str) -> Vec<Vec<String>> {
              sasl.login.callback.handler.class=io.strimzi.kafka.oauth.client.JaasClientOauthLoginCallbackHandler|\
              sasl.jaas.config={kafka}.oauthbearer.OAuthBearerLoginModule required oauth.client.secret=\"#\" oauth.access.token=\"#\";"
         ),
-        format!(
-            "config.providers=env|config.providers.env.class=org.apache.kafka.common.config.provider.EnvVarConfigProvider|\
-             sasl.username=${{env:KELDA_TEST_UNSET}}|sasl.password=#}}"
+        "config.providers=env|config.providers.env.class=org.apache.kafka.common.config.provider.EnvVarConfigProvider|\
+         sasl.username=${env:KELDA_TEST_UNSET}|sasl.password=#}".to_owned(
         ),
     ];
     let lines = |file: &String| {

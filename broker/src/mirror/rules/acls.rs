@@ -29,6 +29,8 @@ pub(crate) struct Resources {
     pub(crate) groups: BTreeSet<String>,
     /// Those of the topics whose records wait for their ACLs.
     pub(crate) new_topics: BTreeSet<String>,
+    /// Those of the groups whose offsets do.
+    pub(crate) new_groups: BTreeSet<String>,
     /// The source has these groups too, but they consume here.
     pub(crate) local_groups: BTreeSet<String>,
 }
@@ -264,7 +266,8 @@ pub(crate) fn compare<'a>(
 ) -> Plan {
     let (ours, mut plan, mut count) = (BTreeMap::from_iter(ours), Plan::default(), 0);
     let topics = resources.topics.iter().map(|it| (ResourceType::Topic.code(), it.as_str()));
-    let mut all = BTreeMap::from_iter(topics.map(|it| (it, Applying::default())));
+    let groups = resources.new_groups.iter().map(|it| (ResourceType::Group.code(), it.as_str()));
+    let mut all = BTreeMap::from_iter(topics.chain(groups).map(|it| (it, Applying::default())));
     for (entry, resource) in
         theirs.iter().flat_map(|entry| resources.under(entry).map(move |it| (entry, it)))
     {
@@ -303,10 +306,11 @@ pub(crate) fn compare<'a>(
             let causes =
                 [Cause::UnselectedAcls].into_iter().chain(is_open.then_some(Cause::OpenHere));
             Vec::from_iter(causes.filter(|_| it.lacks_any()))
-        } else if name == WILDCARD {
+        } else if name == WILDCARD || name.is_empty() {
             Vec::from_iter(it.lacks_any().then_some(Cause::WildcardName))
         } else {
-            let is_new = is_topic && resources.new_topics.contains(name);
+            let new = if is_topic { &resources.new_topics } else { &resources.new_groups };
+            let is_new = new.contains(name);
             it.follow((kind, name), (policy.is_open, is_new), &mut plan)
         };
         let name =
@@ -341,8 +345,9 @@ mod tests {
         let names = |all: &[&str]| BTreeSet::from_iter(all.iter().map(ToString::to_string));
         let resources = Resources {
             topics: names(&["copy"]),
-            groups: names(&["held", "*"]),
+            groups: names(&["held", "*", ""]),
             new_topics: names(&["copy"]),
+            new_groups: names(&[]),
             local_groups: names(&["local"]),
         };
         let [theirs, copied] =

@@ -108,6 +108,16 @@ pub(crate) fn take_converted(
     if header.base_offset >= position || header.next_offset() <= position {
         return Ok(((header.base_offset >= position).then_some(batch), records));
     }
+    Ok((rebuilt(&batch, position, limit_bytes)?, records))
+}
+
+/// A batch with the records from `position` on.
+fn rebuilt(
+    batch: &CheckedBatch,
+    position: Offset,
+    limit_bytes: usize,
+) -> Result<Option<CheckedBatch>, BatchError> {
+    let header = batch.header;
     let skipped = i32::try_from(position.0 - header.base_offset.0).unwrap_or(0);
     let shift = |it: ProducerStamp| match it.base_sequence {
         ..0 => it,
@@ -122,14 +132,30 @@ pub(crate) fn take_converted(
         control: header.attributes.is_control(),
         ..BatchOptions::default()
     });
-    for record in batch::records(&batch.bytes, limit_bytes)? {
-        let record = record?;
+    for entry in records_of(batch, limit_bytes) {
+        let (_, record) = entry?;
         if record.offset >= position {
             push(&mut builder, record.offset, &record)?;
         }
     }
     builder.set_last_offset(header.last_offset());
-    Ok((first_batch(&builder.build()?)?, records))
+    first_batch(&builder.build()?)
+}
+
+fn is_dense(header: &BatchHeader) -> bool {
+    i64::from(header.records_count) == i64::from(header.last_offset_delta) + 1
+}
+
+/// Kafka stores an uncompressed batch without a look at its offset deltas, which some producers have
+/// left at 0. Returns the batch with the right ones, if its header determines them.
+pub(crate) fn renumbered(
+    batch: &CheckedBatch,
+    limit_bytes: usize,
+) -> Result<Option<CheckedBatch>, BatchError> {
+    match is_dense(&batch.header) && batch.header.attributes.codec() == Some(Codec::None) {
+        true => rebuilt(batch, batch.header.base_offset, limit_bytes),
+        false => Ok(None),
+    }
 }
 
 /// A batch whose records have consecutive offsets, as a producer's must. Decompresses.
@@ -163,18 +189,20 @@ pub(crate) fn all_plain(mut records: Bytes) -> Result<Vec<CheckedBatch>, BatchEr
 }
 
 /// No CRC covers a base offset, so a gap must end below the source's high watermark. Batches without
-/// a gap may pass it, because Kafka reads it before the records.
+/// a gap may pass it, because Kafka reads it before the records. Event Hubs reports one offset less.
+/// A failure removes the batches from the invalid one on.
 pub(crate) fn check_gaps(
-    batches: &[CheckedBatch],
+    batches: &mut Vec<CheckedBatch>,
     mut position: Offset,
     source_end: Offset,
 ) -> Result<(), BatchError> {
-    for CheckedBatch { header, .. } in batches {
+    for (at, CheckedBatch { header, .. }) in batches.iter().enumerate() {
         let is_sparse = header.records_count <= header.last_offset_delta;
-        if header.base_offset > position && header.base_offset >= source_end
+        if header.base_offset > position && header.base_offset > source_end
             || is_sparse && header.last_offset() > source_end
         {
             let last = header.last_offset();
+            batches.truncate(at);
             return Err(corrupt(format!("a batch ends at offset {last}, beyond the source's end")));
         }
         position = header.next_offset();
@@ -194,12 +222,28 @@ pub(crate) fn has_gap(position: Offset, header: &BatchHeader) -> bool {
     header.base_offset > position || header.records_count <= header.last_offset_delta
 }
 
-/// Whether a log that is not compacted has an offset before a transaction's batch that no consumer gets.
-pub(crate) fn hides_offset(position: Offset, header: &BatchHeader) -> bool {
-    let attributes = header.attributes;
-    header.base_offset.0 - position.0 == 1
-        && attributes.is_transactional()
-        && !attributes.is_control()
+/// Tells offsets that a source takes for its transactions from the gaps of an earlier compaction.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Gaps {
+    /// Of one offset, before a transaction's records.
+    hidden: u8,
+    has_others: bool,
+}
+
+impl Gaps {
+    /// Takes the batch that follows `position`.
+    pub(crate) fn with(mut self, position: Offset, header: &BatchHeader) -> Self {
+        let is_data = header.attributes.is_transactional() && !header.attributes.is_control();
+        match header.base_offset.0 - position.0 {
+            1 if is_data && is_dense(header) => self.hidden = self.hidden.saturating_add(1),
+            _ => self.has_others |= has_gap(position, header),
+        }
+        self
+    }
+
+    pub(crate) fn are_hidden_offsets(self) -> bool {
+        self.hidden > 1 && !self.has_others
+    }
 }
 
 /// The result of [`compare`].
@@ -263,7 +307,8 @@ pub(crate) fn compare(
 }
 
 /// The source's records in a range that both reads cover, and the offset up to which they are listed.
-/// Unless it `wants_all`, it lists none if the copy has all. Decompresses.
+/// Unless it `wants_all`, equal batches before the first lacking record count only for their
+/// transactions. Decompresses.
 pub(crate) fn observe(
     (theirs, ours): (Bytes, Bytes),
     range: Range<Offset>,
@@ -277,10 +322,16 @@ pub(crate) fn observe(
     let [a, b] = [&theirs, &ours].map(|side| BTreeSet::from_iter(side.iter().map(identity)));
     let different = ours.iter().filter(|it| !a.contains(&identity(it)));
     let mut ours = different.flat_map(|batch| records_of(batch, limit_bytes));
-    let (mut our, mut seen) = (ours.next().transpose()?, Vec::new());
+    let (mut our, mut seen, mut lacks_any) = (ours.next().transpose()?, Vec::new(), false);
     for batch in &theirs {
         let is_equal = b.contains(&identity(batch));
-        if is_equal && !wants_all && seen.is_empty() {
+        let CheckedBatch { header, .. } = batch;
+        if is_equal && !wants_all && !lacks_any && !header.attributes.is_control() {
+            let (offset, producer) =
+                (header.base_offset.max(range.start), Some(header.producer_id));
+            if header.attributes.is_transactional() && seen.len() < SEEN_MAX {
+                seen.push(Seen { offset, kind: Kind::Keyless, producer, is_lacking: false });
+            }
             continue;
         }
         for entry in records_of(batch, limit_bytes) {
@@ -295,6 +346,7 @@ pub(crate) fn observe(
                 return Ok((seen, offset.max(Offset(range.start.0 + 1))));
             }
             let is_lacking = !is_equal && our.as_ref().is_none_or(|it| it.1.offset != offset);
+            lacks_any |= is_lacking;
             let producer = header.attributes.is_transactional().then_some(header.producer_id);
             seen.push(Seen { offset, kind: kind_of(&header, &record), producer, is_lacking });
         }
@@ -336,7 +388,12 @@ fn records_of(
         Ok(records) => (Some(records), None),
         Err(error) => (None, Some(Err(error))),
     };
-    records.into_iter().flatten().chain(error).map(move |it| it.map(|record| (header, record)))
+    let numbered = (header.base_offset.0..).zip(records.into_iter().flatten().chain(error));
+    numbered.map(move |(offset, record)| {
+        let record = record?;
+        let offset = if is_dense(&header) { Offset(offset) } else { record.offset };
+        Ok((header, Record { offset, ..record }))
+    })
 }
 
 fn is_same((a, x): &Entry, (b, y): &Entry, is_returned: bool) -> bool {
@@ -408,6 +465,32 @@ mod tests {
             matches!(take_plain(&mut rest, Offset(4)), Ok(Plain::Batches(it)) if it.len() == 1)
         );
         assert!(matches!(take_plain(&mut rest, Offset(5)), Ok(Plain::End)));
+    }
+
+    #[test]
+    fn a_gap_may_end_one_beyond_the_reported_end_and_earlier_batches_stay() {
+        let all = all_plain(log(&[&[(0, "a")], &[(5, "b")]])).expect("valid");
+        for (end, kept) in [(6, 2), (5, 2), (4, 1)] {
+            let mut batches = all.clone();
+            let is_valid = check_gaps(&mut batches, Offset(0), Offset(end)).is_ok();
+            assert_eq!((batches.len(), is_valid), (kept, kept == 2), "{end}");
+        }
+    }
+
+    #[test]
+    fn only_repeated_gaps_before_transactions_are_hidden_offsets() {
+        let are_hidden = |batches: &[(i64, bool)]| {
+            let (mut gaps, mut position) = (Gaps::default(), Offset(0));
+            for (offset, is_transactional) in batches {
+                let mut header = BatchHeader::parse(&log(&[&[(*offset, "a")]])).expect("valid");
+                header.attributes = header.attributes.with_transactional(*is_transactional);
+                (gaps, position) = (gaps.with(position, &header), header.next_offset());
+            }
+            gaps.are_hidden_offsets()
+        };
+        assert!(are_hidden(&[(1, true), (2, false), (4, true)]));
+        assert!(!are_hidden(&[(1, true), (2, true)]));
+        assert!(!are_hidden(&[(1, true), (3, false), (5, true)]));
     }
 
     #[test]

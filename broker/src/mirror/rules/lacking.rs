@@ -1,9 +1,10 @@
 //! Finds the records of the source that a copy lacks without a reason.
 //!
 //! This cluster's cleaner may be ahead of the source's. A record that it has removed was a tombstone,
-//! was aborted, or has a later record with its key. Any other one was never copied.
+//! was aborted, or has a later record with its key. A marker goes only after its transaction's
+//! records. Any other one was never copied.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use protocol_compat::ids::{Offset, ProducerId};
@@ -38,6 +39,32 @@ enum Pass {
     Recheck,
 }
 
+/// The keys whose first `bits` bits are `prefix`.
+#[derive(Clone, Copy, Debug, Default)]
+struct Share {
+    prefix: u64,
+    bits: u32,
+}
+
+impl Share {
+    fn has(self, key: u64) -> bool {
+        key.unbounded_shr(u64::BITS - self.bits) == self.prefix
+    }
+
+    fn first_half(self) -> Self {
+        if self.bits == u64::BITS {
+            self
+        } else {
+            Self { prefix: self.prefix << 1, bits: self.bits + 1 }
+        }
+    }
+
+    fn next(self) -> Option<Self> {
+        let prefix = self.prefix.checked_add(1).filter(|it| it.unbounded_shr(self.bits) == 0)?;
+        Some(Self { prefix, ..self })
+    }
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Lacking {
     pass: Pass,
@@ -46,8 +73,12 @@ pub(crate) struct Lacking {
     /// Those of open transactions.
     open: BTreeMap<ProducerId, Vec<(u64, Offset)>>,
     open_count: usize,
-    /// Without memory for all suspects, only keys with this many leading zeros are followed.
-    shift: u32,
+    /// The producers whose open transactions have a record in the copy.
+    present: BTreeSet<ProducerId>,
+    /// Without memory for all suspects, the passes follow one share of the keys after the other.
+    share: Share,
+    /// The first lacking record, at which the passes of a further share begin.
+    first: Option<Offset>,
 }
 
 impl Lacking {
@@ -58,8 +89,16 @@ impl Lacking {
 
     /// Takes the next record. Returns false if the copy has lost it.
     pub(crate) fn take(&mut self, it: Seen, may_be_cleaned: bool, capacity: usize) -> bool {
+        let is_marker = matches!(it.kind, Kind::Commit | Kind::Abort);
+        if !is_marker && !it.is_lacking && may_be_cleaned && self.present.len() < capacity {
+            self.present.extend(it.producer);
+        }
         match it.kind {
+            _ if !may_be_cleaned => return !it.is_lacking,
             Kind::Commit | Kind::Abort => {
+                if it.producer.is_some_and(|id| self.present.remove(&id)) && it.is_lacking {
+                    return false;
+                }
                 let own = it.producer.and_then(|id| self.open.remove(&id)).unwrap_or_default();
                 self.open_count -= own.len();
                 for (key, offset) in own.into_iter().filter(|_| it.kind == Kind::Abort) {
@@ -68,7 +107,6 @@ impl Lacking {
                     }
                 }
             }
-            _ if !may_be_cleaned => return !it.is_lacking,
             Kind::Keyless => {}
             Kind::Value(key) | Kind::Tombstone(key) if self.pass == Pass::Recheck => {
                 return !it.is_lacking || self.suspects.get(&key) != Some(&it.offset);
@@ -87,7 +125,8 @@ impl Lacking {
         producer: Option<ProducerId>,
         capacity: usize,
     ) {
-        if key.leading_zeros() < self.shift {
+        self.first.get_or_insert(offset);
+        if !self.share.has(key) {
             return;
         }
         self.suspects.insert(key, offset);
@@ -99,8 +138,10 @@ impl Lacking {
             return;
         }
         for is_halving in [false, true] {
-            self.shift += u32::from(is_halving);
-            self.suspects.retain(|key, _| key.leading_zeros() >= self.shift);
+            if is_halving {
+                self.share = self.share.first_half();
+            }
+            self.suspects.retain(|key, _| self.share.has(*key));
             self.open.retain(|_, own| {
                 own.retain(|(key, offset)| self.suspects.get(key) == Some(offset));
                 !own.is_empty()
@@ -114,13 +155,21 @@ impl Lacking {
 
     /// Ends a pass, and returns the offsets of the next one. `new` has those that were copied meanwhile.
     pub(crate) fn next_pass(&mut self, new: Range<Offset>) -> Option<Range<Offset>> {
-        let (first, last) = (self.suspects.values().min()?, self.suspects.values().max()?);
-        let (pass, range) = match self.pass {
-            Pass::First if !new.is_empty() => (Pass::Extension, new),
-            Pass::First | Pass::Extension => (Pass::Recheck, *first..Offset(last.0 + 1)),
-            Pass::Recheck => return None,
+        let suspects = self.suspects.values().min().zip(self.suspects.values().max());
+        let (pass, range) = match (self.pass, suspects) {
+            (Pass::First, Some(_)) if !new.is_empty() => (Pass::Extension, new),
+            (Pass::First | Pass::Extension, Some((first, last))) => {
+                (Pass::Recheck, *first..Offset(last.0 + 1))
+            }
+            _ => {
+                (self.suspects, self.open, self.open_count) = Default::default();
+                self.share = self.share.next()?;
+                (Pass::First, self.first?..new.end)
+            }
         };
         self.pass = pass;
+        // A pass may begin or end within a transaction.
+        self.present.clear();
         Some(range)
     }
 }
@@ -164,16 +213,22 @@ mod tests {
         ] {
             assert_eq!([1, 2].map(|end| lost(log, end, 10)), [expected; 2], "{log:?}");
         }
-        let seen = Seen { offset: Offset(0), kind: Keyless, producer: None, is_lacking: true };
+        assert_eq!(lost(&[(Value(1), Some(7), false), (Abort, Some(7), true)], 2, 10), Some(1));
+        let seen = Seen { offset: Offset(0), kind: Abort, producer: None, is_lacking: true };
         assert!(!Lacking::default().take(seen, false, 10));
     }
 
     #[test]
-    fn a_sample_of_many_suspects_stays_within_its_memory() {
+    fn many_suspects_stay_within_their_memory_and_each_is_followed() {
         let key = |it: u64| Value(it.wrapping_mul(0x9e37_79b9_7f4a_7c15));
         let mut log = Vec::from_iter((1..5_000).map(|it| (key(it), Some(7), true)));
         assert!(lost(&log, 4_999, 64).is_some());
         log.extend((1..5_000).map(|it| (key(it), None, false)));
         assert_eq!(lost(&log, 4_999, 64), None);
+        for at in [0, 1, 2_000, 4_998] {
+            let mut log = log.clone();
+            log.remove(4_999 + at);
+            assert_eq!(lost(&log, 4_999, 64), Some(at as i64));
+        }
     }
 }

@@ -47,6 +47,11 @@ pub(crate) struct LinkHealth {
     pub(crate) round_ms: Option<i64>,
     /// The promotion that was in progress at that time, if the round has passed none of its topics.
     pub(crate) round_promotion: Option<i64>,
+    /// The promotion that was in progress when the last census that has ended began.
+    #[serde(skip)]
+    pub(crate) census_promotion: Option<i64>,
+    /// In a report: the broker is still reading the groups for the current promotion.
+    pub(crate) is_reading_groups: bool,
     /// This round has covered the topics that had begun to be copied by this time.
     pub(crate) round_topics_ms: Option<i64>,
     /// The partitions of the offsets topic whose groups this round has covered, if it has read any.

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
-use controller::mirror::{self, Cause, Change, GroupHome, SourceTopic};
+use controller::mirror::{self, Cause, Change, GroupHome, MirroredTopic, SourceTopic};
 use protocol_compat::ErrorCode;
 use tokio::time::Instant;
 
@@ -17,6 +18,8 @@ use crate::mirror::rules::acls::Resources;
 use crate::mirror::rules::bounds::REPLICA_BYTES;
 use crate::mirror::source::{Address, SourceView};
 
+/// How long records are copied while requests for the ACLs fail for a reason that may pass.
+const UNKNOWN_ACLS_TIME: Duration = Duration::from_secs(60);
 const PARTITIONS_PER_REQUEST: usize = 10_000;
 const ACLS_PER_REQUEST: usize = 2_000;
 
@@ -144,7 +147,32 @@ impl Surveyor {
         Ok(())
     }
 
+    /// Makes the records wait once the ACLs cannot be followed.
     pub(super) async fn follow_acls(
+        &mut self,
+        core: &Core,
+        link: &LocalLink,
+        source: (&SourceView, &Address),
+        depth: Depth,
+    ) -> Result<(), Failure> {
+        let outcome = self.copy_acls(core, link, source, depth).await;
+        let since = self.acls_failing_since.take().unwrap_or_else(Instant::now);
+        self.acls_failing_since = outcome.is_err().then_some(since);
+        let has_failed = match outcome {
+            Ok(()) => self.of_acls.iter().any(|it| matches!(it.cause, Cause::FailedAcls { .. })),
+            Err(_) => since.elapsed() >= UNKNOWN_ACLS_TIME,
+        };
+        let is_open = |it: &MirroredTopic| it.phase.is_copying() && !it.awaits_acls;
+        if has_failed
+            && link.topics(core).values().any(|(_, it)| is_open(it))
+            && mirror::is_upgraded(&core.image())
+        {
+            link.submit(core, &Change::AclsUnknown).await?;
+        }
+        outcome
+    }
+
+    async fn copy_acls(
         &mut self,
         core: &Core,
         link: &LocalLink,
@@ -197,6 +225,10 @@ impl Surveyor {
             let is_held = home == GroupHome::Source;
             if is_held { &mut resources.groups } else { &mut resources.local_groups }.insert(id);
         }
+        let held = mirror::groups_awaiting_acls(&image, &link.name);
+        resources
+            .new_groups
+            .extend(held.iter().filter(|it| resources.groups.contains(*it)).cloned());
         let compare = || {
             facts::compare_acls(
                 (core, &link.client),
@@ -224,7 +256,6 @@ impl Surveyor {
                 groups: Vec::new(),
             })
             .await?;
-            let held = mirror::groups_awaiting_acls(&image, &link.name);
             groups::submit(core, link, &held, |groups| Change::AclsCopied {
                 topics: Vec::new(),
                 groups,

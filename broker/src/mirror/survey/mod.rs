@@ -50,6 +50,7 @@ pub(super) struct Surveyor {
     refusals: BTreeMap<Arc<str>, String>,
     acls: Option<Result<Vec<AccessControlEntry>, Failure>>,
     acls_read: Option<Instant>,
+    acls_failing_since: Option<Instant>,
     of_acls: Vec<Difference>,
     of_cuts: Vec<Difference>,
     /// The topics that the source copies from this cluster.

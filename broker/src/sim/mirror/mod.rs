@@ -86,7 +86,12 @@ pub(super) async fn beside(writes_back: bool, fault: impl AsyncFnOnce(&Rc<Cluste
     let (mut original, mut copy) = (&run.source, &run.mirror);
     if writes_back {
         run.mirror
-            .insist(Change::Promote { topics: None, quiet_ms: 1500, timeout_ms: 30_000 })
+            .insist(Change::Promote {
+                topics: None,
+                quiet_ms: 1500,
+                timeout_ms: 30_000,
+                allows_expiry: false,
+            })
             .await;
         run.mirror.await_state(CopyState::Writable).await;
         run.mirror
@@ -298,7 +303,12 @@ impl Run {
                 return Ok(());
             }
             self.mirror
-                .change(&Change::Promote { topics: None, quiet_ms: 1500, timeout_ms: 3000 })
+                .change(&Change::Promote {
+                    topics: None,
+                    quiet_ms: 1500,
+                    timeout_ms: 3000,
+                    allows_expiry: false,
+                })
                 .await?;
             Err(format!("{status:?}").into())
         })

@@ -162,9 +162,11 @@ impl Session {
             Ok(true)
         })?;
         let Some(status) = ended else { return Ok(()) };
-        before.iter().for_each(|it| {
-            print::omissions(it, |name| is_whole || operation.topics().contains(name))
-        });
+        if let Some(mut before) = before {
+            before.differences.retain(|it| !it.cause.is_expiry());
+            before.differences.extend_from_slice(operation.expiring());
+            print::omissions(&before, |name| is_whole || operation.topics().contains(name));
+        }
         say!(
             "Promoted {}: producers can write here now.",
             counted(operation.topics().len(), "topic")

@@ -10,18 +10,19 @@ use crate::acl::{AclFilter, AclOperation, PatternType, Permission, ResourceType,
 use crate::decide::{acls, text};
 use crate::history;
 use crate::image::MetadataImage;
-use crate::mirror::{self, GroupHome, SourceAcl};
+use crate::mirror::{self, GroupHome, MirroredTopic, Phase, SourceAcl};
 use crate::records::MetadataRecord;
 use crate::records::metadata::RemoveAccessControlEntryRecord;
 
-/// Removes the ACLs that a link has given a topic, so that no local topic with its name inherits them.
-pub(super) fn removals_of_topic(
+/// Removes the ACLs that a link has given a topic or a group, so that no local one with its name
+/// inherits them.
+pub(super) fn removals(
     image: &MetadataImage,
     link: &str,
-    name: &str,
+    (resource_type, name): (ResourceType, &str),
 ) -> Vec<MetadataRecord> {
     let filter = AclFilter {
-        resource_type: ResourceType::Topic,
+        resource_type,
         resource_name: Some(name),
         pattern_type: PatternType::Literal,
         principal: None,
@@ -70,6 +71,17 @@ impl Editor<'_, '_> {
         groups.iter().for_each(|group| self.set_awaits_acls(group, false));
     }
 
+    /// Records wait again, because the source may have denied them to somebody.
+    pub(super) fn await_acls(&mut self) -> Decided {
+        self.check_upgraded()?;
+        for (id, topic) in self.topics_in(Phase::is_copying) {
+            if self.needs_acls() && !topic.awaits_acls {
+                self.set_topic(id, &MirroredTopic { awaits_acls: true, ..topic });
+            }
+        }
+        Ok(())
+    }
+
     /// A source's ACL may apply only to what follows that source.
     fn follows_source(&self, (kind, name, ..): &SourceAcl) -> bool {
         let image = self.context.image;
@@ -78,7 +90,8 @@ impl Editor<'_, '_> {
                 .and_then(|it| mirror::topic(image, it.id()))
                 .is_some_and(|it| it.link == self.name && it.phase.is_copying()),
             ResourceType::Group => {
-                name != WILDCARD && mirror::home(image, self.name, name) == Some(GroupHome::Source)
+                !["", WILDCARD].contains(&name.as_str())
+                    && mirror::home(image, self.name, name) == Some(GroupHome::Source)
             }
             _ => false,
         }

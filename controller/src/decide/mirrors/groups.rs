@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use protocol_compat::ids::TopicId;
 
-use super::Editor;
+use super::{Editor, acls};
+use crate::acl::ResourceType;
 use crate::mirror::{self, GroupHome, Phase};
 
 const GROUP_BYTES_MAX: usize = 2_000;
@@ -80,6 +81,10 @@ impl Editor<'_, '_> {
                 _ => false,
             };
             if fits && group.len() <= GROUP_BYTES_MAX {
+                if (self.home(&group), to) == (Some(Source), None) {
+                    let resource = (ResourceType::Group, group.as_str());
+                    self.records.extend(acls::removals(self.context.image, self.name, resource));
+                }
                 self.set_home(&group, to);
                 self.unfollow(&group, &followers);
             }

@@ -21,6 +21,7 @@ use serde::Serialize;
 use serde::de::IgnoredAny;
 
 use super::Context;
+use crate::acl::ResourceType;
 use crate::error::RequestError;
 use crate::image::MetadataImage;
 use crate::mirror::{self, Change, GroupHome, MirrorLink, Omissions, Phase, SettingsChange};
@@ -96,8 +97,8 @@ impl Editor<'_, '_> {
         match change {
             Change::Create { settings } | Change::Alter { settings } => self.configure(settings)?,
             Change::Delete => self.delete()?,
-            Change::Promote { topics, quiet_ms, timeout_ms } => {
-                self.promote(topics, quiet_ms, timeout_ms)?;
+            Change::Promote { topics, quiet_ms, timeout_ms, allows_expiry } => {
+                self.promote(topics, (quiet_ms, timeout_ms), allows_expiry)?;
             }
             Change::Failover => self.fail_over()?,
             Change::Resync { topics } => self.resync(&topics)?,
@@ -136,6 +137,7 @@ impl Editor<'_, '_> {
                 self.change_acls(&create, |acl| remove.contains(acl))?;
             }
             Change::AclsCopied { topics, groups } => self.end_acl_waits(&topics, &groups),
+            Change::AclsUnknown => self.await_acls()?,
             Change::HidesOffsets => {
                 self.check_upgraded()?;
                 self.link.hides_offsets = true;
@@ -265,7 +267,7 @@ pub(super) fn forget(image: &MetadataImage, id: TopicId) -> Vec<MetadataRecord> 
     let Some(topic) = mirror::topic(image, id) else { return Vec::new() };
     let mut records = detail_removals(image, id);
     if let Some(local) = image.topics().by_id(id).filter(|_| topic.phase.is_copying()) {
-        records.extend(acls::removals_of_topic(image, &topic.link, local.name()));
+        records.extend(acls::removals(image, &topic.link, (ResourceType::Topic, local.name())));
     }
     records.push(history::removal(&format!("{}{id}", mirror::TOPIC)));
     records

@@ -104,8 +104,8 @@ impl Editor<'_, '_> {
     pub(super) fn promote(
         &mut self,
         names: Option<Vec<String>>,
-        quiet_ms: u64,
-        timeout_ms: u64,
+        (quiet_ms, timeout_ms): (u64, u64),
+        allows_expiry: bool,
     ) -> Decided {
         self.check_idle()?;
         let topics =
@@ -117,7 +117,8 @@ impl Editor<'_, '_> {
             self.set_topic(id, &MirroredTopic { phase: Phase::Promoting, ..topic });
         }
         let (id, is_whole) = (self.context.next_offset, names.is_none());
-        self.link.promotion = Some(Promotion { id, first_id: id, quiet_ms, timeout_ms, is_whole });
+        self.link.promotion =
+            Some(Promotion { id, first_id: id, quiet_ms, timeout_ms, is_whole, allows_expiry });
         self.link.promotion_failure = None;
         Ok(())
     }

@@ -30,6 +30,9 @@ impl Operation {
         let is_complete = self.is_compared(status, now)
             && !status.awaits_partitions
             && status.differences_of(Severity::Pending).next().is_none();
+        if self.has_failed_acls(status, now) {
+            return Ok(Step::Done);
+        }
         if !(status.has_failed_over || open.is_empty() && is_complete && has_offsets) {
             return self.wait_on(Activity::Copying, open, now);
         }
@@ -38,6 +41,12 @@ impl Operation {
             ends.map(|(topic, it)| ((topic.name.clone(), it.partition), it.log_end)).collect();
         self.enter(Stage::Ending, now);
         self.committing(status, now)
+    }
+
+    /// The copy then waits for an operator.
+    fn has_failed_acls(&self, status: &MirrorStatus, now: Duration) -> bool {
+        status.differences.iter().any(|it| matches!(it.cause, Cause::FailedAcls { .. }))
+            && self.is_compared(status, now)
     }
 
     /// Consumers get the last records only after the ISR has them.
@@ -68,7 +77,8 @@ impl Operation {
         }
         // A partition without a report may have stopped.
         let is_reported = status.partitions().all(|(_, it)| it.state != CopyState::Offline);
-        let is_settled = self.of_severity(status, Severity::Pending).is_empty();
+        let is_settled = self.of_severity(status, Severity::Pending).is_empty()
+            || self.has_failed_acls(status, now);
         if !(self.is_compared(status, now) && is_settled && is_reported) {
             return self.wait_for(Activity::Comparing, (0, 0), now);
         }

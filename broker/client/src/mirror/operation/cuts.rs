@@ -5,7 +5,7 @@ use std::time::Duration;
 use controller::mirror::{Cause, Change, Difference, GroupHome, Phase, Severity};
 
 use super::{Activity, Decided, Failure, Operation, SETTLING_TIME, SOURCE_TIME, Stage, Step};
-use crate::mirror::{CopyState, MirrorStatus, PartitionStatus};
+use crate::mirror::{CopyState, MirrorStatus};
 
 /// How long a promotion waits for idle groups to move here.
 const GROUPS_TIME: Duration = Duration::from_secs(5);
@@ -40,25 +40,39 @@ impl Operation {
         if !losses.is_empty() {
             return Err(Failure::NotPromoted(Difference::lines(&losses).join("; ")));
         }
-        let overdue = self.differences(status, |it| matches!(it, Cause::Overdue { .. }));
-        if !overdue.is_empty() && !self.allows_expiry {
-            return Err(Failure::WouldExpire(overdue));
-        }
-        // Only a leader that has the source's records knows which of them would expire.
-        let is_unknown = |it: &&PartitionStatus| {
-            it.state == CopyState::Offline || it.high_watermark == it.log_start && it.lag != Some(0)
-        };
-        let mut partitions = self.own(status).into_iter().flat_map(|it| &it.partitions);
-        if !self.allows_expiry && now < timeout && partitions.any(|it| is_unknown(&it)) {
-            return Ok(Step::Wait(Activity::Copying, status.lag()));
-        }
+        self.check_expiry(status)?;
+        self.note_expiring(status);
         if self.topics.is_empty() {
             return Err(Failure::NoMatch("being copied"));
         }
         let ms = |it: Duration| u64::try_from(it.as_millis()).unwrap_or(u64::MAX);
-        let change =
-            Change::Promote { topics: self.named(), quiet_ms: ms(quiet), timeout_ms: ms(timeout) };
+        let change = Change::Promote {
+            topics: self.named(),
+            quiet_ms: ms(quiet),
+            timeout_ms: ms(timeout),
+            allows_expiry: self.allows_expiry,
+        };
         Ok(self.submit(change, Stage::Running, now))
+    }
+
+    /// The brokers repeat this check once the copy is complete.
+    fn check_expiry(&self, status: &MirrorStatus) -> Result<(), Failure> {
+        match self.differences(status, |it| matches!(it, Cause::Overdue { .. })) {
+            overdue if overdue.is_empty() || self.allows_expiry => Ok(()),
+            overdue => Err(Failure::WouldExpire(overdue)),
+        }
+    }
+
+    fn note_expiring(&mut self, status: &MirrorStatus) {
+        if self.own(status).iter().all(|it| it.phase.is_copying()) {
+            self.expiring = self.differences(status, Cause::is_expiry);
+        }
+    }
+
+    /// What retention deletes after a promotion, by the last status before its cut.
+    #[must_use]
+    pub fn expiring(&self) -> &[Difference] {
+        &self.expiring
     }
 
     pub(super) fn promoting(&mut self, status: &MirrorStatus, now: Duration) -> Decided {
@@ -68,9 +82,11 @@ impl Operation {
             // The brokers end a promotion that makes no progress.
             if status.is_promoting {
                 self.progress.1 = now;
+                self.note_expiring(status);
                 return Ok(Step::Wait(Activity::Promoting, status.lag()));
             }
             if let Some(reason) = &status.promotion_failure {
+                self.check_expiry(status)?;
                 return Err(Failure::NotPromoted(reason.clone()));
             }
             if self.own(status).iter().any(|it| it.phase != Phase::Promoted) {

@@ -66,6 +66,7 @@ pub struct Operation {
     topics: BTreeSet<String>,
     translated: BTreeSet<String>,
     left_out: BTreeSet<String>,
+    expiring: Vec<Difference>,
     /// The log end offsets that [`Self::wait`] has seen.
     ends: BTreeMap<(String, i32), i64>,
 }
@@ -99,6 +100,7 @@ impl Operation {
             topics,
             translated,
             left_out,
+            expiring: Vec::new(),
             ends,
         }
     }

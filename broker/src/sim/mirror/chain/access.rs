@@ -224,8 +224,7 @@ impl Access {
     pub(super) fn compare(&self, run: &Run, resource: Resource) -> Outcome {
         let [theirs, ours] = [&run.source, &run.mirror].map(|it| it.cluster.metadata.image());
         let acls = applying(&theirs, resource);
-        // A group's name is open on such a cluster before any mirror knows of it.
-        if !self.is_copied || resource.0 == GROUP && self.is_open && acls.is_empty() {
+        if !self.is_copied {
             return Ok(());
         }
         let (theirs, ours) = (rights(&acls, true), self.rights_on_standby(&ours, resource));

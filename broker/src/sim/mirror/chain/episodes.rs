@@ -65,8 +65,10 @@ impl Chain {
                 panic!("empty responses make a gap: {reason}");
             }
             let link = links.iter().find(|it| it.selected.contains(topic)).expect("a link");
-            let problems = link.run(&Command::Wait, Some(CLEANING_TIME)).await.status.problems();
-            assert!(problems.iter().any(|it| it.contains(topic)), "no problem names {topic}");
+            let status = link.run(&Command::Wait, Some(CLEANING_TIME)).await.status;
+            let is_named =
+                status.partitions().any(|(of, it)| of.name == topic && it.problem.is_some());
+            assert!(is_named, "no problem names {topic}");
         }
     }
 

@@ -152,9 +152,10 @@ impl Chain {
         topics::create(&chain.run.mirror, LOCAL, 1).await;
         chain.access.change(&chain.run.source).await;
         if random::one_in(3) {
-            // Its name is that of the wildcard in an ACL.
+            // No literal ACL can have such a name.
+            let group = random::pick(&["*", ""]);
             let client = &mut chain.run.source.client();
-            eventually("no commit", async || commit(client, "*", (ORDERS, 0), 0).await).await;
+            eventually("no commit", async || commit(client, group, (ORDERS, 0), 0).await).await;
         }
         if chain.access.is_copied {
             tokio::task::spawn_local(Rc::clone(&chain.access).watch(Rc::clone(&chain.run)));

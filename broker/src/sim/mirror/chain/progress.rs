@@ -31,7 +31,13 @@ impl Chain {
             random::pause(0..1500).await;
             self.note_interruption();
         }
-        let (exit, has_faults) = (link.run(command, None).await, !faults.is_empty());
+        let (mut exit, has_faults) = (link.run(command, None).await, !faults.is_empty());
+        if let Err(Error::Problems(problems)) = &exit.result
+            && self.service.has_misreported_offsets.get()
+            && problems.iter().all(|it| it.contains("still commits at the source"))
+        {
+            exit.result = Ok(());
+        }
         let has_stalled = matches!(exit.result, Err(Error::Failed(Failure::NoProgress(_))));
         assert!(
             has_faults || !has_stalled,

@@ -28,6 +28,8 @@ enum Habit {
     LateResponses,
     /// The high watermark in a Fetch response is one short.
     ShortEnd,
+    /// A Fetch response has no log start offset.
+    NoLogStart,
     /// ListGroups has only the groups with members.
     UnlistedGroups,
     /// The cleaner moves the timestamps of the records that it keeps.
@@ -53,6 +55,8 @@ pub(super) struct Service {
     pub episode: Cell<Option<Episode>>,
     /// An extreme value has asked for a pause.
     pub has_throttled: Cell<bool>,
+    /// An extreme value may have looked like a group's commit.
+    pub has_misreported_offsets: Cell<bool>,
 }
 
 fn change<R: Decodable + Encodable>(
@@ -84,12 +88,18 @@ impl Service {
             EmptyFetches,
             LateResponses,
             ShortEnd,
+            NoLogStart,
             UnlistedGroups,
             MovedTimestamps,
         ];
         habits.retain(|_| random::one_in(4));
         tracing::info!(?habits, "SIM service");
-        Self { habits, episode: Cell::default(), has_throttled: Cell::default() }
+        Self {
+            habits,
+            episode: Cell::default(),
+            has_throttled: Cell::default(),
+            has_misreported_offsets: Cell::default(),
+        }
     }
 
     fn has(&self, habit: Habit) -> bool {
@@ -111,6 +121,9 @@ impl Service {
     fn change_partition(&self, topic: &str, data: &mut PartitionData) {
         if self.has(Habit::ShortEnd) && data.high_watermark > data.log_start_offset.max(0) {
             data.high_watermark -= 1;
+        }
+        if self.has(Habit::NoLogStart) {
+            data.log_start_offset = -1;
         }
         let Some(records) = &mut data.records else { return };
         if self.is_in(Episode::NoRecords) || self.has(Habit::EmptyFetches) && random::one_in(4) {
@@ -175,6 +188,7 @@ impl Rewrite for Service {
         let mut body = self.change(api, body);
         if self.is_in(Episode::ExtremeResponses) && random::one_in(5) {
             body = extremes::in_response(api, &body);
+            self.has_misreported_offsets.update(|it| it || api.0 == ApiKey::OffsetFetch as i16);
             self.has_throttled.update(|it| it || api.0 == ApiKey::Fetch as i16 && body[0] == 0x7f);
         }
         let delay = if self.is_in(Episode::Throttle) && api.0 == ApiKey::Fetch as i16 {
