@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use kafka_protocol::messages::CreateAclsRequest;
 use kafka_protocol::messages::create_acls_request::AclCreation;
+use protocol_compat::ids::Uuid;
 
 use super::{Decided, Editor, invalid};
 use crate::acl::{AclFilter, AclOperation, PatternType, Permission, ResourceType, WILDCARD};
@@ -14,13 +15,12 @@ use crate::mirror::{self, GroupHome, MirroredTopic, Phase, SourceAcl};
 use crate::records::MetadataRecord;
 use crate::records::metadata::RemoveAccessControlEntryRecord;
 
-/// Removes the ACLs that a link has given a topic or a group, so that no local one with its name
-/// inherits them.
-pub(super) fn removals(
+/// The ids of the ACLs that a link has given a topic or a group.
+fn copied_for(
     image: &MetadataImage,
     link: &str,
     (resource_type, name): (ResourceType, &str),
-) -> Vec<MetadataRecord> {
+) -> Vec<Uuid> {
     let filter = AclFilter {
         resource_type,
         resource_name: Some(name),
@@ -34,12 +34,21 @@ pub(super) fn removals(
     own.retain(|(id, _)| mirror::is_copied_acl(image, link, *id));
     // A large batch is split, so the denials go last.
     own.sort_by_key(|(_, it)| it.permission_type == Permission::Deny.code());
-    let remove = |(id, _)| {
+    own.into_iter().map(|(id, _)| id).collect()
+}
+
+/// Removes those ACLs, so that no local topic or group with the name inherits them.
+pub(super) fn removals(
+    image: &MetadataImage,
+    link: &str,
+    resource: (ResourceType, &str),
+) -> Vec<MetadataRecord> {
+    let remove = |id| {
         let record =
             MetadataRecord::RemoveAccessControlEntry(RemoveAccessControlEntryRecord { id });
         [record, history::removal(&format!("{}{link}.{id}", mirror::ACL))]
     };
-    own.into_iter().flat_map(remove).collect()
+    copied_for(image, link, resource).into_iter().flat_map(remove).collect()
 }
 
 impl Editor<'_, '_> {
@@ -69,6 +78,23 @@ impl Editor<'_, '_> {
             }
         }
         groups.iter().for_each(|group| self.set_awaits_acls(group, false));
+    }
+
+    /// Gives up a group's ACLs. Another link that holds the group relies on them, and takes them over.
+    pub(super) fn release_acls(&mut self, group: &str) {
+        let (image, resource) = (self.context.image, (ResourceType::Group, group));
+        let heir = mirror::links(image).find(|(name, link)| {
+            *name != self.name
+                && link.settings.acls
+                && mirror::home(image, name, group) == Some(GroupHome::Source)
+        });
+        let Some((heir, _)) = heir else {
+            return self.records.extend(removals(image, self.name, resource));
+        };
+        for id in copied_for(image, self.name, resource) {
+            self.set(&format!("{}{heir}.{id}", mirror::ACL), &true);
+            self.remove(&format!("{}{}.{id}", mirror::ACL, self.name));
+        }
     }
 
     /// Records wait again, because the source may have denied them to somebody.

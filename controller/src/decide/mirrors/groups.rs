@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use protocol_compat::ids::TopicId;
 
-use super::{Editor, acls};
-use crate::acl::ResourceType;
+use super::Editor;
 use crate::mirror::{self, GroupHome, Phase};
 
 const GROUP_BYTES_MAX: usize = 2_000;
@@ -82,8 +81,7 @@ impl Editor<'_, '_> {
             };
             if fits && group.len() <= GROUP_BYTES_MAX {
                 if (self.home(&group), to) == (Some(Source), None) {
-                    let resource = (ResourceType::Group, group.as_str());
-                    self.records.extend(acls::removals(self.context.image, self.name, resource));
+                    self.release_acls(&group);
                 }
                 self.set_home(&group, to);
                 self.unfollow(&group, &followers);
