@@ -134,7 +134,8 @@ impl Writer {
             from = from.max(self.target.offset(EARLIEST).await?);
         }
         while from < end {
-            let records = self.target.fetch(from, false).await?.records.unwrap_or_default();
+            let records =
+                self.target.fetch_existing(from, false).await?.records.unwrap_or_default();
             last.append(&mut endings(records.clone())?);
             let compared =
                 local::compare(&self.core, &self.partition, records, from..end, i32::MAX).await?;
@@ -142,7 +143,11 @@ impl Writer {
                 return Err(Unequal::Taken(offset).into());
             }
             if compared.end == from {
-                return Err(Failure::NoBatch(from).into());
+                // An earlier attempt may have begun a transaction.
+                return Err(match self.note.producers.len() > 1 && from.0 + 1 == end.0 {
+                    true => Unequal::Hidden(from).into(),
+                    false => Failure::NoBatch(from).into(),
+                });
             }
             from = compared.end;
         }
@@ -171,7 +176,8 @@ impl Writer {
         if step.begins_transaction {
             self.target.begin_transaction(producer).await?;
             if !self.is_probed && self.target.end().await? > offset {
-                let records = self.target.fetch(offset, false).await?.records.unwrap_or_default();
+                let records =
+                    self.target.fetch_existing(offset, false).await?.records.unwrap_or_default();
                 let is_visible = endings(records)?.keys().next().is_some_and(|it| *it <= offset);
                 return Err(if is_visible {
                     Unequal::Taken(offset)

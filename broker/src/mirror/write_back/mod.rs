@@ -202,7 +202,7 @@ impl Writer {
             if self.progress.end.get() != before {
                 (backoff, failing_since) = (Backoff::default(), None);
             }
-            let is_lasting = matches!(&halt, Halt::Retriable(it) if it.is_lasting() || matches!(it, Failure::NoBatch(_)));
+            let is_lasting = matches!(&halt, Halt::Retriable(it) if it.is_lasting());
             failing_since = is_lasting.then(|| failing_since.unwrap_or_else(Instant::now));
             let is_late = self.closing.is_some_and(|since| since.elapsed() >= CLOSING_TIME_MAX);
             let stop = match halt {

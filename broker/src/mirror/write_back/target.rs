@@ -87,6 +87,25 @@ impl Target {
         }
     }
 
+    /// As [`Self::fetch`], below the source's end. A service may throttle with empty responses, so
+    /// only one that stays empty for a while is returned.
+    pub(super) async fn fetch_existing(
+        &self,
+        from: Offset,
+        is_committed: bool,
+    ) -> Result<PartitionData, Failure> {
+        let start = Instant::now();
+        loop {
+            let data = self.fetch(from, is_committed).await?;
+            if data.records.as_ref().is_some_and(|it| !it.is_empty())
+                || is_committed && data.last_stable_offset <= from.0
+                || pause_within(start, Failure::NoBatch(from)).await.is_err()
+            {
+                return Ok(data);
+            }
+        }
+    }
+
     /// Returns the batch's offset at the source.
     pub(super) async fn produce(
         &self,
@@ -250,7 +269,6 @@ pub(super) fn lasting(failure: Failure, cut: Offset) -> Stop {
     match failure {
         Failure::Shorter(end, _) if end < cut => Stop::SourceLost(cut),
         Failure::Shorter(..) => Unequal::Fenced(failure).into(),
-        Failure::NoBatch(offset) => Unequal::Hidden(offset).into(),
         _ if is_fenced(&failure) => Unequal::Fenced(failure).into(),
         _ => Stop::Lasting(failure),
     }

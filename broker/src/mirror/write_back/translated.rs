@@ -156,7 +156,8 @@ impl Writer {
             return Err(Stop::SourceLost(self.cut).into());
         }
         if from < self.cut {
-            let records = self.target.fetch(from, false).await?.records.unwrap_or_default();
+            let records =
+                self.target.fetch_existing(from, false).await?.records.unwrap_or_default();
             let compared =
                 local::compare(&self.core, &self.partition, records, from..self.cut, i32::MAX)
                     .await?;
@@ -178,7 +179,7 @@ impl Writer {
                 (range.start.max(Offset(range.end.0.saturating_sub(span))), Tail::default());
             let mut from = start;
             while from < range.end && !producers.is_empty() {
-                let data = self.target.fetch(from, has_transactions).await?;
+                let data = self.target.fetch_existing(from, has_transactions).await?;
                 let aborted = data
                     .aborted_transactions
                     .iter()
