@@ -68,15 +68,16 @@ struct Round {
 /// The groups that rounds omit until they have their ACLs.
 #[derive(Default)]
 struct Omitted {
-    /// With the start of the last census that did not have the group.
+    /// With the start of the last whole census that did not have the group.
     groups: BTreeMap<String, Option<Start>>,
     last: Option<Start>,
 }
 
 impl Omitted {
     /// Takes those of a census. Returns the time whose groups the census has all, if there is one.
-    fn note(&mut self, groups: Vec<String>, start: Start) -> Option<Start> {
-        let (mut known, last) = (std::mem::take(&mut self.groups), self.last.replace(start));
+    fn note(&mut self, groups: Vec<String>, start: Start, is_whole: bool) -> Option<Start> {
+        let (mut known, last) = (std::mem::take(&mut self.groups), self.last);
+        self.last = is_whole.then_some(start).or(last);
         for id in groups {
             let since = known.remove(&id).unwrap_or(last);
             self.groups.insert(id, since);
@@ -215,7 +216,9 @@ impl Rounds {
                 self.publish(start, std::mem::take(&mut count.differences));
                 self.next_full = Instant::now() + PATIENCE + cost * 10;
             }
-            let covers = self.omitted.note(std::mem::take(&mut count.awaiting_acls), start);
+            let is_whole = is_full && count.failure.is_none();
+            let covers =
+                self.omitted.note(std::mem::take(&mut count.awaiting_acls), start, is_whole);
             if self.round.is_none() {
                 self.begin(count, (start, covers), topics).await?;
             }
