@@ -144,6 +144,10 @@ impl Chain {
         if self.service.has_throttled.take() {
             sleep(THROTTLE_MAX).await;
         }
+        // A false offset in a Produce response stops a return.
+        for link in links {
+            self.cancel(link, None).await;
+        }
     }
 
     /// A source with such batches has no exact copy. What the copy has must be an ordinary log.

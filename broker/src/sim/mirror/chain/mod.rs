@@ -191,7 +191,13 @@ impl Chain {
     /// Takes a topic's current contents as the expected ones.
     async fn observe(&mut self, topic: Topic) {
         match Contents::settled(&self.site_of(topic), topic).await {
-            Some(contents) => self.expected.insert(topic, contents),
+            Some(mut contents) => {
+                // The resync of a recreated topic has moved these groups back. They have not run here.
+                let is_idle =
+                    |group| self.moved.contains(topic) && topics::is_held(&self.run.mirror, group);
+                contents.offsets.retain(|(group, _), offset| *offset > 0 || !is_idle(group));
+                self.expected.insert(topic, contents)
+            }
             None => self.expected.remove(topic),
         };
     }
