@@ -102,10 +102,13 @@ fn bad_names_and_defaults_parse_but_do_not_validate() {
     ] {
         assert_error(parse(&field(kind)).validate(), expected);
     }
-    for kind in
-        ["['null','int'],'default':1", "'float','default':'NaN'", &record("my-db.Größe", "")]
-    {
+    for kind in ["['null','int'],'default':1", "'float','default':'NaN'"] {
         parse(&field(kind)).validate().unwrap();
+    }
+    for name in ["my-db.Size", "Größe"] {
+        let schema = parse(&field(&record(name, "")));
+        assert_error(schema.validate(), "must consist of ASCII letters");
+        schema.validate_with(false).unwrap();
     }
 }
 

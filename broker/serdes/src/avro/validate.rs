@@ -11,23 +11,29 @@ impl Schema {
         self.validate_with(true)
     }
 
-    /// Namespaces are not checked: Java accepted any before Avro 1.12, and connectors derive them
-    /// from topic names.
-    pub(crate) fn validate_with(&self, checks_defaults: bool) -> Result<(), Error> {
+    /// The strict checks are those of Confluent's registry for a new schema, and cover the
+    /// references too. The others are what Java's clients need to parse the schema.
+    pub(crate) fn validate_with(&self, is_strict: bool) -> Result<(), Error> {
         let mut budget = Budget(STEPS_MAX);
-        for node in self.nodes[self.first_own..].iter().filter(|node| node.named.is_some()) {
-            let (_, simple) = split_name(node.label());
+        let first = if is_strict { 0 } else { self.first_own };
+        for node in &self.nodes[first..] {
+            let Some(named) = &node.named else { continue };
             let in_type =
                 |fault: Fault| Error::new(format!("{}: {}", node.describe(), Error::from(fault)));
-            check_name(simple).map_err(in_type)?;
+            let check = |name: &str| check_name(name, is_strict);
+            check(split_name(&named.name).1).map_err(in_type)?;
+            if is_strict {
+                let aliases = named.aliases.iter().map(|alias| split_name(alias).1);
+                named.name.split('.').chain(aliases).try_for_each(check).map_err(in_type)?;
+            }
             match &node.kind {
                 Kind::Enum { symbols, .. } => {
-                    symbols.iter().try_for_each(|symbol| check_name(symbol)).map_err(in_type)?
+                    symbols.iter().try_for_each(|symbol| check(symbol)).map_err(in_type)?
                 }
                 Kind::Record { fields, .. } => {
                     for (name, field) in fields.iter() {
-                        let mut checked = check_name(name);
-                        if checks_defaults && checked.is_ok() {
+                        let mut checked = check(name);
+                        if is_strict && checked.is_ok() {
                             checked = self.check_default(field, &mut budget);
                         }
                         checked.map_err(|fault| in_type(fault.in_field(name)))?;
@@ -41,12 +47,23 @@ impl Schema {
 
     fn check_default(&self, field: &Field, budget: &mut Budget) -> Result<(), Fault> {
         match &field.default {
-            Some(default) if !self.admits(field.node, default, 0, budget) => {
+            Some(default) if !self.has_valid_default(field, 0, budget) => {
                 budget.spend(0)?;
                 Err(format!("the default {default} is not a valid {}", self[field.node].describe())
                     .into())
             }
             _ => Ok(()),
+        }
+    }
+
+    /// Only a field's own default can spell a number that JSON lacks.
+    fn has_valid_default(&self, field: &Field, depth: usize, budget: &mut Budget) -> bool {
+        match (&self[field.node].kind, &field.default) {
+            (Kind::Float | Kind::Double, Some(Json::String(text))) => {
+                matches!(text.as_str(), "NaN" | "Infinity" | "-Infinity")
+            }
+            (_, Some(default)) => self.admits(field.node, default, depth, budget),
+            (_, None) => false,
         }
     }
 
@@ -60,9 +77,6 @@ impl Schema {
             | (Kind::Float | Kind::Double, Json::Number(_))
             | (Kind::Bytes | Kind::String | Kind::Enum { .. } | Kind::Fixed(_), Json::String(_)) => {
                 true
-            }
-            (Kind::Float | Kind::Double, Json::String(text)) => {
-                matches!(text.as_str(), "NaN" | "Infinity" | "-Infinity")
             }
             (Kind::Int, Json::Number(number)) => {
                 number.as_i64().is_some_and(|number| i32::try_from(number).is_ok())
@@ -79,10 +93,11 @@ impl Schema {
             }
             (Kind::Record { fields, .. }, Json::Object(members)) => {
                 fields.iter().all(|(name, field)| {
-                    let member = members.get(name).or(field.default.as_ref());
                     budget.spend(name.len()).is_ok()
-                        && member
-                            .is_some_and(|member| self.admits(field.node, member, inner, budget))
+                        && match members.get(name) {
+                            Some(member) => self.admits(field.node, member, inner, budget),
+                            None => self.has_valid_default(field, inner, budget),
+                        }
                 })
             }
             _ => false,
@@ -90,14 +105,16 @@ impl Schema {
     }
 }
 
-fn check_name(name: &str) -> Result<(), Fault> {
+fn check_name(name: &str, is_strict: bool) -> Result<(), Fault> {
     if name.starts_with(|c: char| c.is_alphabetic() || c == '_')
         && name.chars().all(|c| c.is_alphanumeric() || c == '_')
+        && (name.is_ascii() || !is_strict)
     {
         return Ok(());
     }
+    let letters = if is_strict { "ASCII letters" } else { "letters" };
     Err(format!(
-        "the name {name:?} must consist of letters, digits and _, and not start with a digit"
+        "the name {name:?} must consist of {letters}, digits and _, and not start with a digit"
     )
     .into())
 }
