@@ -112,7 +112,7 @@ pub(super) fn subschemas(schema: &Json) -> Vec<(String, &Json)> {
 pub(super) fn validate(schema: &Json, draft: Draft, path: &mut Vec<String>) -> Result<(), Error> {
     let Some(members) = schema.as_object() else { return Ok(()) };
     let draft = Draft::of(schema).unwrap_or(draft);
-    let checked = members.iter().filter(|(keyword, value)| !is_tolerated(keyword, value));
+    let checked = members.iter().filter(|(keyword, value)| !is_tolerated(keyword, value, draft));
     let shallow =
         checked.map(|(keyword, value)| (keyword.clone(), without_subschemas(keyword, value)));
     if let Err(error) = draft.meta_validator().validate(&Value::Object(shallow.collect())) {
@@ -137,8 +137,10 @@ pub(super) fn validate(schema: &Json, draft: Draft, path: &mut Vec<String>) -> R
 }
 
 /// Whether a value has a clear meaning even where a meta-schema forbids it, as `"required": []`.
-fn is_tolerated(keyword: &str, value: &Json) -> bool {
+fn is_tolerated(keyword: &str, value: &Json, draft: Draft) -> bool {
     match (keyword, value) {
+        ("allOf" | "anyOf" | "oneOf" | "prefixItems", Json::Array(items)) => items.is_empty(),
+        ("items", Json::Array(items)) => items.is_empty() && draft < Draft::V2020,
         ("required", Json::Array(names)) => names.iter().all(|name| name.as_str().is_some()),
         ("enum", Json::Array(_))
         | ("$id", Json::String(_))

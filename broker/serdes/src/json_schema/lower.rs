@@ -90,6 +90,12 @@ impl<'a> Lowering<'a, '_> {
                     .collect(),
                 _ => vec![("", value)],
             };
+            if parts.is_empty()
+                && matches!((keyword, value), (Keyword::AnyOf | Keyword::OneOf, Json::Array(_)))
+            {
+                // No value matches one of no branches.
+                edges.push(all_of(Graph::NEVER));
+            }
             let mut group = Vec::new();
             for (name, json) in parts {
                 let to = if keyword == Keyword::Dependent && json.as_array().is_some() {
@@ -141,7 +147,7 @@ fn all_of(to: usize) -> Edge {
 }
 
 /// Returns how the member `name` of `schema` applies subschemas, if it does.
-fn applicator(schema: &Json, name: &str, draft: Draft) -> Option<Keyword> {
+pub(super) fn applicator(schema: &Json, name: &str, draft: Draft) -> Option<Keyword> {
     let is_tuple = || schema.get("items").and_then(Json::as_array).is_some();
     let (keyword, since) = match name {
         "allOf" => (Keyword::AllOf, Draft::V4),

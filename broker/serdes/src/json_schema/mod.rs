@@ -8,8 +8,10 @@ mod conventional;
 mod draft;
 mod facets;
 mod graph;
+mod loadable;
 mod lower;
 mod number;
+mod pattern;
 mod records;
 mod resolve;
 #[cfg(test)]
@@ -42,10 +44,12 @@ impl Schema {
         Ok(Self { canonical: text::compact(text)?, imports, graph, validator: OnceLock::new() })
     }
 
+    fn documents(&self) -> Result<Documents<'_>, Error> {
+        documents(&self.canonical, self.imports.iter().map(|it| (&*it.0, &*it.1)))
+    }
+
     pub(crate) fn tolerates(&self, writer: &Self, is_lenient: bool) -> bool {
-        let [reader, writer] = [self, writer].map(|schema| {
-            documents(&schema.canonical, schema.imports.iter().map(|it| (&*it.0, &*it.1)))
-        });
+        let [reader, writer] = [self, writer].map(Self::documents);
         let (Ok(reader), Ok(writer)) = (reader, writer) else { return false };
         match [&reader, &writer].map(|(root, imports)| resolve::Resolver::new(root, imports)) {
             [Ok(reader), Ok(writer)] => conventional::tolerates(&reader, &writer, is_lenient),
@@ -59,6 +63,8 @@ impl Schema {
 
     pub(crate) fn validate(&self) -> Result<(), Error> {
         draft::validate(&Json::parse(&self.canonical)?, draft::Draft::DEFAULT, &mut Vec::new())?;
+        let (root, imports) = self.documents()?;
+        loadable::check(&resolve::Resolver::new(&root, &imports)?)?;
         self.graph.chain_length().map(drop)
     }
 

@@ -143,6 +143,19 @@ fn validation_names_the_malformed_keyword() {
 }
 
 #[test]
+fn a_union_without_branches_admits_no_value() {
+    let any = schema(&json!({"allOf": []}));
+    any.encode("1", None).unwrap();
+    for keyword in ["anyOf", "oneOf"] {
+        let never = schema(&json!({keyword: []}));
+        never.validate().unwrap();
+        never.encode("1", None).unwrap_err();
+        assert!(any.incompatibilities(&never).is_empty());
+        assert!(!never.incompatibilities(&any).is_empty());
+    }
+}
+
+#[test]
 fn encoding_names_the_invalid_property() {
     let address = json!({"type": "object", "properties": {"zip": {"maxLength": 2}}});
     let schema = schema(&json!({"properties": {"to": {"oneOf": [{"type": "null"}, address]}}}));
