@@ -158,8 +158,8 @@ impl Schema {
         dispatch!(self.validate())
     }
 
-    /// As [`Self::validate`], but an Avro default may have the wrong type, and a Protobuf file may
-    /// break rules of protoc that do not affect reading. Other registries accept both.
+    /// As [`Self::validate`], but Avro may have wrong defaults, any namespaces and aliases, and any
+    /// letters, and a Protobuf file may break rules of protoc that do not affect reading.
     pub fn validate_leniently(&self) -> Result<(), Error> {
         match &self.parsed {
             Parsed::Avro(avro) if self.text_bytes <= SCHEMA_BYTES_MAX => avro.validate_with(false),
@@ -192,6 +192,16 @@ impl Schema {
     /// [message indexes](Self::has_indexes_of).
     pub fn identity(&self) -> String {
         self.protobuf().map_or_else(|| self.normalized(), protobuf::Schema::identity)
+    }
+
+    /// As [`Self::identity`], but equal whether a type is referenced, under any name, or defined in
+    /// place. `None` for Protobuf, and if the references cannot be replaced within the limits.
+    pub fn inlined_identity(&self) -> Option<String> {
+        match &self.parsed {
+            Parsed::Avro(avro) => avro.inlined(),
+            Parsed::Json(json) => json.inlined(),
+            Parsed::Protobuf(_) => None,
+        }
     }
 
     /// An Avro schema's canonical text with the definitions of its referenced types, unless that is

@@ -21,8 +21,16 @@ impl Schema {
 
     /// The canonical text with the definitions of the referenced types, unless that is too deep.
     pub(crate) fn resolved(&self) -> Option<String> {
-        let mut printer =
-            Printer { schema: self, defined: HashSet::new(), sorted: false, is_cut: false };
+        self.with_definitions(false)
+    }
+
+    /// The normalized form of [`Self::resolved`].
+    pub(crate) fn inlined(&self) -> Option<String> {
+        self.with_definitions(true)
+    }
+
+    fn with_definitions(&self, sorted: bool) -> Option<String> {
+        let mut printer = Printer { schema: self, defined: HashSet::new(), sorted, is_cut: false };
         let json = printer.node(self.root, "", 0);
         (!printer.is_cut).then(|| compact(&json))
     }

@@ -8,6 +8,7 @@ mod conventional;
 mod draft;
 mod facets;
 mod graph;
+mod inline;
 mod loadable;
 mod lower;
 mod number;
@@ -46,6 +47,11 @@ impl Schema {
 
     fn documents(&self) -> Result<Documents<'_>, Error> {
         documents(&self.canonical, self.imports.iter().map(|it| (&*it.0, &*it.1)))
+    }
+
+    pub(crate) fn inlined(&self) -> Option<String> {
+        let (root, imports) = self.documents().ok()?;
+        inline::inlined(&resolve::Resolver::new(&root, &imports).ok()?)
     }
 
     pub(crate) fn tolerates(&self, writer: &Self, is_lenient: bool) -> bool {

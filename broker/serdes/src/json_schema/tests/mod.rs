@@ -156,6 +156,27 @@ fn a_union_without_branches_admits_no_value() {
 }
 
 #[test]
+fn inlining_replaces_only_plain_references_and_is_bounded() {
+    let inlined = |root: &str, imports: &[(&str, &str)]| {
+        crate::Schema::parse(crate::Format::Json, root, imports).unwrap().inlined_identity()
+    };
+    let imports = [("a", r#"{"type":"null"}"#), ("b", r#"{"not":{"$ref":"a"}}"#)];
+    let plain = inlined(r#"{"items":{"not":{"type":"null"}}}"#, &[]);
+    assert!(plain.is_some());
+    assert_eq!(inlined(r#"{"items":{"$ref":"b"}}"#, &imports), plain);
+    assert_eq!(inlined(r#"{"items":{"$ref":"b","title":"t"}}"#, &imports), None);
+    let constant = r#"{"const":{"$ref":"a"}}"#;
+    assert_eq!(inlined(constant, &imports), inlined(constant, &[]));
+    assert_eq!(inlined(r#"{"$ref":"a"}"#, &[("a", r##"{"items":{"$ref":"#"}}"##)]), None);
+    let twice = |level: u32| {
+        let next = json!({"$ref": format!("#/definitions/{}", level + 1)});
+        (level.to_string(), if level == 40 { json!({}) } else { json!({"items": [next, next]}) })
+    };
+    let doubling = json!({"definitions": serde_json::Map::from_iter((0..=40).map(twice))});
+    assert_eq!(inlined(r#"{"$ref":"a#/definitions/0"}"#, &[("a", &doubling.to_string())]), None);
+}
+
+#[test]
 fn encoding_names_the_invalid_property() {
     let address = json!({"type": "object", "properties": {"zip": {"maxLength": 2}}});
     let schema = schema(&json!({"properties": {"to": {"oneOf": [{"type": "null"}, address]}}}));
