@@ -22,6 +22,7 @@ pub(crate) const NOT_PERMITTED: u32 = 42_205;
 pub(crate) const REFERENCED: u32 = 42_206;
 pub(crate) const INVALID_SUBJECT: u32 = 42_208;
 pub(crate) const TOO_LARGE: u32 = 42_209;
+pub(crate) const INVALID_CONTRACT: u32 = 42_210;
 pub(crate) const TIMED_OUT: u32 = 50_002;
 pub(crate) const EARLY: u32 = 50_302;
 

@@ -38,6 +38,8 @@ pub struct Request {
     pub(crate) compatible: Mutex<Compatible>,
     /// A repeated deletion of `latest` must not go on to another version.
     pub(crate) deleted_version: OnceLock<i32>,
+    /// Set once a decision has added a version, so that a repeated one may find its number taken.
+    pub(crate) adds_version: OnceLock<()>,
 }
 
 impl Request {
@@ -64,6 +66,7 @@ impl Request {
             body,
             compatible: Mutex::default(),
             deleted_version: OnceLock::new(),
+            adds_version: OnceLock::new(),
         }
     }
 
@@ -111,9 +114,13 @@ impl Request {
 
     /// Applies `offset` and `limit`. A negative value, and a limit of 0, stand for none.
     pub(crate) fn page<I: Iterator>(&self, items: I) -> Result<impl Iterator<Item = I::Item>> {
-        let number = |name| match self.parameter(name).map_or(Ok(-1), str::parse::<i64>) {
+        let number = |name| match self
+            .parameter(name)
+            .filter(|it| !it.is_empty())
+            .map_or(Ok(-1), str::parse::<i64>)
+        {
             Ok(number) => Ok(usize::try_from(number).ok()),
-            Err(_) => Err(failure!(BAD_REQUEST, "The parameter {name} must be a number")),
+            Err(_) => Err(failure!(NO_ROUTE, "The parameter {name} must be a number")),
         };
         Ok(items
             .skip(number("offset")?.unwrap_or(0))

@@ -381,8 +381,11 @@ impl State {
         named.map(|(context, _)| context.as_str())
     }
 
-    /// The subject that `subject` is an alias of.
+    /// The subject that `subject` is an alias of. The alias of a context has no effect.
     pub(crate) fn alias(&self, subject: &str) -> Option<String> {
+        if subject::split(subject).1.is_empty() {
+            return None;
+        }
         let config = self.setting(KeyType::Config, subject)?;
         let alias = config.get("alias")?.as_str().filter(|alias| !alias.is_empty())?;
         Some(subject::qualify(subject::context(subject), alias))

@@ -156,6 +156,7 @@ impl Call<'_> {
             _ => self.state.live(subject).next_back(),
         };
         let new = self.submitted(subject, false)?;
+        new.check_contract()?;
         self.validate(subject::context(subject), &new)?;
         let mut verdict = Verdict { reasons: new.misused_names(version), ..Verdict::default() };
         match (number, version) {

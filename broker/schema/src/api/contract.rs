@@ -2,7 +2,9 @@
 
 use serde_json::{Value, json};
 
+use super::readable;
 use crate::content::CONTRACT_FIELDS;
+use crate::error::{Result, failure};
 use crate::record::{Object, Packed};
 
 /// The size of a config, of metadata and of a rule set.
@@ -12,11 +14,12 @@ pub(super) const CONFIGS: [[&str; 2]; 2] =
     [["defaultMetadata", "overrideMetadata"], ["defaultRuleSet", "overrideRuleSet"]];
 
 /// The metadata property that holds the number of its version.
-const VERSION: &str = "confluent:version";
+pub(super) const VERSION: &str = "confluent:version";
 /// The one that lists the names which no field may have.
 pub(super) const RESERVED: &str = "confluent:reserved";
 
-/// Whether clients can parse this metadata or rule set.
+/// Whether this has the structure of metadata or a rule set. That suffices for a stored one, and a
+/// new one must pass [`check`].
 pub(super) fn is_well_formed(value: &Value) -> bool {
     type Test = fn(&Value) -> bool;
     fn is_scalar(it: &Value) -> bool {
@@ -39,8 +42,41 @@ pub(super) fn is_well_formed(value: &Value) -> bool {
         && ["migrationRules", "domainRules", "encodingRules"].iter().all(|it| are_rules(&value[it]))
 }
 
+/// Converts what can be converted. A fault is no error here, because a stored contract may have it.
+fn converted(mut contract: Object) -> Object {
+    contract.iter_mut().for_each(|(name, it)| drop(readable::convert(name, it)));
+    contract
+}
+
+/// Rejects the fields of a request if clients could not use them.
+pub(super) fn check(given: &Object) -> Result<()> {
+    given.iter().try_for_each(|(name, it)| Ok(readable::convert(name, &mut it.clone())?))
+}
+
+/// Rejects the contract of a new version, also for what it has from the config or the latest version.
+pub(super) fn check_completed(given: &Object, contract: &Packed, config: &Object) -> Result<()> {
+    check(given)?;
+    for (name, configs) in CONTRACT_FIELDS.into_iter().zip(CONFIGS) {
+        let fault =
+            |name, value: Option<&Value>| readable::convert(name, &mut value?.clone()).err();
+        let Some(own) = fault(name, contract.unpack().get(name)) else { continue };
+        return Err(match configs.into_iter().find_map(|it| fault(it, config.get(it))) {
+            Some(fault) => failure!(
+                INVALID_CONTRACT,
+                "A new version would get a config that clients cannot use: {fault}. Correct the config"
+            ),
+            None => failure!(
+                INVALID_CONTRACT,
+                "A new version would inherit what clients cannot use from the latest: {own}. \
+                 Register it with a corrected \"{name}\", or with {{}} for none"
+            ),
+        });
+    }
+    Ok(())
+}
+
 pub(super) fn property(contract: &Packed, name: &str) -> Option<Value> {
-    contract.unpack().get("metadata")?.get("properties")?.get(name).cloned()
+    converted(contract.unpack()).get("metadata")?.get("properties")?.get(name).cloned()
 }
 
 pub(super) fn version(contract: &Packed) -> Option<i32> {
@@ -57,7 +93,7 @@ pub(super) fn with_version(contract: &Packed, number: i32) -> Packed {
 
 /// Without the version and without empty parts, which do not distinguish two contracts.
 pub(super) fn comparable(contract: &Packed) -> Object {
-    let mut contract = contract.unpack();
+    let mut contract = converted(contract.unpack());
     let properties = contract.get_mut("metadata").and_then(|it| it.get_mut("properties"));
     properties.and_then(Value::as_object_mut).map(|it| it.remove(VERSION));
     let is_empty = |it: &Value| it.is_null() || *it == json!({}) || *it == json!([]);
@@ -79,7 +115,7 @@ pub(super) fn complete(given: &Object, previous: &Packed, config: &Object) -> Pa
         }
         (name.to_owned(), value)
     });
-    Packed::new(fields.collect())
+    Packed::new(converted(fields.collect()))
 }
 
 /// Merges objects by key, and arrays by the items' names or values.

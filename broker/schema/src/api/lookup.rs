@@ -4,7 +4,11 @@
 //! lookup, and a text that this release has not printed, also match another form of the same schema.
 //! The sender's Protobuf message indexes must hold for the id that it gets, except in a normalized
 //! lookup, which Confluent's registry lets succeed.
+//!
+//! A request without references also gets the id of a version with references: Java's generated Avro
+//! classes hold all of their types. Only a lookup matches the other spellings of references.
 
+use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
 use kelda_serdes::Format;
@@ -79,6 +83,14 @@ impl<'a> Contracts<'a> {
     }
 }
 
+impl Submitted {
+    /// Whether the references are the same, in any order.
+    pub(super) fn has_references_of(&self, other: &Content) -> bool {
+        let [own, other] = [&self.content.references, &other.references];
+        own == other || BTreeSet::from_iter(own) == BTreeSet::from_iter(other)
+    }
+}
+
 impl<'a> Call<'a> {
     /// Whether Kelda 0.3.0 may have printed the text.
     pub(super) fn may_count_entries(&self, content: &Content) -> bool {
@@ -95,12 +107,31 @@ impl<'a> Call<'a> {
                 .is_ok_and(|mut it| it.count_entries_in_place())
     }
 
+    /// Matches a version that has other references than the request.
+    fn inlined_match(
+        &self,
+        new: &Submitted,
+        inlined: &LazyCell<Option<String>, impl FnOnce() -> Option<String>>,
+        version: &Version,
+        least: Match,
+    ) -> Option<Match> {
+        let (old, own) = (&*version.content, &new.content);
+        let is_same =
+            own.references.is_empty() && (own.format == Format::Avro || old.text == own.text);
+        let rank = if is_same { Match::Same } else { Match::Equivalent };
+        // A match would reveal the content of the references.
+        let is_readable = || matches!(self.hidden_reference(version.context(), old), Ok(None));
+        if old.format != own.format || rank > least || inlined.is_none() || !is_readable() {
+            return None;
+        }
+        (self.parse(version.context(), old).ok()?.inlined_identity() == **inlined).then_some(rank)
+    }
+
     fn text_match(&self, new: &Submitted, identity: &str, version: &Version) -> Option<Match> {
         let (old, references) = (&*version.content, &new.content.references);
         let has_same_references = old.references == *references;
         if old.format != new.content.format
             || old.identity_hash.get().is_some_and(|it| *it != xxh3_64(identity.as_bytes()))
-            || BTreeSet::from_iter(&old.references) != BTreeSet::from_iter(references)
         {
             return None;
         }
@@ -141,16 +172,22 @@ impl<'a> Call<'a> {
             matched.extend(contracts.rank(version, least).map(|rank| (version, rank)));
         }
         matched.sort_by_cached_key(|(it, rank)| {
-            (it.is_deleted, it.content.text != new.content.text, *rank)
+            let is_respelled = !new.has_references_of(&it.content);
+            (it.is_deleted, is_respelled, it.content.text != new.content.text, *rank)
         });
         let identity = new.schema.identity();
+        let inlined = LazyCell::new(|| new.schema.inlined_identity());
         for (version, _) in matched {
             self.require_time()?;
             let may_match = least == Match::Equivalent
                 || new.content.format == Format::Avro
                 || version.content.is_inherited
                 || version.content.text == new.content.text;
-            let rank = may_match.then(|| self.text_match(new, &identity, version)).flatten();
+            let rank = if new.has_references_of(&version.content) {
+                may_match.then(|| self.text_match(new, &identity, version)).flatten()
+            } else {
+                self.inlined_match(new, &inlined, version, least)
+            };
             if let Some(rank) = rank.filter(|it| *it <= least) {
                 return Ok(Some((version, rank)));
             }
@@ -166,8 +203,10 @@ impl<'a> Call<'a> {
                 self.version(&subject, "latest", deleted)?;
                 let versions =
                     self.state.versions(&subject).rev().filter(|it| deleted || !it.is_deleted);
-                self.find(&new, versions, Match::Equivalent)?
-                    .ok_or_else(|| failure!(NO_SCHEMA, "Schema not found"))
+                self.find(&new, versions, Match::Equivalent)?.ok_or_else(|| {
+                    let fault = contract::check(&new.given).err();
+                    fault.unwrap_or_else(|| failure!(NO_SCHEMA, "Schema not found"))
+                })
             });
             match found {
                 Ok((version, _)) => return self.show(version),

@@ -5,6 +5,7 @@ mod contract;
 mod delete;
 mod lookup;
 mod read;
+mod readable;
 mod register;
 mod settings;
 mod submitted;
@@ -201,6 +202,9 @@ impl Call<'_> {
             }
             ("GET", ["v1", "metadata", "version"]) => {
                 Ok(Response::json(&json!({"version": env!("CARGO_PKG_VERSION"), "commitId": ""})))
+            }
+            ("GET", ["v1", "metadata", "deployment"]) => {
+                Ok(Response::json(&json!({"attributes": []})))
             }
             ("GET", ["contexts"]) => self.contexts(),
             ("GET", ["schemas"]) => self.schemas(),

@@ -60,7 +60,8 @@ impl<'a> Call<'a> {
     /// A version with this id that the caller may read. The parameter `subject` selects the context.
     pub(super) fn by_id(&self, id: &str) -> Result<&'a Version> {
         let not_found = || failure!(NO_SCHEMA, "Schema {id} not found");
-        let (state, id) = (self.state, id.parse().map_err(|_| not_found())?);
+        let no_number = |_| failure!(NO_ROUTE, "Schema {id} not found: an id is a 32-bit number");
+        let (state, id) = (self.state, id.parse().map_err(no_number)?);
         let given = self.request.parameter("subject").unwrap_or_default();
         let hint = subject::qualify(&self.request.context, given);
         let hint = self.state.alias(&hint).unwrap_or(hint);
@@ -162,15 +163,14 @@ impl<'a> Call<'a> {
                     failure!(NOT_PERMITTED, "With its references, the schema is nested too deeply")
                 })?)
             }
-            // A client may ask for the form of one format without knowing that of the schema.
-            (_, "" | "default" | "serialized" | "resolved")
-            | (Format::Avro | Format::Json, "ignore_extensions") => None,
-            _ => {
+            (Format::Protobuf, "ignore_extensions") => {
                 return Err(failure!(
                     NOT_PERMITTED,
                     "This registry does not serve format={format}"
                 ));
             }
+            // A client may ask for the form of another format, or for one of a later release.
+            _ => None,
         };
         value.schema = text.map_or(value.schema, Into::into);
         if self.request.parameter("referenceFormat") == Some("qualified") {
@@ -306,6 +306,8 @@ impl<'a> Call<'a> {
         let is_used =
             |context: &&str| self.state.within(context).any(|it| self.is_listed(&it.subject));
         let named = self.state.contexts().filter(is_used).map(|it| it.trim_matches(':'));
+        // The name `.a` precedes `.a-b`, unlike its prefix.
+        let named = BTreeSet::from_iter(named);
         let prefix = self.request.parameter("contextPrefix").unwrap_or_default();
         self.list(["."].into_iter().chain(named).filter(|it| it.starts_with(prefix)))
     }

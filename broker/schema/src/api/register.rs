@@ -54,9 +54,16 @@ impl Call<'_> {
         let found = found.map(|it| it.0);
         // Only the latest version can get a successor that readers tell apart, and that changes nothing else.
         let is_renewed = is_ambiguous && found.map(|it| it.number) == latest;
-        if let Some(version) = found.filter(|it| !it.is_deleted && !is_renewed) {
+        let is_renewed = is_renewed && new.check_contract().is_ok();
+        // A number asks for a new version, which an earlier decision of this request may have added.
+        let is_taken = matches!(new.version, Wanted::Number(_))
+            && !is_final
+            && !is_import
+            && self.request.adds_version.get().is_none();
+        if let Some(version) = found.filter(|it| !it.is_deleted && !is_renewed && !is_taken) {
             return self.registered(version);
         }
+        new.check_contract()?;
         subject::check(subject)?;
         self.require_writable(subject)?;
         self.require_room()?;
@@ -97,6 +104,7 @@ impl Call<'_> {
             let known = found.filter(|it| {
                 !is_ambiguous
                     && it.content.is_inherited
+                    && new.has_references_of(&it.content)
                     && it.content.contract == new.content.contract
             });
             let known = known.or(equal);
@@ -123,6 +131,7 @@ impl Call<'_> {
                 records.extend(self.state.tombstones(old.key()));
             }
         }
+        self.request.adds_version.get_or_init(|| ());
         Ok(self.registered(&version)?.after(records, change))
     }
 
@@ -147,8 +156,7 @@ impl Call<'_> {
             return Ok(());
         }
         let format = new.content.format;
-        let is_strict =
-            if format == Format::Avro { new.is_normalized } else { new.validates_fields() };
+        let is_strict = format != Format::Protobuf || new.validates_fields();
         let validated =
             if is_strict { new.schema.validate() } else { new.schema.validate_leniently() };
         validated

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::compatibility::{LEVEL, LEVELS, POLICIES, POLICY};
 use super::read::no_subject;
-use super::{Call, Operation, Response, contract};
+use super::{Call, Operation, Response, contract, readable};
 use crate::error::{Result, failure};
 use crate::record::{Key, KeyType, Object, to_json};
 use crate::subject;
@@ -22,11 +22,7 @@ fn one_of(names: &[&'static str], value: Option<&Value>) -> Option<&'static str>
 }
 
 /// The stored name and value of a config's field, or `None` if the field has no effect.
-pub(crate) fn config_field(
-    scope: &str,
-    name: String,
-    value: Value,
-) -> Result<Option<(String, Value)>> {
+pub(crate) fn config_field(name: String, value: Value) -> Result<Option<(String, Value)>> {
     let name = if name == "compatibility" { LEVEL.to_owned() } else { name };
     let choice = |names: &[&'static str]| {
         one_of(names, Some(&value)).map(Value::from).ok_or_else(|| {
@@ -41,7 +37,7 @@ pub(crate) fn config_field(
     let valid = |is_valid: bool| {
         is_valid
             .then(|| value.clone())
-            .ok_or_else(|| failure!(INVALID_CONFIG, "The config {name} cannot be {value} here"))
+            .ok_or_else(|| failure!(INVALID_CONFIG, "The config {name} cannot be {value}"))
     };
     let value = match name.as_str() {
         _ if value.is_null() => Value::Null,
@@ -51,8 +47,7 @@ pub(crate) fn config_field(
             let quoted = value.as_str().and_then(|it| it.parse::<bool>().ok());
             quoted.map_or_else(|| valid(value.is_boolean()), |it| Ok(it.into()))?
         }
-        "alias" => valid(value.is_string() && !subject::split(scope).1.is_empty())?,
-        "compatibilityGroup" => valid(value.is_string())?,
+        "alias" | "compatibilityGroup" => valid(value.is_string())?,
         name if contract::CONFIGS.as_flattened().contains(&name) => {
             valid(contract::is_well_formed(&value))?
         }
@@ -150,8 +145,11 @@ impl Call<'_> {
 
     pub(super) fn put_config(&self, scope: &str) -> Result<Response> {
         let mut changed = Object::new();
-        for (name, value) in self.fields()? {
-            let Some((name, value)) = config_field(scope, name, value)? else { continue };
+        for (name, mut value) in self.fields()? {
+            if contract::CONFIGS.as_flattened().contains(&&*name) && !value.is_null() {
+                readable::convert(&name, &mut value)?;
+            }
+            let Some((name, value)) = config_field(name, value)? else { continue };
             // The level has two names, of which a client may set one to null.
             if !value.is_null() || !changed.contains_key(&name) {
                 changed.insert(name, value);

@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use super::{Call, Operation, contract};
+use super::{Call, Operation, contract, readable};
 use crate::content::{CONTRACT_FIELDS, Content};
 use crate::error::{Result, failure};
 use crate::record::{KeyType, Number, Object, Packed, Reference};
@@ -53,12 +53,20 @@ pub(super) struct Submitted {
     pub(super) given: Object,
 }
 
+impl Submitted {
+    /// Rejects a contract that a new version must not get.
+    pub(super) fn check_contract(&self) -> Result<()> {
+        contract::check_completed(&self.given, &self.content.contract, &self.config)
+    }
+}
+
 pub(crate) fn contract_field(name: &str, raw: &RawValue) -> Result<(String, Value)> {
     let small = Some(raw.get()).filter(|it| it.len() <= contract::BYTES_MAX);
     // The stored record nests the value one level deeper, and must still parse.
     match small.and_then(|it| serde_json::from_str::<[Value; 1]>(&format!("[{it}]")).ok()) {
         Some([value]) if contract::is_well_formed(&value) => Ok((name.to_owned(), value)),
-        Some([Value::Object(_)]) => {
+        Some([mut value]) => {
+            readable::convert(name, &mut value)?;
             Err(failure!(BAD_REQUEST, "A member of {name} has the wrong type"))
         }
         _ => Err(failure!(INVALID_SCHEMA, "{name} must be an object of at most 64 KiB")),
@@ -76,7 +84,7 @@ fn check_size(text: &str) -> Result<()> {
 }
 
 impl Call<'_> {
-    /// Parses the body. An import keeps the text and the contract as they are given.
+    /// Parses the body. An import keeps its text, and inherits no contract.
     pub(super) fn submitted(&self, subject: &str, is_import: bool) -> Result<Submitted> {
         let mut body: Body<'_> = self.request.json()?;
         let mut tags =
@@ -123,11 +131,15 @@ impl Call<'_> {
             Some(Number(number @ 1..)) => Wanted::Number(number),
             _ => Wanted::Any,
         };
-        if !is_import {
+        if is_import {
+            let contract = contract::complete(&given, &Packed::default(), &Object::new());
+            content = Content::new(format, content.text, content.references, contract);
+        } else {
             let previous =
                 self.state.live(subject).next_back().map(|it| it.content.contract.clone());
             let mut contract = contract::complete(&given, &previous.unwrap_or_default(), &config);
-            if version != Wanted::Any || contract::version(&contract).is_some() {
+            if version != Wanted::Any || contract::property(&contract, contract::VERSION).is_some()
+            {
                 contract = contract::with_version(&contract, self.next_number(subject)?);
             }
             let mut references = content.references.into_vec();

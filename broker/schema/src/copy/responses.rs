@@ -168,7 +168,7 @@ fn bytes_of(guid: &str) -> Option<[u8; 16]> {
 }
 
 /// The fields of a config that this registry accepts, and the name of one that it does not.
-pub(super) fn config(body: &[u8], scope: &str) -> Result<(Object, Option<String>)> {
+pub(super) fn config(body: &[u8]) -> Result<(Object, Option<String>)> {
     // A config has room for four contracts.
     let small = Some(body).filter(|it| it.len() <= 4 * CONTRACT_BYTES_MAX);
     let fields = small.and_then(|it| serde_json::from_slice::<Object>(it).ok());
@@ -176,7 +176,7 @@ pub(super) fn config(body: &[u8], scope: &str) -> Result<(Object, Option<String>
     let (mut accepted, mut refused) = (Object::new(), None);
     for (name, value) in fields.into_iter().filter(|it| it.0 != "subject") {
         let shown = name.chars().take(FIELD_CHARS_MAX).collect();
-        match config_field(scope, name, value) {
+        match config_field(name, value) {
             Ok(None | Some((_, Value::Null))) => {}
             Ok(Some((name, value))) => drop(accepted.insert(name, value)),
             Err(_) => refused = Some(shown),

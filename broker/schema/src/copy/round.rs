@@ -387,7 +387,7 @@ impl<S: Sides> Round<'_, S> {
         let slash = if scope.is_empty() { "" } else { "/" };
         let body = self.get(&format!("/config{slash}{}", segment(scope)))?;
         let part = || Part::Config(scope.to_owned());
-        let (theirs, refused) = match body.and_then(|it| responses::config(&it, scope)) {
+        let (theirs, refused) = match body.and_then(|it| responses::config(&it)) {
             Ok(config) => config,
             Err(reason) if has_code(&reason, [NO_CONFIG, NO_SUBJECT]) => (Object::new(), None),
             // Most registries do not know this scope.

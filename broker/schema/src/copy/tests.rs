@@ -189,6 +189,19 @@ fn everything_is_copied_once_and_after_its_references() {
 }
 
 #[test]
+fn a_version_that_a_registration_would_refuse_is_copied_as_it_is() {
+    let mut pair = Pair::default();
+    let schema = json!({"type": "record", "name": "web-shop.R", "fields": [
+        {"name": "a", "type": "int", "default": null}]});
+    let rules = json!({"domainRules": [{"mode": "WRITE_READ", "params": {"a": 1}}]});
+    let key = crate::record::Key::bytes(crate::record::KeyType::Schema, "s", Some(1));
+    let value = json!({"id": 1, "schema": schema.to_string(), "ruleSet": rules});
+    pair.source.0.apply_next(&(key, Some(value.to_string().into()))).unwrap();
+    pair.assert_copies();
+    assert_eq!(pair.copy.send("GET /schemas/ids/1")["ruleSet"], rules);
+}
+
+#[test]
 fn a_client_here_takes_no_id_that_the_source_issues_next() {
     let mut pair = Pair::default();
     assert!(pair.run(&options(Depth::News)).is_empty);

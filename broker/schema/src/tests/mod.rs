@@ -1,3 +1,8 @@
+//! The rules of the REST API, on a state without a broker.
+
+mod contracts;
+mod spellings;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
@@ -5,7 +10,7 @@ use kelda_serdes::{Format, Schema};
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
-use crate::record::Record;
+use crate::record::{Key, KeyType, Record};
 use crate::{Condition, Environment, Operation, Request, State, Turns};
 
 #[derive(Default)]
@@ -25,6 +30,12 @@ impl Registry {
         let applied = self.state.apply(self.log.len() as i64, &record.0, record.1.as_deref());
         self.log.push(record);
         applied
+    }
+
+    /// Adds a version without any check, as an earlier release may have.
+    fn store(&mut self, subject: &str, number: i32, value: Value) {
+        let key = Key::bytes(KeyType::Schema, subject, Some(number));
+        self.append((key, Some(with(value, "guid", "stored").to_string().into()))).unwrap();
     }
 
     /// The body of the response, or its error code.
@@ -205,11 +216,39 @@ fn limits_reject_with_their_own_errors() {
 }
 
 #[test]
-fn only_normalization_rejects_a_default_of_the_wrong_type() {
+fn a_stored_default_of_the_wrong_type_keeps_its_id_but_is_not_new_again() {
     let schema = record("a?")["schema"].as_str().unwrap().replace('0', "null");
     let (mut it, body) = (Registry::default(), json!({"schema": schema}));
-    assert_eq!(it.call("POST /subjects/s/versions?normalize=true", &body), 42_201);
-    assert_eq!(it.register("s", &body), 1);
+    assert_eq!(it.register("s", &body), 42_201);
+    it.store("s", 1, with(body.clone(), "id", 7));
+    assert_eq!(it.register("s", &body), 7);
+    assert_eq!(it.call("POST /subjects/s?normalize=true", &body)["id"], 7);
+    assert_eq!(it.register("t", &body), 42_201);
+    assert_eq!(it.register("s", &record("a?")), 8);
+}
+
+#[test]
+fn only_the_request_that_has_added_a_numbered_version_finds_it() {
+    let (mut it, body) = (Registry::default(), with(record("a"), "version", 1));
+    let environment = Environment::new("id", (0, 0), 1 << 20, &|_, _| true);
+    let request = Request::new("POST", "/subjects/s/versions", body.to_string().into());
+    let first = request.decide(&it.state, &environment);
+    it.append(first.records[0].clone()).unwrap();
+    let repeated = request.decide(&it.state, &environment);
+    assert!(repeated.status == 200 && first.is_completed_by(&repeated));
+    assert_eq!(it.register("s", &body), 42_201);
+}
+
+#[test]
+fn contexts_are_listed_by_name_and_their_aliases_have_no_effect() {
+    let mut it = Registry::default();
+    for (subject, fields) in [("s", "a"), (":.a-b:s", "b"), (":.a:s", "c")] {
+        assert_eq!(it.register(subject, &record(fields)), 1);
+    }
+    assert_eq!(it.send("GET /contexts"), json!([".", ".a", ".a-b"]));
+    assert_eq!(it.call("PUT /config", &json!({"alias": ":.a:s"})), json!({"alias": ":.a:s"}));
+    assert_eq!(it.send("GET /schemas/ids/1")["subject"], "s");
+    assert_eq!(it.send("GET /subjects/other/versions"), 40_401);
 }
 
 #[test]
@@ -345,7 +384,6 @@ fn input_takes_effect_or_is_rejected() {
             json!(42_205),
         ),
         ("GET /subjects/:.dev:s/versions/1?findTags=PII", Value::Null, json!(42_205)),
-        ("GET /subjects/:.dev:s/versions/1?format=yaml", Value::Null, json!(42_205)),
         ("GET /contexts?contextPrefix=.d&limit=0", Value::Null, json!([".dev"])),
         ("GET /schemas?subjectPrefix=:.dev:&ruleType=CEL", Value::Null, json!([])),
         ("DELETE /mode/:.dev:?recursive=true", Value::Null, json!({"mode": "READWRITE"})),
@@ -455,7 +493,7 @@ fn malformed_contracts_and_texts_too_deep_to_resolve_are_errors() {
     let mut it = Registry::default();
     assert_eq!(it.register("s", &with(record("a"), "metadata", json!({"properties": 5}))), 400);
     assert_eq!(it.register("s", &with(record("a"), "ruleSet", json!({"domainRules": [1]}))), 400);
-    assert_eq!(it.call("PUT /config", &json!({"defaultMetadata": {"tags": {"a": 1}}})), 42_203);
+    assert_eq!(it.call("PUT /config", &json!({"defaultMetadata": {"tags": {"a": 1}}})), 400);
     it.register("R", &record("a"));
     let mut last = "R".to_owned();
     for name in (0..60).map(|number| format!("N{number}")) {
