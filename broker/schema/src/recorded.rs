@@ -1,4 +1,5 @@
-//! Replays the sequences of `registry_sequences.py`, with the responses of Confluent's registry 8.3.1.
+//! Replays the requests of `registry_sequences.py` and `registry_cases.py`, with the responses of
+//! Confluent's registry 8.3.1.
 //!
 //! `KELDA_SEQUENCES` names another recording.
 
@@ -90,12 +91,44 @@ fn difference(
         .then_some("another form of a registered schema")
 }
 
-#[test]
-fn responses_equal_those_of_confluents_registry() {
-    let path = std::env::var("KELDA_SEQUENCES");
-    let path = path
-        .as_deref()
-        .unwrap_or(concat!(env!("CARGO_MANIFEST_DIR"), "/src/testdata/sequences.jsonl"));
+/// The documented difference that explains the response in one of the cases, if one does.
+fn difference_of_case(state: &State, step: &Step, own: &Value) -> Option<&'static str> {
+    let (method, path, body, status, recorded) = step;
+    let says = |text| own["message"].as_str().is_some_and(|it| it.contains(text));
+    let subject = path.strip_prefix("/subjects/").and_then(|it| it.split('/').next());
+    let setting = |kind, name| state.inherited(kind, subject?).remove(name);
+    let is_unchecked = setting(KeyType::Config, "validateNewSchemas") == Some(false.into())
+        || setting(KeyType::Mode, "mode") == Some("IMPORT".into());
+    let is_accepted = own.get("error_code").is_none();
+    let has_null = |it: &Value| it["properties"].get("a") == Some(&Value::Null);
+    if *status == 200 && says("must be a rule with a type") {
+        Some("a rule without a type")
+    } else if *status == 200 && body["schemaType"] == "JSON" && says("invalid keyword at") {
+        let text = body["schema"].as_str()?;
+        let forbidden = [
+            r#""type": []"#,
+            r#"["string", "string"]"#,
+            r#""minLength": -1"#,
+            r#""multipleOf": 0"#,
+            r#""dependencies": {"a": []}"#,
+            r#""unused": {"type": "text"}"#,
+        ];
+        forbidden.iter().any(|it| text.contains(it)).then_some("a value that the draft forbids")
+    } else if is_accepted && is_unchecked && recorded["error_code"] == 42_201 {
+        Some("whatever parses, without validation")
+    } else if is_accepted && body.as_object()?.values().any(has_null) {
+        Some("a null property")
+    } else if is_accepted && method == "POST" && recorded["error_code"] == 40_403 {
+        Some("another form of a registered schema")
+    } else {
+        None
+    }
+}
+
+type Explanation = fn(&State, &Step, &Value) -> Option<&'static str>;
+
+/// Returns the number of responses, and how many of them are equal.
+fn replay(path: &str, difference: Explanation) -> (usize, usize) {
     let (mut counts, mut failures) = (std::collections::BTreeMap::<_, usize>::new(), Vec::new());
     for line in std::fs::read_to_string(path).unwrap().lines() {
         let (mut state, mut offset) = (State::default(), 0);
@@ -122,6 +155,22 @@ fn responses_equal_those_of_confluents_registry() {
     }
     println!("{counts:#?}");
     assert!(failures.is_empty(), "{}", failures.join("\n"));
-    let all: usize = counts.values().sum();
-    assert!(all >= 1_500 && counts[&Some("equal")] * 100 >= all * 98);
+    (counts.values().sum(), counts[&Some("equal")])
+}
+
+#[test]
+fn responses_equal_those_of_confluents_registry() {
+    let path = std::env::var("KELDA_SEQUENCES");
+    let path = path
+        .as_deref()
+        .unwrap_or(concat!(env!("CARGO_MANIFEST_DIR"), "/src/testdata/sequences.jsonl"));
+    let (all, equal) = replay(path, difference);
+    assert!(all >= 1_500 && equal * 100 >= all * 98);
+}
+
+#[test]
+fn invalid_schemas_and_contracts_get_the_responses_of_confluents_registry() {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/testdata/cases.jsonl");
+    let (all, equal) = replay(path, difference_of_case);
+    assert!(all >= 900 && equal * 100 >= all * 90);
 }
