@@ -297,16 +297,18 @@ fn check(
     let (subject, definition) = (&source.subject, source.read(registry)?);
     let Verdict { reasons, warnings, .. } = match find(registry, subject, version, false) {
         Ok(_) => registry.check(subject, version, &definition, normalize)?,
-        // Registries differ in what they report for a first version.
         Err(CliError::NotFound(notice)) if version.is_none() => {
             errln!("kelda: checking only that the schema is valid: {notice}");
             let schema = registry.parse(&definition, Some(subject))?;
-            let lenient = schema.validate_leniently().err();
-            let strict = schema.validate().err().filter(|_| lenient.is_none());
-            let mut verdict = Verdict::default();
-            verdict.reasons.extend(lenient.map(|it| it.to_string()));
-            verdict.warnings.extend(strict.map(|it| it.to_string()));
-            verdict
+            // The registry's config decides what is valid, but not every registry checks a first version.
+            registry.check(subject, None, &definition, normalize).unwrap_or_else(|_| {
+                let lenient = schema.validate_leniently().err();
+                let strict = schema.validate().err().filter(|_| lenient.is_none());
+                let mut verdict = Verdict::default();
+                verdict.reasons.extend(lenient.map(|it| it.to_string()));
+                verdict.warnings.extend(strict.map(|it| it.to_string()));
+                verdict
+            })
         }
         Err(error) => return Err(error),
     };

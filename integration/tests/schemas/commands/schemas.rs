@@ -27,6 +27,10 @@ fn a_subject_is_checked_evolved_and_deleted() -> Result<()> {
     shell.says("schema register orders-value -", &required, 1, "price");
     shell.says("schema check other -", &required, 0, "only that the schema is valid");
     shell.says("schema check other -", &ORDER.replace("int", "Nothing"), 1, "Nothing");
+    let wrong = ORDER.replace("}]}", r#"},{"name":"price","type":"int","default":null}]}"#);
+    for command in ["check other", "check orders-value", "register other"] {
+        shell.says(&format!("schema {command} -"), &wrong, 1, "null is not a valid int");
+    }
     shell.says("schema compatibility --set none", "", 2, "--global");
     assert_eq!(shell.ok("schema compatibility orders-value --set forward"), "FORWARD\n");
     assert_eq!(shell.ok("schema compatibility"), "BACKWARD\n");
