@@ -52,6 +52,12 @@ impl Format {
             .into_iter()
             .find(|format| format.name().eq_ignore_ascii_case(name))
     }
+
+    /// A text with the same meaning that stock clients can read, if an earlier release has printed
+    /// `stored` wrongly. Takes one pass over the text, and needs no references.
+    pub fn repaired(self, stored: &str) -> Option<String> {
+        if self == Self::Protobuf { protobuf::repaired(stored) } else { None }
+    }
 }
 
 /// Where and why a schema or a record is invalid, as one line of bounded length.
@@ -163,7 +169,7 @@ impl Schema {
     pub fn validate_leniently(&self) -> Result<(), Error> {
         match &self.parsed {
             Parsed::Avro(avro) if self.text_bytes <= SCHEMA_BYTES_MAX => avro.validate_with(false),
-            Parsed::Protobuf(it) if self.text_bytes <= SCHEMA_BYTES_MAX => it.validate_size(),
+            Parsed::Protobuf(it) if self.text_bytes <= SCHEMA_BYTES_MAX => it.validate_leniently(),
             _ => self.validate(),
         }
     }
@@ -202,6 +208,18 @@ impl Schema {
             Parsed::Json(json) => json.inlined(),
             Parsed::Protobuf(_) => None,
         }
+    }
+
+    /// The canonical or normalized text of a Protobuf schema as earlier releases printed it, if that
+    /// may be another one.
+    pub fn former_text(&self, is_normalized: bool) -> Option<&str> {
+        self.protobuf()?.former_text(is_normalized)
+    }
+
+    /// Fails if a stock client cannot parse an option in the Protobuf text that this schema was parsed
+    /// from. Its canonical text may still be readable.
+    pub fn check_readable(&self) -> Result<(), Error> {
+        self.protobuf().map_or(Ok(()), protobuf::Schema::check_readable)
     }
 
     /// An Avro schema's canonical text with the definitions of its referenced types, unless that is

@@ -3,6 +3,7 @@
 //! protox parses text, and prost-reflect resolves names and reads the wire format. Both trust their
 //! input, so `text`, `check` and `budget` bound the input first.
 
+mod aggregate;
 mod budget;
 mod builtin;
 mod check;
@@ -17,6 +18,9 @@ mod options;
 mod print;
 #[cfg(test)]
 mod properties;
+mod repair;
+#[cfg(test)]
+mod spelling_tests;
 #[cfg(test)]
 mod tests;
 mod text;
@@ -29,7 +33,9 @@ use prost_reflect::prost_types::FileDescriptorProto;
 
 use self::indexes::{Counting, Table};
 use self::link::{Types, WrittenNames};
+use self::options::{Notes, Spelling};
 use self::print::Form;
+pub(crate) use self::repair::repaired;
 use crate::{Error, SCHEMA_BYTES_MAX};
 
 #[derive(Debug)]
@@ -42,6 +48,9 @@ pub(crate) struct Schema {
     table: OnceLock<Table>,
     canonical: String,
     normalized: String,
+    /// The canonical and the normalized text of earlier releases, if those may be different.
+    former: Option<[String; 2]>,
+    notes: Notes,
     is_blank: bool,
 }
 
@@ -49,16 +58,35 @@ impl Schema {
     pub(crate) fn parse(text: &str, imports: &[(&str, &str)]) -> Result<Self, Error> {
         let (file, types, written) = link::link(text, imports)?;
         let is_descriptor = descriptor::is_base64(text);
-        let print = |form| print::print((&file, &written), &types, form, is_descriptor);
-        let (canonical, normalized) = (print(Form::Canonical)?, print(Form::Normalized)?);
+        let print = |form, spelling| {
+            print::print((&file, &written), &types, (form, spelling), is_descriptor)
+        };
+        let (canonical, notes) = print(Form::Canonical, Spelling::Current)?;
+        let (normalized, _) = print(Form::Normalized, Spelling::Current)?;
+        let former = |form| Some(print(form, Spelling::Former).ok()?.0);
+        let former = notes
+            .is_respelled
+            .then(|| Some([former(Form::Canonical)?, former(Form::Normalized)?]))
+            .flatten();
         if is_descriptor {
             // The registry stores text, so a descriptor is valid only if its text is.
             let parsed = Self::parse(&canonical, imports)
                 .map_err(|error| Error::new(format!("in the descriptor as text: {error}")))?;
-            return Ok(Self { normalized, ..parsed });
+            return Ok(Self { normalized, former, ..parsed });
         }
         let (counting, table, is_blank) = (Counting::Text, OnceLock::new(), text.trim().is_empty());
-        Ok(Self { file, types, written, counting, table, canonical, normalized, is_blank })
+        Ok(Self {
+            file,
+            types,
+            written,
+            counting,
+            table,
+            canonical,
+            normalized,
+            former,
+            notes,
+            is_blank,
+        })
     }
 
     /// Only a text with qualified names can be one that was printed from a descriptor.
@@ -85,8 +113,18 @@ impl Schema {
     }
 
     pub(crate) fn identity(&self) -> String {
-        let printed = print::print((&self.file, &self.written), &self.types, Form::Identity, false);
-        printed.unwrap_or_else(|_| self.normalized())
+        let form = (Form::Identity, Spelling::Current);
+        let printed = print::print((&self.file, &self.written), &self.types, form, false);
+        printed.map_or_else(|_| self.normalized(), |it| it.0)
+    }
+
+    pub(crate) fn former_text(&self, is_normalized: bool) -> Option<&str> {
+        Some(&self.former.as_ref()?[usize::from(is_normalized)])
+    }
+
+    pub(crate) fn check_readable(&self) -> Result<(), Error> {
+        let Notes { unreadable, miswritten, .. } = &self.notes;
+        unreadable.as_ref().or(miswritten.as_ref()).cloned().map_or(Ok(()), Err)
     }
 
     pub(crate) fn has_field(&self, name: &str) -> bool {
@@ -98,11 +136,16 @@ impl Schema {
     }
 
     pub(crate) fn validate(&self) -> Result<(), Error> {
-        self.validate_size()?;
+        self.validate_leniently()?;
         check::language_rules(&self.file, &self.types.pool)
     }
 
-    pub(crate) fn validate_size(&self) -> Result<(), Error> {
+    pub(crate) fn validate_leniently(&self) -> Result<(), Error> {
+        self.validate_size()?;
+        self.notes.unreadable.clone().map_or(Ok(()), Err)
+    }
+
+    fn validate_size(&self) -> Result<(), Error> {
         if self.is_blank {
             return Err(Error::new("the schema is empty"));
         }

@@ -3,17 +3,20 @@
 //! Other registries do not check options. An option that no file declares, or whose value does not
 //! fit its declaration, therefore stays in the text as written. It has no binary form.
 
+use std::collections::HashSet;
+
 use indexmap::IndexSet;
 use prost_reflect::prost::Message;
 use prost_reflect::prost_types::UninterpretedOption;
 use prost_reflect::{
-    DescriptorPool, DynamicMessage, ExtensionDescriptor, Kind, MessageDescriptor, Value,
+    DescriptorPool, DynamicMessage, ExtensionDescriptor, Kind, MessageDescriptor, ReflectMessage,
+    Value,
 };
 
 use super::budget::{Budget, STEPS_PER_VALUE};
 use super::link::{Types, enum_name};
 use super::text::OPTION_DEPTH_MAX;
-use super::{error_at, tree};
+use super::{aggregate, error_at, tree};
 use crate::Error;
 
 /// Wraps a descriptor's binary options as one option without a name.
@@ -21,12 +24,43 @@ pub(super) fn encoded(bytes: Vec<u8>) -> UninterpretedOption {
     UninterpretedOption { string_value: Some(bytes), ..Default::default() }
 }
 
+/// Java fails on an entry of this map that lacks its key or its value.
+const PARAMS_ENTRY: &str = "confluent.Meta.ParamsEntry";
+
+const EXPANDED_ANY: &str = "Java cannot parse an expanded Any";
+
+/// Whose text to print.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Spelling {
+    Current,
+    /// That of earlier releases, by which the registry finds what they have stored.
+    Former,
+}
+
+/// What printing has found out about the options.
+#[derive(Default, Debug)]
+pub(super) struct Notes {
+    /// The two spellings may differ.
+    pub(super) is_respelled: bool,
+    /// The first option that a stock client cannot parse in the printed text.
+    pub(super) unreadable: Option<Error>,
+    /// The first one that it can parse in the printed text, but not as it was written.
+    pub(super) miswritten: Option<Error>,
+}
+
 pub(super) struct Options<'a> {
     types: &'a Types,
     budget: Budget,
+    /// For the values that need a second attempt. Beyond it they stay as written, so that a stored
+    /// schema still parses.
+    second_budget: Budget,
     /// What one token can cost in the longest search of a oneof or of extensions.
     token_cost: usize,
     keeps_order: bool,
+    spelling: Spelling,
+    /// All packages, with their parents.
+    packages: HashSet<&'a str>,
+    pub(super) notes: Notes,
 }
 
 impl<'a> Options<'a> {
@@ -35,9 +69,14 @@ impl<'a> Options<'a> {
             .pool
             .all_messages()
             .map(|m| m.oneofs().map(|o| o.fields().len()).fold(m.extensions().len(), usize::max));
+        let packages = types.pool.file_descriptor_protos().flat_map(|file| scopes(file.package()));
         Self {
             types,
+            spelling: Spelling::Current,
+            packages: packages.collect(),
+            notes: Notes::default(),
             budget: Budget::default(),
+            second_budget: Budget::default(),
             token_cost: 1 + searches.max().unwrap_or(0) / STEPS_PER_VALUE,
             keeps_order: false,
         }
@@ -45,6 +84,16 @@ impl<'a> Options<'a> {
 
     pub(super) fn keeping_order(self, keeps_order: bool) -> Self {
         Self { keeps_order, ..self }
+    }
+
+    pub(super) fn spelled(self, spelling: Spelling) -> Self {
+        Self { spelling, ..self }
+    }
+
+    /// Notes a difference between the spellings, and returns whether the current one applies.
+    fn respells(&mut self) -> bool {
+        self.notes.is_respelled = true;
+        self.spelling == Spelling::Current
     }
 
     /// Splits `list` into a message of the type `holder`, such as `FieldOptions`, and the rest.
@@ -78,7 +127,13 @@ impl<'a> Options<'a> {
             self.budget
                 .spend(tokens * self.token_cost + option.name.len() * scope.matches('.').count())?;
             match self.parse(&holder, scope, option) {
-                Some(parsed) => bytes.extend(parsed.encode_to_vec()),
+                Some(parsed) => {
+                    bytes.extend(parsed.encode_to_vec());
+                    if aggregate::expands_any(option.aggregate_value()) {
+                        let error = || option_error(option, EXPANDED_ANY);
+                        self.notes.miswritten.get_or_insert_with(error);
+                    }
+                }
                 None => undeclared.push(option),
             }
         }
@@ -89,32 +144,92 @@ impl<'a> Options<'a> {
 
     /// Reads `(a).b = 1` as `[a]: { b: 1 }` in Protobuf's text format.
     fn parse(
-        &self,
+        &mut self,
         holder: &MessageDescriptor,
         scope: &str,
         option: &UninterpretedOption,
     ) -> Option<DynamicMessage> {
-        let path = option.name.iter().map(|part| match part.is_extension {
-            true => Some(format!("[{}]", self.extension(scope, &part.name_part)?.full_name())),
-            false => Some(part.name_part.clone()).filter(|name| name != "uninterpreted_option"),
-        });
-        let path = path.collect::<Option<Vec<_>>>()?;
+        let (mut path, mut kind) = (Vec::new(), Kind::Message(holder.clone()));
+        for part in &option.name {
+            let name = &part.name_part;
+            if part.is_extension {
+                let mut extension = self.extension(scope, name)?;
+                let outer = lookup_scope(holder.name(), scope);
+                if outer != scope
+                    && let Some(meant) = self.extension(outer, name).filter(|it| *it != extension)
+                    && self.respells()
+                {
+                    extension = meant;
+                }
+                if extension.full_name() == name && self.is_hidden(outer, name) {
+                    let fault =
+                        "without a leading dot, protoc takes the name for another declaration";
+                    self.notes.miswritten.get_or_insert_with(|| option_error(option, fault));
+                }
+                path.push(format!("[{}]", extension.full_name()));
+                kind = extension.kind();
+            } else {
+                let field = aggregate::field(kind.as_message()?, name)?;
+                kind = field.kind();
+                // A path has the name of a group's field, and the text format that of its type.
+                let group = kind.as_message().filter(|_| field.is_group() && field.name() == name);
+                let name = group.filter(|_| self.respells()).map_or(&**name, |it| it.name());
+                path.push(Some(name.to_owned()).filter(|name| name != "uninterpreted_option")?);
+            }
+        }
+        let parse = |value: &str| {
+            let text = format!("{}: {value} {}", path.join(": {"), "}".repeat(path.len() - 1));
+            DynamicMessage::parse_text_format(holder.clone(), &text).ok()
+        };
         // Without optimisation, the lexer recurses for each unescaped non-ASCII character.
         let escaped =
             option.string_value.as_ref().map(|bytes| format!("\"{}\"", bytes.escape_ascii()));
-        let value = escaped.unwrap_or_else(|| written_value(option));
-        let text = format!("{}: {value} {}", path.join(": {"), "}".repeat(path.len() - 1));
-        DynamicMessage::parse_text_format(holder.clone(), &text).ok()
+        parse(&escaped.unwrap_or_else(|| written_value(option))).or_else(|| {
+            let tokens = option.aggregate_value.as_ref()?;
+            self.second_budget.spend(tokens.matches('[').count() * self.token_cost * 2).ok()?;
+            let parsed = parse(&aggregate::qualified(tokens, &kind)?)?;
+            self.respells().then_some(parsed)
+        })
     }
 
     fn extension(&self, scope: &str, name: &str) -> Option<ExtensionDescriptor> {
-        let parents = scope.rmatch_indices('.').map(|(at, _)| &scope[..at]);
-        let mut scopes = [scope].into_iter().chain(parents).chain([""]);
-        let found = scopes
+        let found = scopes(scope)
+            .chain([""])
             .find_map(|scope| self.types.pool.get_extension_by_name(&tree::join(scope, name)));
         found.filter(|found| {
             found.containing_message().get_extension(found.number()).as_ref() == Some(found)
         })
+    }
+
+    /// Whether protoc would take the start of a full name for a declaration in one of the scopes.
+    fn is_hidden(&self, scope: &str, name: &str) -> bool {
+        let (pool, start) = (&self.types.pool, name.split('.').next().unwrap_or(name));
+        scopes(scope).filter(|scope| !scope.is_empty()).any(|scope| {
+            let inner = tree::join(scope, start);
+            let has_field = |it: MessageDescriptor| it.get_field_by_name(name).is_some();
+            self.packages.contains(&*inner)
+                || pool.get_message_by_name(&inner).is_some()
+                || pool.get_enum_by_name(&inner).is_some()
+                || pool.get_service_by_name(&inner).is_some()
+                || pool.get_message_by_name(scope).is_some_and(has_field)
+        })
+    }
+
+    /// The value of an option that is not interpreted.
+    fn undeclared_value(&mut self, option: &UninterpretedOption) -> String {
+        let written = written_value(option);
+        let Some(tokens) = &option.aggregate_value else { return written };
+        let respelled = aggregate::for_clients(tokens);
+        if respelled.is_none() || aggregate::expands_any(tokens) {
+            self.notes.unreadable.get_or_insert_with(|| match respelled {
+                None => option_error(option, "the value is not in Protobuf's text format"),
+                Some(_) => {
+                    let fix = "write type_url and value, or reference the files of its types";
+                    option_error(option, &format!("{EXPANDED_ANY}; {fix}"))
+                }
+            });
+        }
+        respelled.filter(|it| *it != written && self.respells()).unwrap_or(written)
     }
 
     /// Each option as `name = value`, sorted by name or as written.
@@ -135,6 +250,8 @@ impl<'a> Options<'a> {
             let is_shadowed =
                 scope.split('.').skip(1).any(|part| name.split('.').next() == Some(part))
                     || self.extension(scope, name).as_ref() != Some(&extension);
+            let is_shadowed =
+                is_shadowed || self.is_hidden(lookup_scope(holder, scope), name) && self.respells();
             members.push((
                 format!("({}{name})", if is_shadowed { "." } else { "" }),
                 extension.kind(),
@@ -149,10 +266,7 @@ impl<'a> Options<'a> {
             }
         }
         for option in undeclared {
-            let parts = option.name.iter().map(|p| {
-                if p.is_extension { format!("({})", p.name_part) } else { p.name_part.clone() }
-            });
-            printed.push((parts.collect::<Vec<_>>().join("."), written_value(option)));
+            printed.push((written_name(option), self.undeclared_value(option)));
         }
         if self.keeps_order {
             let simple = |name: &str| {
@@ -196,7 +310,19 @@ impl<'a> Options<'a> {
     }
 
     fn message(&mut self, message: &DynamicMessage) -> Result<String, Error> {
-        let types = self.types;
+        let (types, descriptor) = (self.types, message.descriptor());
+        let entry = (descriptor.full_name() == PARAMS_ENTRY)
+            .then(|| types.map_fields(&Kind::Message(descriptor)));
+        if let Some((key, value)) = entry.flatten() {
+            let [key, value] = [key, value].map(|field| message.get_field(&field));
+            if let (Some(key), Some(value)) = (key.as_str(), value.as_str())
+                && (key.is_empty() || value.is_empty())
+                && self.respells()
+            {
+                let [key, value] = [key, value].map(|it| quote(it.as_bytes()));
+                return Ok(format!("{{ key: {key}, value: {value} }}"));
+            }
+        }
         let fields = message
             .fields()
             .filter(|(field, value)| !types.is_implicit(field, value))
@@ -214,6 +340,31 @@ impl<'a> Options<'a> {
         }
         Ok(if members.is_empty() { "{}".into() } else { format!("{{ {} }}", members.join(", ")) })
     }
+}
+
+/// A scope and those around it, from the inside out.
+fn scopes(scope: &str) -> impl Iterator<Item = &str> {
+    [scope].into_iter().chain(scope.rmatch_indices('.').map(|(at, _)| &scope[..at]))
+}
+
+/// protoc looks for the options of a message and of its ranges from outside of that message.
+fn lookup_scope<'s>(holder: &str, scope: &'s str) -> &'s str {
+    match holder {
+        "MessageOptions" | "ExtensionRangeOptions" => scopes(scope).nth(1).unwrap_or_default(),
+        _ => scope,
+    }
+}
+
+fn option_error(option: &UninterpretedOption, fault: &str) -> Error {
+    error_at(&format!("option {}", written_name(option)), fault)
+}
+
+fn written_name(option: &UninterpretedOption) -> String {
+    let parts = option.name.iter().map(|part| match part.is_extension {
+        true => format!("({})", part.name_part),
+        false => part.name_part.clone(),
+    });
+    parts.collect::<Vec<_>>().join(".")
 }
 
 fn written_value(option: &UninterpretedOption) -> String {

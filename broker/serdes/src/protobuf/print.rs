@@ -15,7 +15,7 @@ use prost_reflect::prost_types::{
 };
 
 use super::link::{Types, WrittenNames};
-use super::options::{Options, float, quote};
+use super::options::{Notes, Options, Spelling, float, quote};
 use super::{error_at, tree};
 use crate::{Error, PARSED_BYTES_MAX};
 
@@ -41,15 +41,15 @@ macro_rules! options {
 pub(super) fn print(
     (file, written): (&FileDescriptorProto, &WrittenNames),
     types: &Types,
-    form: Form,
+    (form, spelling): (Form, Spelling),
     is_descriptor: bool,
-) -> Result<String, Error> {
+) -> Result<(String, Notes), Error> {
     let written = tree::type_references(file).zip(written).filter(|_| form == Form::Canonical);
     let mut printer = Printer {
         out: String::new(),
         depth: 0,
         starts_section: false,
-        options: Options::new(types).keeping_order(form == Form::Canonical),
+        options: Options::new(types).spelled(spelling).keeping_order(form == Form::Canonical),
         written: written
             .filter_map(|(it, name)| Some((ptr::from_ref(it), name.as_deref()?)))
             .collect(),
@@ -58,7 +58,7 @@ pub(super) fn print(
         form,
     };
     printer.file(file)?;
-    Ok(printer.out)
+    Ok((printer.out, printer.options.notes))
 }
 
 struct Printer<'a> {
