@@ -23,6 +23,8 @@ pub(crate) struct Content {
     pub(crate) is_inherited: bool,
     /// The hash of the schema's identity, once a lookup has parsed it.
     pub(crate) identity_hash: OnceLock<u64>,
+    /// The text to serve in place of a misprinted one.
+    pub(crate) repair: OnceLock<Option<Box<str>>>,
 }
 
 impl Content {
@@ -40,7 +42,17 @@ impl Content {
         }
         add_contract(&mut digest, &Value::Object(contract.unpack()));
         let (guid, identity_hash) = (Guid::new(digest.finalize().into()), OnceLock::new());
-        Self { format, text, references, contract, guid, is_inherited: false, identity_hash }
+        let repair = OnceLock::new();
+        Self {
+            format,
+            text,
+            references,
+            contract,
+            guid,
+            is_inherited: false,
+            identity_hash,
+            repair,
+        }
     }
 }
 

@@ -44,7 +44,7 @@ impl Version {
 
     /// The version as a response shows it.
     pub(crate) fn value(&self) -> SchemaValue<'_> {
-        let Content { format, text, references, contract, guid, .. } = &*self.content;
+        let Content { format, references, contract, guid, .. } = &*self.content;
         SchemaValue {
             subject: Some((*self.subject).into()),
             version: Some(self.number),
@@ -52,7 +52,7 @@ impl Version {
             guid: Some(guid.to_string()),
             schema_type: Some(format.name().into()),
             references: (!references.is_empty()).then(|| (**references).into()),
-            schema: (**text).into(),
+            schema: self.content.served_text().into(),
             ts: self.timestamp,
             deleted: Some(self.is_deleted),
             rest: contract.unpack(),
@@ -64,7 +64,8 @@ impl Version {
     }
 
     pub(crate) fn record(&self) -> Record {
-        let mut value = SchemaValue { ts: None, ..self.value() };
+        let schema = (*self.content.text).into();
+        let mut value = SchemaValue { ts: None, schema, ..self.value() };
         value.schema_type.take_if(|_| self.content.format == Format::Avro);
         value.guid.take_if(|_| self.content.is_inherited);
         value.rest.extend(self.unknown.unpack());

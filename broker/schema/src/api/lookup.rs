@@ -130,6 +130,10 @@ impl<'a> Call<'a> {
     fn text_match(&self, new: &Submitted, identity: &str, version: &Version) -> Option<Match> {
         let (old, references) = (&*version.content, &new.content.references);
         let has_same_references = old.references == *references;
+        let is_former = new.former_text.as_ref() == Some(&old.text) && has_same_references;
+        if is_former && old.format == new.content.format && !self.is_ambiguous(version) {
+            return Some(Match::Same);
+        }
         if old.format != new.content.format
             || old.identity_hash.get().is_some_and(|it| *it != xxh3_64(identity.as_bytes()))
         {
@@ -152,7 +156,7 @@ impl<'a> Call<'a> {
         let found = match old.format {
             Format::Avro if has_same_references => Match::Same,
             _ if is_ambiguous && !counts_entries => Match::Ambiguous,
-            _ if old.is_inherited => Match::Inherited,
+            _ if old.is_inherited || old.is_misprinted() => Match::Inherited,
             _ => Match::Equivalent,
         };
         (own == identity && has_indexes).then_some(found)
@@ -182,6 +186,8 @@ impl<'a> Call<'a> {
             let may_match = least == Match::Equivalent
                 || new.content.format == Format::Avro
                 || version.content.is_inherited
+                || version.content.is_misprinted()
+                || new.former_text.as_ref() == Some(&version.content.text)
                 || version.content.text == new.content.text;
             let rank = if new.has_references_of(&version.content) {
                 may_match.then(|| self.text_match(new, &identity, version)).flatten()

@@ -96,8 +96,10 @@ impl Call<'_> {
                     "The next version of subject '{subject}' is {next}"
                 ));
             }
-            let equal = self.state.with_content(&new.content).filter(|it| it.context() == context);
-            let mut equal = Vec::from_iter(equal);
+            let former = new.former_text.as_ref().map(|it| new.content.with_former_text(it));
+            let contents = former.iter().filter(|it| it.is_misprinted()).chain([&new.content]);
+            let equal = contents.flat_map(|it| self.state.with_content(it));
+            let mut equal = Vec::from_iter(equal.filter(|it| it.context() == context));
             equal.sort_by_key(|it| it.id);
             equal.dedup_by_key(|it| it.id);
             let equal = equal.into_iter().find(|it| !self.is_ambiguous(it));

@@ -44,6 +44,8 @@ pub(super) struct Submitted {
     /// The parsed form of what a new version would store.
     pub(super) schema: Schema,
     pub(super) content: Content,
+    /// The text that earlier releases would have stored, if that may be another one.
+    pub(super) former_text: Option<Box<str>>,
     pub(super) id: Option<i32>,
     pub(super) version: Wanted,
     /// The subject's config.
@@ -131,6 +133,7 @@ impl Call<'_> {
             Some(Number(number @ 1..)) => Wanted::Number(number),
             _ => Wanted::Any,
         };
+        let former_text = schema.former_text(is_normalized).map(Into::into);
         if is_import {
             let contract = contract::complete(&given, &Packed::default(), &Object::new());
             content = Content::new(format, content.text, content.references, contract);
@@ -157,7 +160,7 @@ impl Call<'_> {
             }
         }
         let id = body.id.map(|it| it.0).filter(|id| *id > 0);
-        Ok(Submitted { schema, content, id, version, config, is_normalized, given })
+        Ok(Submitted { schema, content, former_text, id, version, config, is_normalized, given })
     }
 
     /// A subject that the references reach, and that the caller may not read.

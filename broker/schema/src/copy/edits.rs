@@ -44,7 +44,7 @@ fn with_mark(version: &Version, mirror: Option<&str>) -> Version {
 }
 
 fn is_same_content(a: &Content, b: &Content) -> bool {
-    (a.format, &a.text, &a.references) == (b.format, &b.text, &b.references)
+    (a.format, a.served_text(), &a.references) == (b.format, b.served_text(), &b.references)
         && a.contract.unpack() == b.contract.unpack()
 }
 
@@ -154,7 +154,8 @@ impl<'a> Batch<'a> {
             return Err(Reason::IdTaken(theirs.id, other.subject.to_string()));
         }
         let holders = || self.state.with_guid(theirs.content.guid);
-        let has_other_text = |it: &Version| it.content.text != theirs.content.text;
+        let has_other_text =
+            |it: &Version| it.content.served_text() != theirs.content.served_text();
         if let Some(other) = holders().next().filter(|_| holders().all(has_other_text)) {
             return Err(Reason::GuidTaken(other.subject.to_string()));
         }

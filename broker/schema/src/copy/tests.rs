@@ -389,3 +389,17 @@ fn pages_and_contexts_that_a_list_omits_are_read() {
     assert_eq!(pair.copy.all(), pair.source.all());
     assert_eq!(pair.copy.send("GET /config/a"), json!({"compatibilityLevel": "FULL"}));
 }
+
+#[test]
+fn a_copy_of_a_misprinted_text_equals_the_repair_that_its_source_serves() {
+    let mut pair = Pair::default();
+    let stored = "option (range) = { min : - 40 };\n";
+    for registry in [&mut pair.source, &mut pair.copy] {
+        registry.call("PUT /mode/s", &json!({"mode": "IMPORT"}));
+        registry.register("s", &json!({"schemaType": "PROTOBUF", "schema": stored, "id": 1}));
+    }
+    assert_eq!(pair.source.send("GET /schemas/ids/1")["schema"], stored.replace("- 40", "-40"));
+    pair.assert_copies();
+    pair.copy = Registry::default();
+    pair.assert_copies();
+}
