@@ -7,6 +7,7 @@ mod clients;
 mod commands;
 mod karapace;
 mod leader_kills;
+mod misprints;
 mod recovery;
 mod released;
 mod validation;

@@ -51,8 +51,14 @@ impl RegistryArgs {
             let http = Http::beside(Some(&connect), urls, &properties, connect.timeout())?;
             return Ok(Registry::new(http));
         }
-        let current = RefCell::new(Some(discover(&connect, &properties)?));
-        Ok(Registry::new(BuiltIn { connect, properties, current }))
+        BuiltIn::open(connect, properties)
+    }
+}
+
+impl Registry<'static> {
+    /// Opens the brokers' own registry, even if the client properties name another.
+    pub fn of_brokers(arguments: &ConnectArgs) -> Result<Self, CliError> {
+        BuiltIn::open(arguments.load()?, arguments.load_properties()?)
     }
 }
 
@@ -61,6 +67,13 @@ struct BuiltIn {
     connect: Connect,
     properties: Properties,
     current: RefCell<Option<Http>>,
+}
+
+impl BuiltIn {
+    fn open(connect: Connect, properties: Properties) -> Result<Registry<'static>, CliError> {
+        let current = RefCell::new(Some(discover(&connect, &properties)?));
+        Ok(Registry::new(Self { connect, properties, current }))
+    }
 }
 
 impl Transport for BuiltIn {

@@ -27,9 +27,16 @@ const CLOCK: Check = Check("clock");
 const MIN_ISR: &str = "min.insync.replicas";
 const UNCLEAN: &str = "unclean.leader.election.enable";
 const DURABILITY: &str = "kelda.durability";
+const REGISTRY_LISTENER: &str = "kelda.schema.registry.listener";
 const CLOCK_OFFSET_MAX_MS: i64 = 5_000;
 
-pub(super) fn check(connect: &Connect, within: Duration, admin: Option<&Listener>) -> Vec<Finding> {
+/// `check_schemas` runs if the brokers serve a schema registry.
+pub(super) fn check(
+    connect: &Connect,
+    within: Duration,
+    admin: Option<&Listener>,
+    check_schemas: impl FnOnce() -> Vec<Finding>,
+) -> Vec<Finding> {
     let before_ms = wall_clock().0;
     let (connected, diagnosis) = diagnosis::of_cluster(connect, within, admin);
     let after_ms = wall_clock().0.max(before_ms);
@@ -40,15 +47,18 @@ pub(super) fn check(connect: &Connect, within: Duration, admin: Option<&Listener
         let mirrors = mirrors.unwrap_or_default().unwrap_or_default();
         let live = status.brokers.iter().find(|it| !it.broker.is_fenced && it.error.is_none());
         let settings = live.and_then(|it| cluster.configs(Resource::Broker(it.broker.id)).ok());
+        let listener = settings.as_ref().and_then(|it| it.get(REGISTRY_LISTENER)?.value.as_deref());
+        let has_registry = listener.is_some_and(|it| !it.trim().is_empty());
         let repair = settings.and_then(|it| repair(&status, &it));
         Ok((
             cluster.reconnecting(|it| it.topic_configs(status.topics(), &keys))?,
             status,
             mirrors,
             repair,
+            has_registry,
         ))
     });
-    let (configs, status, mirrors, repair) = match inspected {
+    let (configs, status, mirrors, repair, has_registry) = match inspected {
         Ok(inspected) => inspected,
         Err(error) => {
             let fix = match error {
@@ -73,6 +83,10 @@ pub(super) fn check(connect: &Connect, within: Duration, admin: Option<&Listener
     }));
     if let QuorumState::Active(Quorum { now_ms: Some(now_ms), .. }) = status.quorum {
         findings.push(clock(now_ms - now_ms.clamp(before_ms, after_ms)));
+    }
+    // In an outage, the registry may wait long, and the other findings are more urgent.
+    if has_registry && diagnosis.problems.is_empty() {
+        findings.extend(check_schemas());
     }
     findings
 }

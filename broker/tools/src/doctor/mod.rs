@@ -4,6 +4,7 @@
 mod bucket;
 mod cluster;
 mod host;
+mod schemas;
 mod settings;
 pub(crate) mod startup;
 mod user;
@@ -140,6 +141,7 @@ impl Doctor {
                 &self.connect.load()?,
                 self.probe.within(),
                 admin.as_ref(),
+                || schemas::check(&self.connect, self.probe.within()),
             ));
         } else if let Some(admin) = &admin {
             let own = cluster::findings(&diagnosis::of_node(admin));
