@@ -17,7 +17,7 @@
 #   stock      the stock clients in compat/, and their compilers
 #   librdkafka one of them, which needs no system package
 #   javaclient java, and the Java clients of compat/
-#   kcat, openssl, ss
+#   kcat, openssl, protoc, ss
 #   kdc        MIT Kerberos
 #   oidc       the OpenID Connect provider
 #   kfake      franz-go's implementation of a broker, and Go
@@ -177,6 +177,11 @@ find_missing() {
     python3 -c 'import ensurepip' 2> /dev/null || missing+=(python3-venv)
   fi
   if wants kcat stock clients packages clickhouse debezium quix; then need kcat kcat; fi
+  if wants protoc clients; then
+    need protoc protobuf-compiler
+    # Debian has the standard imports in another package.
+    protoc -o /dev/null google/protobuf/descriptor.proto &> /dev/null || missing+=(libprotobuf-dev)
+  fi
   if wants openssl clients packages; then need openssl openssl; fi
   if wants packages clickhouse debezium quix; then need ip iproute2; fi
   if wants packages; then
@@ -259,7 +264,7 @@ wants() {
 only=
 case ${1:-} in --system | --downloads | --missing) only=$1; shift ;; esac
 wanted=" $* "
-known=" lint advisories runner faults java kafka releases apps stock kcat openssl kdc oidc kfake samples clients"
+known=" lint advisories runner faults java kafka releases apps stock kcat openssl protoc kdc oidc kfake samples clients"
 known+=" librdkafka javaclient ss downloads gssapi packages kubernetes minio azurite seaweedfs browser clickhouse debezium quix "
 for group in "$@"; do
   [[ $known = *" $group "* ]] || { echo "setup.sh: unknown group $group" >&2; exit 2; }

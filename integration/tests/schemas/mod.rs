@@ -8,6 +8,8 @@ mod commands;
 mod karapace;
 mod leader_kills;
 mod misprints;
+mod protobuf_references;
+mod protoc;
 mod recovery;
 mod released;
 mod validation;
