@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::{Caller, Origin};
 use crate::kraft::codes::Codes;
-use crate::mirror::audit::is_bookkeeping;
+use crate::authorization::mirrors::is_bookkeeping;
 use crate::net::link;
 use crate::runtime::audit;
 

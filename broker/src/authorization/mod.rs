@@ -5,6 +5,7 @@
 //!   rules/        for each API: the operations that it needs, and its response to a denial
 //!   data_path.rs  the same for Produce, Fetch and ShareFetch, with cached decisions
 //!   changes.rs    what the audit log says about an administrative request
+//!   mirrors.rs    the same for a change of a mirror
 //! ```
 //!
 //! A handler gets its request only through the request's [`Rule`] (`api/gate.rs`). A node without
@@ -13,6 +14,7 @@
 mod caller;
 pub(crate) mod changes;
 mod data_path;
+pub(crate) mod mirrors;
 pub(crate) mod rules;
 
 use std::collections::HashSet;

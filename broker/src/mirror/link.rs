@@ -263,7 +263,7 @@ impl LocalLink {
 
     /// Sends a change to the controller, and waits until this broker has applied it.
     pub(super) async fn submit(&self, core: &Core, change: &Change) -> Result<(), Failure> {
-        let audited = super::audit::begin(&self.name, change);
+        let audited = crate::authorization::mirrors::begin(&self.name, change);
         let response = core.shared.controller.ask(change.request(&self.name)).await;
         let row = response.responses.first();
         let code = row.map_or_else(|| ErrorCode::RequestTimedOut.code(), |it| it.error_code);

@@ -26,7 +26,6 @@
 //!   except in topics that the metadata names as passed over.
 //! - No operation has state outside the metadata and the logs, so each continues after a crash.
 
-pub(crate) mod audit;
 mod census;
 mod check;
 mod copier;

@@ -8,8 +8,7 @@ use protocol_compat::api_table::ListenerKind;
 use serde_json::Value;
 
 use super::{CLUSTER_DENIED, GROUP_DENIED, INVALID_REQUEST, Rule, TOPIC_DENIED, Verdict, message};
-use crate::authorization::{Caller, changes};
-use crate::mirror;
+use crate::authorization::{Caller, changes, mirrors};
 
 const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
@@ -124,7 +123,7 @@ impl Rule for m::IncrementalAlterConfigsRequest {
             let key = (resource.resource_type, resource.resource_name.as_str());
             if resource.resource_type == controller::mirror::RESOURCE_TYPE {
                 let chunks = resource.configs.iter().filter_map(|it| it.value.as_deref());
-                list.extend(mirror::audit::of_request(key.1, &String::from_iter(chunks)));
+                list.extend(mirrors::of_request(key.1, &String::from_iter(chunks)));
                 continue;
             }
             list.extend(resource.configs.iter().map(|config| {

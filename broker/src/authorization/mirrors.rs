@@ -19,14 +19,14 @@ const NAME_BYTES_MAX: usize = 256;
 type Fields = Map<String, Value>;
 
 /// Begins the record of a change that this broker makes for itself.
-pub(super) fn begin(link: &str, change: &Change) -> Option<Box<audit::Change>> {
+pub(crate) fn begin(link: &str, change: &Change) -> Option<Box<audit::Change>> {
     let mut entries = audit::is_enabled().then(|| entries(link, change))?;
     entries.retain(|it| !is_bookkeeping(it));
     Some(Box::new(audit::Change::new(None, entries)))
 }
 
 /// The entries for a request with this JSON.
-pub(crate) fn of_request(link: &str, json: &str) -> Vec<Value> {
+pub(super) fn of_request(link: &str, json: &str) -> Vec<Value> {
     match serde_json::from_str(json) {
         Ok(change) => entries(link, &change),
         Err(_) => vec![entry(link, "unknown", Value::Null)],
@@ -34,7 +34,7 @@ pub(crate) fn of_request(link: &str, json: &str) -> Vec<Value> {
 }
 
 /// Whether brokers make such a change all the time, without an effect on records or access.
-pub(crate) fn is_bookkeeping(entry: &Value) -> bool {
+pub(super) fn is_bookkeeping(entry: &Value) -> bool {
     entry[BOOKKEEPING] == true
 }
 
