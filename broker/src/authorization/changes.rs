@@ -11,8 +11,8 @@ use protocol_compat::ids::to_base64;
 use serde_json::{Value, json};
 
 use super::{Caller, Origin};
-use crate::kraft::codes::Codes;
 use crate::authorization::mirrors::is_bookkeeping;
+use crate::kraft::codes::Codes;
 use crate::net::link;
 use crate::runtime::audit;
 
