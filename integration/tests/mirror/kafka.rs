@@ -57,7 +57,9 @@ fn start_kafka(version: &str, files: &TempDir) -> (String, Box<dyn std::any::Any
     });
     let address = format!("127.0.0.1:{port}");
     let is_up = wait_for(LIMIT, || {
-        kelda(&address, "topic create probe -p 1 -r 1 --timeout 2").status.success().then_some(())
+        // An attempt that has timed out may have created the topic.
+        let line = "topic create probe -p 1 -r 1 --timeout 2 --if-not-exists";
+        kelda(&address, line).status.success().then_some(())
     });
     assert!(is_up.is_some(), "{:?}", std::fs::read_to_string(files.path().join("broker.log")));
     (address, Box::new(processes))
