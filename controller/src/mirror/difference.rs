@@ -46,6 +46,10 @@ pub enum Cause {
         "is not at the source: the source has deleted the topic, or the login lacks DESCRIBE on it"
     )]
     Deleted,
+    #[error(
+        "starts later here than at the source, which has no topic ids and may have created it again: `resync --topics` copies it anew"
+    )]
+    MaybeRecreated,
     #[error("was deleted and created again at the source")]
     Recreated,
     #[error(

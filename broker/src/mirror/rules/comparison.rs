@@ -182,6 +182,12 @@ pub(crate) fn of_records(
         topic.awaits_acls.then_some(Cause::StaleAcls).filter(|_| settings.acls),
         (skipped > 0).then_some(Cause::SkippedRecords { count: skipped }),
         (late > 0).then_some(Cause::StartsLater { count: late }),
+        // An empty copy has no record by which to notice another topic.
+        (late > 0
+            && topic.source_id.is_none()
+            && topic.returned_epoch == 0
+            && !topic.has_old_records)
+            .then_some(Cause::MaybeRecreated),
         topic.is_unawaited.then_some(Cause::Unawaited),
     ];
     causes.into_iter().flatten().collect()

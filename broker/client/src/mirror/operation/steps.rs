@@ -68,7 +68,7 @@ pub enum Failure {
     NoMatch(&'static str),
     #[error("nothing was promoted: {0}")]
     NotPromoted(String),
-    #[error("nothing was promoted: {}. --allow-expiry accepts the deletion", Difference::lines(.0).join("; "))]
+    #[error("nothing was promoted: {}. --allow-expiry accepts the loss", Difference::lines(.0).join("; "))]
     WouldExpire(Vec<Difference>),
     #[error("a promotion of other topics is in progress")]
     OtherPromotion,

@@ -38,6 +38,13 @@ impl Chain {
         {
             exit.result = Ok(());
         }
+        // The operator reads this note.
+        if matches!(command, Command::Wait)
+            && exit.result.is_ok()
+            && exit.status.differences.iter().any(|it| it.cause == Cause::MaybeRecreated)
+        {
+            exit.result = Err(Error::Problems(exit.status.notes()));
+        }
         let has_stalled = matches!(exit.result, Err(Error::Failed(Failure::NoProgress(_))));
         assert!(
             has_faults || !has_stalled,
@@ -61,12 +68,17 @@ impl Chain {
 
     /// The topics for which a command has failed, as far as the operator can confirm the reasons.
     pub(super) fn true_reasons(&self, link: &Link, command: &Command, exit: &Exit) -> Names {
-        use Failure::{CannotReturn, Differs, NotPromoted, ReturnStopped, Stopped};
+        use Failure::{CannotReturn, Differs, NotPromoted, ReturnStopped, Stopped, WouldExpire};
         let blames_topics = matches!(
             exit.result,
             Err(Error::Problems(_)
                 | Error::Failed(
-                    Stopped | ReturnStopped(_) | Differs(_) | NotPromoted(_) | CannotReturn(_)
+                    Stopped
+                        | ReturnStopped(_)
+                        | Differs(_)
+                        | NotPromoted(_)
+                        | CannotReturn(_)
+                        | WouldExpire(_)
                 ))
         );
         let covered =
@@ -88,7 +100,7 @@ impl Chain {
             Cause::ExistsHere { .. } => ours > 0 && phase.is_none(),
             Cause::Deleted => theirs == 0,
             Cause::ExtraPartitions | Cause::NoWayBack => theirs < ours,
-            Cause::Recreated => is_recreated,
+            Cause::Recreated | Cause::MaybeRecreated => is_recreated,
             Cause::LateRecords { .. } if self.maybe_unequal.contains(topic) => {
                 matches!(command, Command::Wait)
             }
@@ -157,7 +169,9 @@ impl Chain {
         if broken.is_empty() {
             return;
         }
-        let is_default = broken.iter().all(|it| !self.is_cut(link, it)) && random::one_in(2);
+        let is_default = broken.iter().all(|it| !self.is_cut(link, it))
+            && random::one_in(2)
+            && self.service.has_topic_ids();
         for &topic in &broken {
             if self.is_cut(link, topic) {
                 self.move_to_source(topic).await;

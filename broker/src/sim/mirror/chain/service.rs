@@ -110,6 +110,10 @@ impl Service {
         self.episode.get() == Some(episode)
     }
 
+    pub(super) fn has_topic_ids(&self) -> bool {
+        !self.has(Habit::OldVersions)
+    }
+
     /// The `--groups` that the manual asks for.
     pub(super) fn group_selection(&self) -> String {
         match self.has(Habit::UnlistedGroups) {
