@@ -12,6 +12,12 @@ use crate::record::{Packed, Reference};
 /// The fields of a data contract. They distinguish schemas, as the text does.
 pub(crate) const CONTRACT_FIELDS: [&str; 2] = ["metadata", "ruleSet"];
 
+// The members that clients know, in the order of the digest.
+pub(crate) const METADATA_MEMBERS: [&str; 3] = ["tags", "properties", "sensitive"];
+pub(crate) const RULE_LISTS: [&str; 3] = ["migrationRules", "domainRules", "encodingRules"];
+pub(crate) const RULE_MEMBERS: [&str; 10] =
+    ["name", "doc", "kind", "mode", "type", "tags", "params", "expr", "onSuccess", "onFailure"];
+
 #[derive(Debug)]
 pub(crate) struct Content {
     pub(crate) format: Format,
@@ -23,6 +29,8 @@ pub(crate) struct Content {
     pub(crate) is_inherited: bool,
     /// The hash of the schema's identity, once a lookup has parsed it.
     pub(crate) identity_hash: OnceLock<u64>,
+    /// The same for its identity with the references inlined, if it has one.
+    pub(crate) inlined_hash: OnceLock<Option<u64>>,
     /// The text to serve in place of a misprinted one.
     pub(crate) repair: OnceLock<Option<Box<str>>>,
 }
@@ -51,6 +59,7 @@ impl Content {
             guid,
             is_inherited: false,
             identity_hash,
+            inlined_hash: OnceLock::new(),
             repair,
         }
     }
@@ -69,15 +78,13 @@ fn add_contract(digest: &mut Md5, contract: &Value) {
     let [metadata, rule_set] = CONTRACT_FIELDS.map(|name| &contract[name]);
     if metadata.is_object() {
         digest.update([1]);
-        ["tags", "properties", "sensitive"].into_iter().for_each(|it| add(digest, &metadata[it]));
+        METADATA_MEMBERS.into_iter().for_each(|it| add(digest, &metadata[it]));
     }
     if rule_set.is_object() {
         digest.update([1]);
-        let lists =
-            ["migrationRules", "domainRules", "encodingRules"].map(|it| rule_set[it].as_array());
+        let lists = RULE_LISTS.map(|it| rule_set[it].as_array());
         for rule in lists.into_iter().flatten().flatten() {
-            let fields = "name doc kind mode type tags params expr onSuccess onFailure";
-            fields.split(' ').for_each(|name| add(digest, &rule[name]));
+            RULE_MEMBERS.into_iter().for_each(|name| add(digest, &rule[name]));
             digest.update(if rule["disabled"] == true { &[1][..] } else { &[] });
         }
         add(digest, &rule_set["enableAt"]);

@@ -116,6 +116,9 @@ fn difference_of_case(state: &State, step: &Step, own: &Value) -> Option<&'stati
         forbidden.iter().any(|it| text.contains(it)).then_some("a value that the draft forbids")
     } else if is_accepted && is_unchecked && recorded["error_code"] == 42_201 {
         Some("whatever parses, without validation")
+    } else if own["is_compatible"] == true && recorded["error_code"] == 42_201 {
+        let path = path.strip_prefix("/compatibility")?.strip_suffix("/versions")?;
+        (decide(state, "POST", path, body).0.status == 200).then_some("a check of a stored schema")
     } else if is_accepted && body.as_object()?.values().any(has_null) {
         Some("a null property")
     } else if is_accepted && method == "POST" && recorded["error_code"] == 40_403 {

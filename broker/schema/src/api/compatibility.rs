@@ -5,6 +5,7 @@ use std::sync::PoisonError;
 
 use serde_json::{Value, json};
 
+use super::lookup::Match;
 use super::read::version_number;
 use super::submitted::Submitted;
 use super::{Call, Response, contract};
@@ -12,7 +13,6 @@ use crate::content::Content;
 use crate::error::{INVALID_SCHEMA, Result, failure};
 use crate::request::Compatible;
 use crate::state::Version;
-use crate::subject;
 
 /// The first is the default.
 pub(crate) const LEVELS: [&str; 7] = [
@@ -156,8 +156,13 @@ impl Call<'_> {
             _ => self.state.live(subject).next_back(),
         };
         let new = self.submitted(subject, false)?;
-        new.check_contract()?;
-        self.validate(subject::context(subject), &new)?;
+        // A registration would return the id of a stored version.
+        if let Err(fault) = new.check_contract()
+            && self.find(&new, self.state.live(subject).rev(), Match::Ambiguous)?.is_none()
+        {
+            return Err(fault);
+        }
+        self.validate(subject, &new)?;
         let mut verdict = Verdict { reasons: new.misused_names(version), ..Verdict::default() };
         match (number, version) {
             (None, _) => verdict = self.incompatibilities(subject, &new)?,

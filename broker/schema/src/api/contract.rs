@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::readable;
-use crate::content::CONTRACT_FIELDS;
+use crate::content::{CONTRACT_FIELDS, METADATA_MEMBERS, RULE_LISTS, RULE_MEMBERS};
 use crate::error::{Result, failure};
 use crate::record::{Object, Packed};
 
@@ -39,7 +39,7 @@ pub(super) fn is_well_formed(value: &Value) -> bool {
         && is_map(&value["tags"], is_list)
         && is_map(&value["properties"], is_scalar)
         && is_list(&value["sensitive"])
-        && ["migrationRules", "domainRules", "encodingRules"].iter().all(|it| are_rules(&value[it]))
+        && RULE_LISTS.iter().all(|it| are_rules(&value[it]))
 }
 
 /// Converts what can be converted. A fault is no error here, because a stored contract may have it.
@@ -101,6 +101,23 @@ pub(super) fn comparable(contract: &Packed) -> Object {
         part.retain(|_, it| !is_empty(it));
     }
     contract.retain(|name, it| name != "metadata" || !is_empty(it));
+    contract
+}
+
+/// As [`comparable`], without the unknown members, which neither clients nor the GUID cover.
+pub(super) fn digested(contract: &Packed) -> Object {
+    let mut contract = comparable(contract);
+    for (field, part) in contract.iter_mut().filter_map(|it| Some((it.0, it.1.as_object_mut()?))) {
+        part.retain(|name, _| match field.as_str() {
+            "metadata" => METADATA_MEMBERS.contains(&name.as_str()),
+            _ => RULE_LISTS.contains(&name.as_str()) || name == "enableAt",
+        });
+        let rules = part.values_mut().filter_map(Value::as_array_mut).flatten();
+        for rule in rules.filter_map(Value::as_object_mut) {
+            rule.retain(|name, _| RULE_MEMBERS.contains(&name.as_str()) || name == "disabled");
+        }
+    }
+    contract.retain(|name, it| name != "metadata" || *it != json!({}));
     contract
 }
 

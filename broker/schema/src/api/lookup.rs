@@ -111,7 +111,7 @@ impl<'a> Call<'a> {
     fn inlined_match(
         &self,
         new: &Submitted,
-        inlined: &LazyCell<Option<String>, impl FnOnce() -> Option<String>>,
+        inlined: &LazyCell<Option<(u64, String)>, impl FnOnce() -> Option<(u64, String)>>,
         version: &Version,
         least: Match,
     ) -> Option<Match> {
@@ -121,10 +121,16 @@ impl<'a> Call<'a> {
         let rank = if is_same { Match::Same } else { Match::Equivalent };
         // A match would reveal the content of the references.
         let is_readable = || matches!(self.hidden_reference(version.context(), old), Ok(None));
-        if old.format != own.format || rank > least || inlined.is_none() || !is_readable() {
+        if old.format != own.format || rank > least {
             return None;
         }
-        (self.parse(version.context(), old).ok()?.inlined_identity() == **inlined).then_some(rank)
+        let (hash, identity) = inlined.as_ref()?;
+        if old.inlined_hash.get().is_some_and(|it| *it != Some(*hash)) || !is_readable() {
+            return None;
+        }
+        let found = self.parse(version.context(), old).ok()?.inlined_identity();
+        old.inlined_hash.get_or_init(|| found.as_ref().map(|it| xxh3_64(it.as_bytes())));
+        (found.as_ref() == Some(identity)).then_some(rank)
     }
 
     fn text_match(&self, new: &Submitted, identity: &str, version: &Version) -> Option<Match> {
@@ -132,7 +138,14 @@ impl<'a> Call<'a> {
         let has_same_references = old.references == *references;
         let is_former = new.former_text.as_ref() == Some(&old.text) && has_same_references;
         if is_former && old.format == new.content.format && !self.is_ambiguous(version) {
-            return Some(Match::Same);
+            // A readable text may also be what this release has printed for another schema.
+            let is_faulty = old.is_misprinted()
+                || self.parse(version.context(), old).is_ok_and(|it| it.check_readable().is_err());
+            return Some(if is_faulty || old.text == new.content.text {
+                Match::Same
+            } else {
+                Match::Equivalent
+            });
         }
         if old.format != new.content.format
             || old.identity_hash.get().is_some_and(|it| *it != xxh3_64(identity.as_bytes()))
@@ -180,7 +193,8 @@ impl<'a> Call<'a> {
             (it.is_deleted, is_respelled, it.content.text != new.content.text, *rank)
         });
         let identity = new.schema.identity();
-        let inlined = LazyCell::new(|| new.schema.inlined_identity());
+        let inlined =
+            LazyCell::new(|| new.schema.inlined_identity().map(|it| (xxh3_64(it.as_bytes()), it)));
         for (version, _) in matched {
             self.require_time()?;
             let may_match = least == Match::Equivalent

@@ -138,8 +138,7 @@ impl Call<'_> {
     }
 
     fn check(&self, subject: &str, new: &Submitted) -> Result<()> {
-        let context = subject::context(subject);
-        self.validate(context, new)?;
+        self.validate(subject, new)?;
         let reasons = self.incompatibilities(subject, new)?.reasons;
         if reasons.is_empty() {
             return Ok(());
@@ -152,7 +151,19 @@ impl Call<'_> {
         ))
     }
 
-    pub(super) fn validate(&self, context: &str, new: &Submitted) -> Result<()> {
+    /// Whether a live version of the subject has the schema, with any contract.
+    fn has_text(&self, subject: &str, new: &Submitted) -> bool {
+        self.state.live(subject).any(|Version { content: old, .. }| {
+            let has_text =
+                old.text == new.content.text || new.former_text.as_ref() == Some(&old.text);
+            has_text && old.format == new.content.format && new.has_references_of(old)
+        })
+    }
+
+    /// A schema that the subject already has is not checked again, because its producers must keep
+    /// working when a config gives it another contract.
+    pub(super) fn validate(&self, subject: &str, new: &Submitted) -> Result<()> {
+        let context = subject::context(subject);
         resolve::check_names(self.state, context, &new.content)?;
         if new.config.get("validateNewSchemas") == Some(&false.into()) {
             return Ok(());
@@ -161,8 +172,11 @@ impl Call<'_> {
         let is_strict = format != Format::Protobuf || new.validates_fields();
         let validated =
             if is_strict { new.schema.validate() } else { new.schema.validate_leniently() };
-        validated
-            .map_err(|it| failure!(INVALID_SCHEMA, "Invalid {} schema: {it}", format.name()))?;
+        if let Err(fault) = validated
+            && !self.has_text(subject, new)
+        {
+            return Err(failure!(INVALID_SCHEMA, "Invalid {} schema: {fault}", format.name()));
+        }
         for Reference { name, subject, version } in &new.content.references {
             let target = self.state.version(&subject::qualify(context, subject), *version);
             if target.is_none_or(|it| it.is_deleted) {
@@ -179,7 +193,7 @@ impl Call<'_> {
     fn with_own_guid(&self, new: Content) -> Result<Arc<Content>> {
         let is_same = |old: &Content| {
             (old.format, &old.text, &old.references) == (new.format, &new.text, &new.references)
-                && contract::comparable(&old.contract) == contract::comparable(&new.contract)
+                && contract::digested(&old.contract) == contract::digested(&new.contract)
         };
         let holders = || self.state.with_guid(new.guid);
         if holders().next().is_some() && !holders().any(|it| is_same(&it.content)) {

@@ -67,3 +67,33 @@ fn values_get_the_types_that_clients_parse_and_stored_ones_are_still_found() {
     assert_eq!(it.call("POST /subjects/new/versions", &body)["ruleSet"], typed);
     assert_eq!(it.call("PUT /config", &json!({"defaultRuleSet": loose}))["defaultRuleSet"], typed);
 }
+
+#[test]
+fn a_misspelled_member_does_not_take_the_guid_of_its_correction() {
+    let mut mistyped = rules("WRITE");
+    mistyped["domainRules"][0]["onfailure"] = "DLQ".into();
+    for (name, wrong, right) in [
+        ("ruleSet", mistyped, rules("WRITE")),
+        ("ruleSet", json!({"domainrules": [1]}), json!({})),
+        ("metadata", json!({"propertes": {"owner": "a"}}), json!({})),
+    ] {
+        let mut it = Registry::default();
+        assert_eq!(it.register("s", &with(record("a"), name, wrong)), 1);
+        assert_eq!(it.register("t", &with(record("a"), name, right)), 2, "{name}");
+    }
+}
+
+#[test]
+fn a_stored_faulty_schema_passes_a_check_and_can_get_another_contract() {
+    let text = r#"{"type":"record","name":"R","namespace":"web-shop","fields":[]}"#;
+    let (mut it, plain) = (Registry::default(), json!({"schema": text}));
+    let mistyped = with(plain.clone(), "ruleSet", rules("read"));
+    it.store("s", 1, with(mistyped.clone(), "id", 1));
+    for body in [&plain, &mistyped] {
+        assert_eq!(it.call("POST /compatibility/subjects/s/versions", body)["is_compatible"], true);
+    }
+    assert_eq!(it.register("s", &json!({"ruleSet": {}})), 2);
+    it.call("PUT /config/s", &json!({"defaultMetadata": {"properties": {"owner": "a"}}}));
+    assert_eq!(it.register("s", &plain), 3);
+    assert_eq!(it.register("t", &plain), 42_201);
+}

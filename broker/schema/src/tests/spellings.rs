@@ -59,3 +59,27 @@ fn a_lookup_finds_a_json_schema_with_its_references_in_place() {
     assert_eq!(it.call("POST /subjects/s", &body(json!({"items": {"type": "integer"}})))["id"], 2);
     assert_eq!(it.call("POST /subjects/s", &body(json!({"items": {"type": "number"}}))), 40_403);
 }
+
+#[test]
+fn a_reference_that_cannot_be_inlined_matches_no_other_version_of_its_target() {
+    let texts = [
+        json!({"$ref": "#/components/T", "components": {"T": {"$ref": "m.json"}}}),
+        json!({"$schema": "https://json-schema.org/draft/2020-12/schema", "$dynamicRef": "m.json"}),
+    ];
+    for text in texts {
+        let mut it = Registry::default();
+        it.call("PUT /config", &json!({"compatibility": "NONE"}));
+        for kind in ["integer", "string"] {
+            it.register(
+                "m",
+                &json!({"schemaType": "JSON", "schema": json!({"type": kind}).to_string()}),
+            );
+        }
+        let body = |version| {
+            let references = json!([{"name": "m.json", "subject": "m", "version": version}]);
+            json!({"schemaType": "JSON", "schema": text.to_string(), "references": references})
+        };
+        assert_eq!(it.register("s", &body(1)), 3);
+        assert_eq!(it.call("POST /subjects/s", &body(2)), 40_403, "{text}");
+    }
+}

@@ -60,7 +60,7 @@ impl Schema {
     fn has_valid_default(&self, field: &Field, depth: usize, budget: &mut Budget) -> bool {
         match (&self[field.node].kind, &field.default) {
             (Kind::Float | Kind::Double, Some(Json::String(text))) => {
-                matches!(text.as_str(), "NaN" | "Infinity" | "-Infinity")
+                matches!(text.as_str(), "NaN" | "Infinity" | "+Infinity" | "-Infinity")
             }
             (_, Some(default)) => self.admits(field.node, default, depth, budget),
             (_, None) => false,

@@ -10,11 +10,12 @@ use crate::json::Json;
 
 const DEPTH_MAX: usize = 200;
 const REFERENCES_MAX: usize = 10_000;
+const REFERENCE_KEYWORDS: [&str; 3] = ["$ref", "$dynamicRef", "$recursiveRef"];
 
-/// `None` if a `$ref` has siblings, is recursive or leads to another draft, or if the text would be
-/// too large.
+/// `None` if a `$ref` has siblings, is recursive or leads to another draft, if a reference cannot be
+/// replaced, or if the text would be too large.
 pub(super) fn inlined(resolver: &Resolver<'_>) -> Option<String> {
-    let mut printer = Printer { resolver, text: String::new(), references: 0 };
+    let mut printer = Printer { resolver, text: String::new(), references: 0, reference_bytes: 0 };
     printer.schema(resolver.root(), false, 0)?;
     Some(printer.text)
 }
@@ -23,6 +24,7 @@ struct Printer<'a, 'r> {
     resolver: &'r Resolver<'a>,
     text: String,
     references: usize,
+    reference_bytes: usize,
 }
 
 /// A subschema that is being printed.
@@ -38,6 +40,10 @@ impl<'a> Printer<'a, '_> {
         let reference = at.json.get("$ref").and_then(Json::as_str);
         // A pointer into the root document means the same with and without references.
         if let Some(reference) = reference.filter(|it| is_imported || !it.starts_with('#')) {
+            self.reference_bytes += reference.len();
+            if self.reference_bytes > 2 * SCHEMA_BYTES_MAX {
+                return None;
+            }
             let target = resolver.resolve(at, reference).ok()?;
             self.references += 1;
             let is_plain =
@@ -59,6 +65,14 @@ impl<'a> Printer<'a, '_> {
             Json::Object(members) => {
                 self.text.push('{');
                 for (name, member) in members.iter() {
+                    // The text would not depend on the target of such a reference.
+                    if REFERENCE_KEYWORDS.contains(&&**name)
+                        && member
+                            .as_str()
+                            .is_some_and(|it| parent.is_imported || !it.starts_with('#'))
+                    {
+                        return None;
+                    }
                     self.text += &format!("{name:?}:");
                     self.part(parent, member, depth + 1)?;
                 }
