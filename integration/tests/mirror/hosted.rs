@@ -104,6 +104,7 @@ fn transact(site: &Site, value: &str) {
     let mut open = Transactional::new(&mut site.client(), "shop", Generation::Second);
     open.write(&mut site.client(), "orders", 0, value);
     open.end(&mut site.client(), true);
+    open.wait_for_state(&mut site.client(), "CompleteCommit");
 }
 
 #[test]
