@@ -226,8 +226,10 @@ impl Producers {
 
     pub(super) fn has_transaction_from(&self, offset: Offset) -> bool {
         self.producers.values().any(|it| {
-            (it.coordinator_epoch.is_some() || it.transaction_start.is_some())
-                && it.last().is_some_and(|last| last.last_offset >= offset)
+            // A marker with a new epoch makes the producer forget its batches.
+            it.last_marker >= Some(offset)
+                || (it.coordinator_epoch.is_some() || it.transaction_start.is_some())
+                    && it.last().is_some_and(|last| last.last_offset >= offset)
         })
     }
 
