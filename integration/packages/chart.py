@@ -1,65 +1,13 @@
-"""Tests of the Helm chart. Run them through chart.sh, which provides a private network."""
+"""Tests of the Helm chart with running brokers. Run them through chart.sh, which provides a private network."""
 
 import json
-import os
-import unittest
-from contextlib import ExitStack
 from pathlib import Path
 
-from kubernetes import ControlPlane, Object, Process, eventually, http_status, run
-
-CHART = Path(__file__).resolve().parents[2] / "docker/helm/kelda"
-WORK = Path(os.environ["WORK"])
+from chart_case import WORK, ChartCase
+from kubernetes import Process, eventually, http_status, run
 
 
-class Chart(unittest.TestCase):
-    plane: ControlPlane
-
-    @classmethod
-    def setUpClass(cls) -> None:
-        stack = ExitStack()
-        cls.addClassCleanup(stack.close)
-        cls.plane = ControlPlane(stack, WORK)
-
-    def setUp(self) -> None:
-        self.stack = ExitStack()
-        self.addCleanup(self.stack.close)
-
-    def deploy(self, namespace: str, values: Object) -> str:
-        command = ["helm", "upgrade", "--install", "-n", namespace, "kelda", str(CHART)]
-        return run(*command, "--reset-values", "-f", "-", stdin=json.dumps(values))
-
-    def assert_refused(self, namespace: str, values: Object, reason: str) -> None:
-        with self.subTest(values), self.assertRaisesRegex(AssertionError, reason):
-            self.deploy(namespace, values)
-
-    def stateful_set(self, namespace: str) -> Object:
-        return self.plane.get(namespace, "statefulsets/kelda", "apis/apps/v1")["spec"]
-
-    def node(self, namespace: str, ordinal: int) -> Process:
-        return Process(self.plane, namespace, f"kelda-{ordinal}", f"127.0.0.{ordinal + 2}")
-
-    def start(self, nodes: list[Process]) -> None:
-        for node in nodes:
-            node.start(self.stack)
-        for node in nodes:
-            eventually(lambda node=node: node.probe("readinessProbe") == 200)
-
-    def kcat(self, namespace: str, node: Process) -> list[str]:
-        """A command that bootstraps from the client Service, which routes to this node."""
-        service = self.plane.get(namespace, "services/kelda")["spec"]
-        port = service["ports"][0]
-        self.assertLessEqual(service["selector"].items(), node.pod["metadata"]["labels"].items())
-        self.assertEqual(node.port(port["targetPort"]), port["port"])
-        host = f"kelda.{namespace}.svc.cluster.local"
-        node.add_host(host)
-        return ["kcat", "-b", f"{host}:{port['port']}"]
-
-    def test_lint_passes_and_the_versions_match(self) -> None:
-        run("helm", "lint", "--strict", CHART)
-        version = run("kelda", "version").split()[1]
-        self.assertIn(f"\nappVersion: {version}\n", (CHART / "Chart.yaml").read_text())
-
+class Chart(ChartCase):
     def test_a_cluster_forms_grows_and_shrinks(self) -> None:
         self.plane.create_namespace("plain")
         config = {"log.retention.bytes": 107374182400, "kelda.cores": 1, "broker.rack": "a\\b"}
@@ -166,6 +114,7 @@ class Chart(unittest.TestCase):
 
         self.assertEqual(nodes[0].container["readinessProbe"]["httpGet"]["scheme"], "HTTPS")
         eventually(lambda: nodes[0].exec("kelda cluster status"))
+        self.assertIn("ready", nodes[0].exec("kelda health"))
         nodes[0].exec("kelda topic create orders && kelda topic create private")
         password = nodes[1].exec("kelda user create shop --generate").strip()
         nodes[2].exec("kelda acl allow shop --producer --consumer --topic orders --group shop")
@@ -197,31 +146,6 @@ class Chart(unittest.TestCase):
             address = f"{nodes[0].host}:{nodes[0].port(name)}"
             with self.assertRaisesRegex(AssertionError, "certificate required"):
                 run("kcat", "-b", address, *trust, "-X", "security.protocol=SSL", "-L")
-
-    def test_unsafe_values_and_upgrades_are_refused(self) -> None:
-        self.plane.create_namespace("checks")
-        self.deploy("checks", {"replicas": 5})
-        tls = {"tls": {"enabled": True, "secretName": "kelda-tls"}, "replicas": 5}
-        for values, reason in [
-            ({"replica": 5}, "'replica' not allowed"),
-            ({"replicas": 2}, "replicas must be at least controllers"),
-            ({"replicas": 5, "controllers": 5}, "controllers must stay 3"),
-            ({"replicas": 3, "decommissioned": [3]}, "kelda broker decommission 4"),
-            ({"replicas": 5, "decommissioned": [4]}, "decommissioned lists node 4"),
-            ({"replicas": 5, "config": {"log.dirs": "/data"}}, "must not contain log.dirs"),
-            ({"tls": {"enabled": True}}, "requires tls.secretName"),
-            ({"sasl": {"enabled": True}}, "require tls.enabled"),
-            (tls, "set updateStrategy=OnDelete"),
-            # The API server refuses this one.
-            ({"replicas": 5, "persistence": {"size": "1Ti"}}, "Forbidden: updates to statefulset"),
-        ]:
-            self.assert_refused("checks", values, reason)
-        upgrade = ["helm", "upgrade", "-n", "checks", "kelda", str(CHART), "--reuse-values"]
-        run(*upgrade, "--set", "replicas=3", "--set", "decommissioned={3,4}")
-        self.assertEqual(self.stateful_set("checks")["replicas"], 3)
-        run(*upgrade, "--set", "replicas=5", "--set-json", "decommissioned=[]")
-        self.assertEqual(self.stateful_set("checks")["replicas"], 5)
-        self.deploy("checks", {**tls, "updateStrategy": "OnDelete"})
 
     def test_tiered_storage_takes_its_keys_from_a_secret(self) -> None:
         self.plane.create_namespace("tiered")
@@ -260,9 +184,7 @@ class Chart(unittest.TestCase):
         node = self.node("lost", 0)
         self.start([node])
         run(*self.kcat("lost", node), "-P", "-t", "orders", stdin="one\n")
-        page = (CHART.parents[2] / "docs/kubernetes.md").read_text()
-        command = page.split("exec kelda-0 -- kelda restore")[1].split("\n```")[0]
-        command = node.placed(f"kelda restore {command}")
+        command = "kelda restore server.properties --topic orders"
         eventually(lambda: "bytes to download for each replica 0" not in node.exec(command))
         node.exec(f"{command} --as copy --apply")
         self.assertEqual(node.exec("kelda consume copy --exit"), "one\n")
@@ -289,39 +211,57 @@ class Chart(unittest.TestCase):
         self.start([node])
         self.assertEqual(run(*self.kcat("restored", node), "-Cqe", "-t", "orders"), "one\n")
 
-    def test_options_reach_the_pod_and_only_a_change_restarts_it(self) -> None:
-        self.plane.create_namespace("options")
-        spread = {"maxSkew": 1, "topologyKey": "zone", "whenUnsatisfiable": "ScheduleAnyway"}
-        pod = {
-            "nodeSelector": {"disk": "nvme"},
-            "tolerations": [{"key": "kafka", "operator": "Exists"}],
-            "imagePullSecrets": [{"name": "registry"}],
-            "topologySpreadConstraints": [spread],
-            "affinity": {"nodeAffinity": {}},
-        }
-        values = {
-            **pod,
-            "podAnnotations": {"prometheus.io/port": "9404"},
-            "envFrom": [{"secretRef": {"name": "settings"}}],
-            "env": [{"name": "KELDA_LOG", "value": "debug"}],
-            "volumes": [{"name": "replay", "emptyDir": {}}],
-            "volumeMounts": [{"name": "replay", "mountPath": "/var/tmp"}],
-            "persistence": {"storageClass": "fast"},
-        }
-        self.deploy("options", values)
-        template = self.stateful_set("options")["template"]
-        self.assertEqual({field: template["spec"][field] for field in pod}, pod)
-        self.assertEqual(template["metadata"]["annotations"]["prometheus.io/port"], "9404")
-        for field in ["env", "envFrom", "volumeMounts"]:
-            self.assertIn(values[field][0], template["spec"]["containers"][0][field])
-        claim = eventually(lambda: self.plane.get("options", "persistentvolumeclaims/data-kelda-0"))
-        self.assertEqual(claim["spec"]["storageClassName"], "fast")
+    def test_separate_controllers_lead_the_brokers(self) -> None:
+        self.plane.create_namespace("separate")
+        values = {"controllers": 1, "separateControllers": {"enabled": True}}
+        self.deploy("separate", {**values, "schemaRegistry": {"enabled": True}})
+        controller = Process(self.plane, "separate", "kelda-controller-0", "127.0.0.9")
+        brokers = [self.node("separate", ordinal) for ordinal in range(3)]
+        self.start([controller, *brokers])
+        status = json.loads(eventually(lambda: controller.exec("kelda cluster status --json")))
+        self.assertEqual([it["id"] for it in status["quorum"]["voters"]], [1000])
+        self.assertEqual([it["id"] for it in status["brokers"]], [0, 1, 2])
 
-        self.deploy("options", values)
-        self.assertEqual(self.stateful_set("options")["template"], template)
-        self.deploy("options", {**values, "config": {"num.partitions": 3}})
-        self.assertNotEqual(self.stateful_set("options")["template"], template)
+        labels = controller.pod["metadata"]["labels"].items()
+        selector = self.plane.get("separate", "services/kelda")["spec"]["selector"]
+        self.assertFalse(selector.items() <= labels)
+        for name, selects in [("kelda", False), ("kelda-controller", True)]:
+            budget = self.plane.get("separate", f"poddisruptionbudgets/{name}", "apis/policy/v1")
+            self.assertEqual(budget["spec"]["selector"]["matchLabels"].items() <= labels, selects)
+        self.assert_refused("separate", {"controllers": 1}, "separateControllers.enabled must stay true")
 
+    def test_an_external_client_gets_the_external_address(self) -> None:
+        self.plane.create_namespace("outside")
+        external = {"enabled": True, "allowUnauthenticated": True, "type": "LoadBalancer"}
+        values = {"replicas": 1, "controllers": 1, "external": {**external, "host": "k{id}.test"}}
+        self.deploy("outside", values)
+        node = self.node("outside", 0)
+        node.add_host("k0.test")
+        self.start([node])
+        kcat = ["kcat", "-b", f"{node.address}:{node.port('external')}"]
+        self.assertEqual(json.loads(run(*kcat, "-LJ"))["brokers"][0]["name"], "k0.test:9094")
+        run(*kcat, "-P", "-t", "orders", stdin="one\n")
+        self.assertEqual(run(*kcat, "-Cqe", "-t", "orders"), "one\n")
 
-if __name__ == "__main__":
-    unittest.main()
+    def test_a_pod_in_repair_mode_leaves_its_volume_to_the_tools(self) -> None:
+        self.plane.create_namespace("repair")
+        values = {"replicas": 1, "controllers": 1}
+        self.deploy("repair", values)
+        node = self.node("repair", 0)
+        self.start([node])
+        node.exec("kelda topic create orders && echo one | kelda produce orders")
+        self.assertIn("kelda.memory.bytes=214748364\n", node.exec("cat server.properties"))
+        self.assertNotIn("FAIL  config", node.exec("kelda doctor server.properties || true"))
+
+        template = self.stateful_set("repair")["template"]
+        self.deploy("repair", {**values, "repair": {"pods": ["kelda-0"]}})
+        self.assertEqual(self.stateful_set("repair")["template"], template)
+        self.assertEqual(node.stop(), 0)
+        node.start(self.stack)
+        eventually(lambda: "repair.pods lists kelda-0" in node.log.read_text())
+        node.exec(node.placed("kelda log repair --apply /var/lib/kafka/data/log/orders-0"))
+        self.assertEqual(node.stop(), 0)
+
+        self.deploy("repair", values)
+        self.start([node])
+        self.assertEqual(node.exec("kelda consume orders --exit"), "one\n")

@@ -1,6 +1,6 @@
 """A Kubernetes control plane on loopback, and a stand-in for the kubelet.
 
-etcd, kube-apiserver and the StatefulSet controller are real. No container runs: `Process` executes
+etcd, kube-apiserver and the StatefulSet controller are real. No container runs: `Container` executes
 a Pod's command on the host, with the Pod's environment and volumes.
 """
 
@@ -127,10 +127,12 @@ class ControlPlane:
             "--secure-port=0",
         )
 
-    def request(self, path: str, body: Object | None = None) -> bytes:
-        headers = {"Authorization": f"Bearer {TOKEN}", "Content-Type": "application/json"}
-        data = None if body is None else json.dumps(body).encode()
-        request = urllib.request.Request(SERVER + path, data, headers)
+    def request(self, path: str, body: Object | str | None = None, method: str | None = None) -> bytes:
+        """A body that is a string is YAML."""
+        kind = "yaml" if isinstance(body, str) else "json"
+        headers = {"Authorization": f"Bearer {TOKEN}", "Content-Type": f"application/{kind}"}
+        text = json.dumps(body) if isinstance(body, dict) else body
+        request = urllib.request.Request(SERVER + path, text and text.encode(), headers, method=method)
         with self.http.open(request, timeout=30) as response:
             return response.read()
 
@@ -148,29 +150,93 @@ class ControlPlane:
         self.request(f"/api/v1/namespaces/{namespace}/secrets", secret)
 
 
-class Process:
+class Container:
     """A Pod's container as a host process. Its paths move below `root`, its ports to `address`."""
 
-    def __init__(self, plane: ControlPlane, namespace: str, name: str, address: str) -> None:
-        self.plane, self.namespace, self.address = plane, namespace, address
-        self.pod = eventually(lambda: plane.get(namespace, f"pods/{name}"))
-        spec = self.pod["spec"]
-        (self.container,) = spec["containers"]
-        self.root = plane.work / f"{namespace}-{name}"
+    def __init__(self, plane: ControlPlane, pod: Object, container: Object, address: str) -> None:
+        self.plane, self.pod, self.container, self.address = plane, pod, container, address
+        self.namespace = pod["metadata"]["namespace"]
+        self.root = plane.work / f"{self.namespace}-{pod['metadata']['name']}"
         self.log = self.root.with_suffix(".log")
-        self.mounts = {it["name"]: it["mountPath"] for it in self.container["volumeMounts"]}
-        for volume in spec["volumes"]:
-            directory = Path(self.placed(self.mounts[volume["name"]]))
-            directory.mkdir(parents=True)
-            for file, text in self.files_of(volume).items():
-                (directory / file).write_text(self.placed(text))
-        self.env = {"PATH": os.environ["PATH"]}
+        self.mounts = {it["name"]: it["mountPath"] for it in container.get("volumeMounts", [])}
+        for volume in pod["spec"].get("volumes", []):
+            if volume["name"] in self.mounts:
+                directory = Path(self.placed(self.mounts[volume["name"]]))
+                directory.mkdir(parents=True, exist_ok=True)
+                for file, text in self.files_of(volume).items():
+                    (directory / file).write_text(self.placed(text))
+
+    def environment(self) -> dict[str, str]:
+        """Like the kubelet, reads ConfigMaps and Secrets anew for each start."""
+        env = {"PATH": os.environ["PATH"]}
         for source in self.container.get("envFrom", []):
-            self.env |= self.files_of({"secret": {"secretName": source["secretRef"]["name"]}})
-        for variable in self.container["env"]:
-            if "value" not in variable:
-                assert variable["valueFrom"]["fieldRef"]["fieldPath"] == "metadata.name"
-            self.env[variable["name"]] = self.placed(variable.get("value", name))
+            env |= self.files_of({"secret": {"secretName": source["secretRef"]["name"]}})
+        for variable in self.container.get("env", []):
+            value = self.value_of(variable)
+            if value is not None:
+                env[variable["name"]] = self.placed(value)
+        return env
+
+    def value_of(self, variable: Object) -> str | None:
+        match variable.get("valueFrom"):
+            case None:
+                return variable.get("value", "").replace("$$", "$")
+            case {"fieldRef": {"fieldPath": "metadata.name"}}:
+                return self.pod["metadata"]["name"]
+            case {"fieldRef": {"fieldPath": "spec.nodeName"}}:
+                return "node"
+            case {"fieldRef": {"fieldPath": path}} if path.startswith("metadata.annotations['"):
+                return self.pod["metadata"]["annotations"][path.split("'")[1]]
+            case {"resourceFieldRef": {"resource": "requests.memory"}}:
+                mebibytes = self.container["resources"]["requests"]["memory"].removesuffix("Mi")
+                return str(int(mebibytes) << 20)
+            case {"configMapKeyRef": source}:
+                return self.files_of({"configMap": source}).get(source["key"])
+        raise AssertionError(variable)
+
+    def files_of(self, volume: Object) -> dict[str, str]:
+        match volume:
+            case {"configMap": source}:
+                return self.data(f"configmaps/{source['name']}", source)
+            case {"secret": source}:
+                data = self.data(f"secrets/{source.get('secretName') or source['name']}", source)
+                files = {name: base64.b64decode(it).decode() for name, it in data.items()}
+                return {it["path"]: files[it["key"]] for it in source.get("items", [])} or files
+            case {"projected": {"sources": sources}}:
+                return {name: text for it in sources for name, text in self.files_of(it).items()}
+        assert "persistentVolumeClaim" in volume or "emptyDir" in volume, volume
+        return {}
+
+    def data(self, resource: str, source: Object) -> dict[str, str]:
+        try:
+            return self.plane.get(self.namespace, resource)["data"]
+        except urllib.error.HTTPError as error:
+            if error.code == 404 and source.get("optional"):
+                return {}
+            raise
+
+    def placed(self, text: str) -> str:
+        for path in self.mounts.values():
+            text = text.replace(path, f"{self.root}{path}")
+        return text.replace("://:", f"://{self.address}:").replace("0.0.0.0", self.address)
+
+    def command(self) -> list[str]:
+        words = self.container["command"] + self.container.get("args", [])
+        return [self.placed(it.replace("$$", "$")) for it in words]
+
+    def complete(self) -> str:
+        """Runs the container to its end, and returns its output."""
+        return run(*self.command(), env=self.environment())
+
+
+class Process(Container):
+    """The container of a node."""
+
+    def __init__(self, plane: ControlPlane, namespace: str, name: str, address: str) -> None:
+        pod = eventually(lambda: plane.get(namespace, f"pods/{name}"))
+        spec = pod["spec"]
+        (container,) = spec["containers"]
+        super().__init__(plane, pod, container, address)
 
         # Cluster DNS has this name only if a headless Service selects the Pod, ready or not.
         service = plane.get(namespace, f"services/{spec['subdomain']}")["spec"]
@@ -183,32 +249,19 @@ class Process:
         with (self.plane.work / "hosts").open("a") as hosts:
             hosts.write(f"{self.address} {name}\n")
 
-    def files_of(self, volume: Object) -> dict[str, str]:
-        if "configMap" in volume:
-            return self.plane.get(self.namespace, f"configmaps/{volume['configMap']['name']}")["data"]
-        if "secret" in volume:
-            secret = self.plane.get(self.namespace, f"secrets/{volume['secret']['secretName']}")
-            return {name: base64.b64decode(it).decode() for name, it in secret["data"].items()}
-        assert "persistentVolumeClaim" in volume, volume
-        return {}
-
-    def placed(self, text: str) -> str:
-        for path in self.mounts.values():
-            text = text.replace(path, f"{self.root}{path}")
-        return text.replace("://:", f"://{self.address}:").replace("0.0.0.0", self.address)
-
     def port(self, name: str) -> int:
         (port,) = (it["containerPort"] for it in self.container["ports"] if it["name"] == name)
         return port
 
     def start(self, stack: ExitStack) -> None:
-        command = map(self.placed, self.container["command"])
-        self.process = spawn(stack, self.log, *command, env=self.env)
+        for container in self.pod["spec"].get("initContainers", []):
+            Container(self.plane, self.pod, container, self.address).complete()
+        self.process = spawn(stack, self.log, *self.command(), env=self.environment())
 
     def stop(self) -> int:
         """Terminates the process as the kubelet does, and returns its exit code."""
         self.process.send_signal(signal.SIGTERM)
-        return self.process.wait(self.pod["spec"]["terminationGracePeriodSeconds"])
+        return self.process.wait(120)
 
     def probe(self, name: str) -> int:
         """Returns the HTTP status of a probe, such as readinessProbe."""
@@ -218,4 +271,5 @@ class Process:
 
     def exec(self, command: str) -> str:
         """Like `kubectl exec`."""
-        return run("sh", "-c", command, env=self.env)
+        directory = self.placed(self.container["workingDir"])
+        return run("env", "-C", directory, "sh", "-c", command, env=self.environment())

@@ -1,12 +1,13 @@
+{{- include "kelda.defaults" . -}}
+{{- range include "kelda.groups" . | fromJsonArray }}
+---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ include "kelda.name" . }}
-  namespace: {{ .Release.Namespace | quote }}
-  labels:
-    {{- include "kelda.labels" . | nindent 4 }}
+  {{- include "kelda.metadata" (list $ .name) | nindent 2 }}
 spec:
   maxUnavailable: 1
   selector:
     matchLabels:
-      {{- include "kelda.selector" . | nindent 6 }}
+      {{- toYaml .selector | nindent 6 }}
+{{- end }}

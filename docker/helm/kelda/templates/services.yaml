@@ -1,17 +1,16 @@
+{{- include "kelda.defaults" . -}}
+{{- $name := include "kelda.name" . -}}
 # The bootstrap address of clients.
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ include "kelda.name" . }}
-  namespace: {{ .Release.Namespace | quote }}
-  labels:
-    {{- include "kelda.labels" . | nindent 4 }}
+  {{- include "kelda.metadata" (list . $name) | nindent 2 }}
 spec:
   selector:
     {{- include "kelda.selector" . | nindent 4 }}
   ports:
     - {name: client, port: 9092, targetPort: client}
-    {{- if (.Values.schemaRegistry).enabled }}
+    {{- if .Values.schemaRegistry.enabled }}
     - {name: registry, port: 8081, targetPort: registry}
     {{- end }}
 ---
@@ -19,15 +18,12 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ include "kelda.name" . }}-nodes
-  namespace: {{ .Release.Namespace | quote }}
-  labels:
-    {{- include "kelda.labels" . | nindent 4 }}
+  {{- include "kelda.metadata" (list . (printf "%s-nodes" $name)) | nindent 2 }}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
   selector:
-    {{- include "kelda.selector" . | nindent 4 }}
+    {{- include "kelda.nodeSelector" . | nindent 4 }}
   ports:
     - {name: internal, port: 9091, targetPort: internal}
     - {name: client, port: 9092, targetPort: client}
