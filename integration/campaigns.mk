@@ -211,6 +211,19 @@ backup-campaign: $(if $(KELDA_BIN),,campaign-binaries) setup-clients $(BACKUP_BE
 	$(if $(KELDA_BIN),$(BUILD_TEST_DRIVER))
 	KELDA_BEFORE="$(BACKUP_BEFORE)" $(if $(KELDA_BIN),$(call campaign_in,dev),$(CAMPAIGN)) backup $(CELLS)
 
+##@ The Helm chart in real pods
+
+# docs/testing.md describes the variables. The cluster has no default, and KUBECONFIG is not read.
+SCENARIOS ?= operations
+pods-test: ## Test the chart under load on the given cluster [TEST_KUBECONFIG TEST_CONTEXT IMAGE OLD_IMAGE CLIENT_IMAGE MINIO_IMAGE VALUES SCENARIOS]
+	$(foreach name,TEST_KUBECONFIG TEST_CONTEXT IMAGE CLIENT_IMAGE,$(if $($(name)),,$(error pods-test needs $(name); see docs/testing.md)))
+	python3 -B -u integration/pods/main.py --kubeconfig="$$TEST_KUBECONFIG" --context="$$TEST_CONTEXT" \
+	  --image="$$IMAGE" --client-image="$$CLIENT_IMAGE" $${OLD_IMAGE:+"--old-image=$$OLD_IMAGE"} \
+	  $${MINIO_IMAGE:+"--minio-image=$$MINIO_IMAGE"} $${VALUES:+"--values=$$VALUES"} --logs="$(BUILD_DIR)/pods" $(SCENARIOS)
+
+pods-client-image: ## Build the image of the clients of pods-test [CLIENT_IMAGE]
+	docker build -t "$${CLIENT_IMAGE:?name the image}" integration/pods
+
 ##@ Benchmarks
 
 bench: bench-binaries setup-clients ## Compare Kelda with Kafka, and regenerate docs/bench/README.md [BENCH PROFILE]

@@ -11,6 +11,10 @@ tools=$(packages/python-tools.sh)/bin
 "$tools/ruff" check --quiet --no-cache ../broker/dist/testing
 "$tools/mypy" --strict --cache-dir "$work/mypy" ../broker/dist/testing/{python,wheel.py}
 
+"$tools/ruff" check --quiet --no-cache pods
+"$tools/mypy" --strict --cache-dir "$work/mypy" --exclude /test_ pods
+"$tools/python" -B -m pytest --quiet -p no:cacheprovider pods
+
 (cd ../broker/dist/testing/node && npx --yes oxlint@1.0.0 --deny-warnings index.js index.d.ts)
 npx --yes --package typescript@5.9.3 tsc --noEmit --strict --lib es2022 ../broker/dist/testing/node/index.d.ts
 npx --yes oxlint@1.0.0 --deny-warnings oidc/server.js compat/node/serializers.js
