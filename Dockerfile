@@ -1,11 +1,22 @@
 # The broker in a small image, without root, its data in a volume. Carries the file layouts of apache/kafka and
 # confluentinc/cp-kafka, so that compose files and test tools made for them work with this image's name.
-FROM rust:1-slim-bookworm AS build
+#
+# The binary is built from source. With `--build-arg RELEASE=VERSION`, it comes from that release's tarball for the
+# image's architecture, which must be beside this file. One stage does both, because the classic builder runs unused stages too.
+ARG RELEASE
+ARG BUILD_IMAGE=${RELEASE:+debian:bookworm-slim}
+FROM ${BUILD_IMAGE:-rust:1-slim-bookworm} AS build
+ARG RELEASE
 WORKDIR /src
 # aws-lc-sys, zstd, lz4 and mimalloc compile C code.
-RUN apt-get update && apt-get install -y --no-install-recommends clang cmake make && rm -rf /var/lib/apt/lists/*
+RUN [ -n "$RELEASE" ] \
+ || { apt-get update && apt-get install -y --no-install-recommends clang cmake make && rm -rf /var/lib/apt/lists/*; }
 COPY . .
-RUN cargo build --release --locked -p broker --bin kelda && strip -o /kelda target/release/kelda
+RUN if [ -n "$RELEASE" ]; then \
+      name="kelda-$RELEASE-linux-$(uname -m)" && tar -xf "$name.tar.gz" -C / --no-same-owner --strip-components=2 "$name/bin/kelda"; \
+    else \
+      cargo build --release --locked -p broker --bin kelda && strip -o /kelda target/release/kelda; \
+    fi
 
 FROM debian:bookworm-slim
 # Compose files often use `nc -z localhost 9092` as a health check. OAUTHBEARER needs the CA

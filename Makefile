@@ -5,6 +5,10 @@ CARGO ?= cargo
 PACKAGES = --locked -p broker -p integration
 BUILD_DIR = $(abspath $(or $(CARGO_TARGET_DIR),target))
 RELEASE_BIN = $(or $(KELDA_BIN),$(BUILD_DIR)/release/kelda)
+# The packages of a release: their architecture, the oldest glibc that runs them, and their directory.
+ARCH = $(shell uname -m)
+GLIBC = 2.17
+PORTABLE = $(BUILD_DIR)/portable
 DENY_PATH = $$PATH:$${KELDA_CACHE:-$${XDG_CACHE_HOME:-$$HOME/.cache}/kelda}/cargo-deny/bin
 # shellcheck runs on every shell script except these, which predate it.
 UNLINTED = *.rs *.md $(addprefix docker/etc/confluent/docker/,configure ensure launch run) \
@@ -34,6 +38,20 @@ build-pgo: ## Build the faster target/pgo/release/kelda with profile-guided opti
 
 dist-pgo: build-pgo ## Package the binary of `build-pgo` in target/dist [PGO_PORT]
 	broker/dist/build.sh "$(BUILD_DIR)/pgo/release/kelda" "$(BUILD_DIR)/dist"
+
+build-portable: ## Build target/ARCH-unknown-linux-gnu/release/kelda, which needs only glibc 2.17 [ARCH]
+	CARGO="$(CARGO)" broker/dist/portable.sh "$(ARCH)" $(GLIBC) $(PACKAGES) --bin kelda
+
+dist-portable: $(if $(KELDA_BIN),,build-portable) ## Package that binary in target/portable/ARCH, for x86_64 or aarch64 [ARCH KELDA_BIN]
+	broker/dist/release.sh package "$(ARCH)" $(GLIBC) "$(or $(KELDA_BIN),$(BUILD_DIR)/$(ARCH)-unknown-linux-gnu/release/kelda)" "$(PORTABLE)"
+
+dist-portable-pgo: ## The same with profile-guided optimisation, for this machine's architecture [PGO_PORT]
+	@[ "$(ARCH)" = "$$(uname -m)" ] || { echo "The training runs the binary, so ARCH must be $$(uname -m)." >&2; exit 2; }
+	CARGO="$(CARGO)" PGO_GLIBC=$(GLIBC) broker/dist/pgo/build.sh "$(BUILD_DIR)/pgo" $(PACKAGES)
+	broker/dist/release.sh package "$(ARCH)" $(GLIBC) "$(BUILD_DIR)/pgo/$(ARCH)-unknown-linux-gnu/release/kelda" "$(PORTABLE)"
+
+dist-image: ## Build the image kelda:VERSION-ARCH from the tarball in target/portable/ARCH [ARCH]
+	broker/dist/release.sh image "$(ARCH)" "$(PORTABLE)"
 
 help: ## List the targets
 	@echo 'Usage: make TARGET [VARIABLE=VALUE...]. See docs/development.md for the variables.'
@@ -91,6 +109,15 @@ dist-test: dist setup-packages ## Install and run the packages outside the check
 	integration/setup.sh stock
 	integration/packages/manual.sh test-broker "$(BUILD_DIR)/dist"
 
+portable-test: setup-platforms ## Run the packages in target/portable/ARCH on old systems, emulated if necessary; needs root [ARCH]
+	integration/packages/platforms.sh packages "$(PORTABLE)" "$(ARCH)"
+
+mixed-test: setup-platforms ## Run the packages of both architectures in one cluster, and on each other's data
+	integration/packages/platforms.sh mixed "$(PORTABLE)"
+
+image-test: ## Run the image of `dist-image` with the manual's Compose commands; needs Docker, kcat and free ports [ARCH]
+	integration/packages/image.sh "$(PORTABLE)" "$(ARCH)"
+
 install-test: setup-packages ## Install and run the last commit with `cargo install --git`
 	CARGO=$(CARGO) integration/packages/install.sh git "file://$(CURDIR)"
 
@@ -101,7 +128,7 @@ setup: ## Install the prerequisites of `verify` and `test-all` in advance
 	integration/setup.sh lint
 	KELDA_TEST_JOBS=. integration/test.sh --setup
 
-setup-faults setup-clients setup-packages setup-kubernetes: ## Install one group of prerequisites
+setup-faults setup-clients setup-packages setup-platforms setup-kubernetes: ## Install one group of prerequisites
 	integration/setup.sh $(@:setup-%=%)
 
 include integration/campaigns.mk

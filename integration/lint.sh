@@ -6,7 +6,7 @@ work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
 tools=$(packages/python-tools.sh)/bin
-"$tools/ruff" check --quiet --no-cache compat/python/{registry_cases,registry_sequences,security,serializers}.py failover/probe.py packages/*.py
+"$tools/ruff" check --quiet --no-cache compat/python/{registry_cases,registry_sequences,security,serializers}.py failover/probe.py packages/*.py packages/platforms
 
 "$tools/ruff" check --quiet --no-cache ../broker/dist/testing
 "$tools/mypy" --strict --cache-dir "$work/mypy" ../broker/dist/testing/{python,wheel.py}

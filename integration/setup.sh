@@ -26,6 +26,7 @@
 #   downloads  the downloads of those groups
 #   gssapi     the system package that kcat needs for Kerberos
 #   packages   what builds and tests the tarball, the .deb and the Helm chart
+#   platforms  packages, qemu-user, debootstrap, three stock clients, and glibc 2.17 from conda-forge
 #   kubernetes helm, etcd and the Kubernetes servers, from conda-forge
 #   minio      the S3 server of the tiered storage tests, from conda-forge
 #   azurite    the emulator of Azure Blob Storage, from npm
@@ -82,7 +83,7 @@ download_jars() {
     kafka/tiered.sh fetch
     kafka/tiered.sh plugin
   fi
-  if wants javaclient stock downloads; then compat/compat.sh --installed java; fi
+  if wants javaclient stock downloads platforms; then compat/compat.sh --installed java; fi
   if wants stock downloads; then compat/compat.sh --installed tools; fi
   if wants apps downloads; then
     # `make test-all` does not run the applications that have a check.py.
@@ -101,8 +102,13 @@ download_clients() {
       compat/compat.sh --installed "$folder" || status=1
     done
   fi
+  if wants platforms; then
+    for folder in python node kcat; do
+      compat/compat.sh --installed "$folder" || status=1
+    done
+  fi
   if wants librdkafka stock downloads; then compat/compat.sh --installed rust || status=1; fi
-  if wants stock downloads; then packages/python-tools.sh || status=1; fi
+  if wants stock downloads platforms; then packages/python-tools.sh || status=1; fi
   if wants oidc downloads; then oidc/oidc.sh || status=1; fi
   if wants kfake downloads; then kfake/kfake.sh || status=1; fi
   wait "$jars"
@@ -143,6 +149,14 @@ install_conda_group() (
   micromamba create -qy -p "$cache/$1" -c conda-forge "${packages[@]}"
 )
 
+# Only the files are needed, so the package of the other architecture installs too.
+install_old_glibc() {
+  [ ! -e "$cache/glibc-2.17/complete" ] || return 0
+  command -v micromamba > /dev/null || { echo "setup.sh: needs micromamba (https://mamba.readthedocs.io)" >&2; exit 1; }
+  micromamba create -qy --no-deps -p "$cache/glibc-2.17" -c conda-forge sysroot_linux-{64,aarch64}=2.17
+  touch "$cache/glibc-2.17/complete"
+}
+
 # Sets missing to the Debian packages that the wanted groups lack.
 find_missing() {
   missing=()
@@ -161,11 +175,11 @@ find_missing() {
       need iptables iptables
     fi
   fi
-  if wants java javaclient kafka releases apps stock clients debezium; then
+  if wants java javaclient kafka releases apps stock clients platforms debezium; then
     need javac default-jdk-headless
     need mvn maven
   fi
-  if wants oidc azurite stock clients; then
+  if wants oidc azurite stock clients platforms; then
     need node nodejs
     need npm npm
   fi
@@ -173,23 +187,28 @@ find_missing() {
   if wants stock clients; then
     pkg-config --exists openssl 2> /dev/null || missing+=(pkg-config libssl-dev)
   fi
-  if wants stock clients clickhouse debezium quix; then
+  if wants stock clients platforms clickhouse debezium quix; then
     python3 -c 'import ensurepip' 2> /dev/null || missing+=(python3-venv)
   fi
-  if wants kcat stock clients packages clickhouse debezium quix; then need kcat kcat; fi
+  if wants kcat stock clients packages platforms clickhouse debezium quix; then need kcat kcat; fi
   if wants protoc clients; then
     need protoc protobuf-compiler
     # Debian has the standard imports in another package.
     protoc -o /dev/null google/protobuf/descriptor.proto &> /dev/null || missing+=(libprotobuf-dev)
   fi
-  if wants openssl clients packages; then need openssl openssl; fi
-  if wants packages clickhouse debezium quix; then need ip iproute2; fi
-  if wants packages; then
+  if wants openssl clients packages platforms; then need openssl openssl; fi
+  if wants packages platforms clickhouse debezium quix; then need ip iproute2; fi
+  if wants platforms; then
+    need qemu-aarch64 qemu-user
+    need debootstrap debootstrap
+    [ -e /usr/share/keyrings/debian-archive-keyring.gpg ] || missing+=(debian-archive-keyring)
+  fi
+  if wants packages platforms; then
     need strip binutils
     need python3 python3
     need systemd-analyze systemd
   fi
-  if wants gssapi; then
+  if wants gssapi platforms; then
     compgen -G '/usr/lib*/*/sasl2/libgssapiv2.so*' > /dev/null || missing+=(libsasl2-modules-gssapi-mit)
   fi
   if wants debezium; then
@@ -204,7 +223,7 @@ find_missing() {
     docker compose version &> /dev/null || need docker-compose docker-compose
   fi
   # These services do not run without a realm; the tests start their own KDC.
-  if wants kdc clients; then
+  if wants kdc clients platforms; then
     need krb5kdc krb5-kdc
     need kadmin.local krb5-admin-server
     need kinit krb5-user
@@ -248,6 +267,7 @@ download() {
   download_clients > /dev/null
   if wants lint; then install_cargo_deny; fi
   if wants advisories; then CI=true install_cargo_deny; fi
+  if wants platforms; then install_old_glibc; fi
   if wants azurite; then azurite/azurite.sh; fi
   for group in "${!conda_programs[@]}"; do
     if wants "$group"; then install_conda_group "$group"; fi
@@ -265,7 +285,7 @@ only=
 case ${1:-} in --system | --downloads | --missing) only=$1; shift ;; esac
 wanted=" $* "
 known=" lint advisories runner faults java kafka releases apps stock kcat openssl protoc kdc oidc kfake samples clients"
-known+=" librdkafka javaclient ss downloads gssapi packages kubernetes minio azurite seaweedfs browser clickhouse debezium quix "
+known+=" librdkafka javaclient ss downloads gssapi packages platforms kubernetes minio azurite seaweedfs browser clickhouse debezium quix "
 for group in "$@"; do
   [[ $known = *" $group "* ]] || { echo "setup.sh: unknown group $group" >&2; exit 2; }
 done

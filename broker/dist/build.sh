@@ -1,21 +1,69 @@
 #!/usr/bin/env bash
 # Packages a kelda binary as a tarball, a .deb, a wheel and an npm package, with checksums:
-# build.sh BINARY DIRECTORY
+# build.sh [--glibc VERSION] BINARY DIRECTORY
+# The packages state the architecture and the libraries that the binary names. `--glibc` refuses a
+# binary that needs a newer glibc, or any other library. A binary for another architecture runs
+# under qemu-user, to print its version, completions and manual pages.
 # File times are those of the last commit, or SOURCE_DATE_EPOCH.
 set -euo pipefail
 umask 022
-if [ $# -ne 2 ] || [ ! -x "$1" ]; then
-  echo "usage: build.sh BINARY DIRECTORY, where BINARY is an executable kelda" >&2
-  exit 2
+# readelf translates its output.
+export LC_ALL=C
+fail() { echo "build.sh: $1" >&2; exit 2; }
+usage="usage: build.sh [--glibc VERSION] BINARY DIRECTORY, where BINARY is an executable kelda"
+glibc_limit=
+if [ "${1:-}" = --glibc ]; then
+  [[ ${2:-} =~ ^2\.[0-9]+$ ]] || fail "--glibc needs a version such as 2.17"
+  glibc_limit=$2
+  shift 2
 fi
+[[ $# -eq 2 && -f $1 && -x $1 ]] || fail "$usage"
 binary=$(realpath "$1")
+
+machine_of() { readelf --file-header "$1" | sed -n 's/^ *Machine: *//p'; }
+
+# Sets the architecture's names for the kernel, Debian and npm, and the programs that handle the binary.
+read_architecture() {
+  local machine
+  machine=$(machine_of "$binary") || fail "$binary is not an ELF file"
+  case $machine in
+    *X86-64) architecture=x86_64 debian_architecture=amd64 npm_cpu=x64 ;;
+    AArch64) architecture=aarch64 debian_architecture=arm64 npm_cpu=arm64 ;;
+    "$(machine_of "$BASH")") architecture=$(uname -m) debian_architecture='' npm_cpu=$architecture ;;
+    *) fail "cannot package a cross build for $machine" ;;
+  esac
+  emulator=() strip=strip
+  [ "$architecture" != "$(uname -m)" ] || return 0
+  emulator=("qemu-$architecture" -L "${QEMU_LD_PREFIX:-/usr/$architecture-linux-gnu}")
+  strip=${architecture/_/-}-linux-gnu-strip
+  if ! command -v "${emulator[0]}" > /dev/null || [ ! -d "${emulator[2]}" ]; then
+    fail "a binary for $architecture needs ${emulator[0]} and ${emulator[2]}; on Debian: apt-get install qemu-user libc6-$debian_architecture-cross"
+  fi
+}
+
+# Sets the oldest glibc that loads the binary, which is empty without glibc, and the other libraries.
+read_libraries() {
+  # Packed relocations have a version name without a number.
+  glibc=$(readelf --version-info "$binary" | sed 's/GLIBC_ABI_DT_RELR/GLIBC_2.36/' \
+    | sed -n 's/.* GLIBC_\([0-9.]*\) .*/\1/p' | sort -V | tail -n 1)
+  libraries=$(readelf --dynamic "$binary" | sed -n 's/.*(NEEDED).*\[\(.*\)\]/\1/p' \
+    | sed -E '/^(lib(c|m|dl|rt|pthread|resolv|util)|ld-linux[^.]*)\.so\./d' | xargs)
+  [ -n "$glibc_limit" ] || return 0
+  printf '%s\n' "$glibc" "$glibc_limit" | sort -CV || fail "$binary needs glibc $glibc, but the limit is $glibc_limit"
+  [ -z "$libraries" ] || fail "$binary needs $libraries besides glibc"
+}
+
+run_kelda() { "${emulator[@]}" "$binary" "$@"; }
+
+read_architecture
+read_libraries
 mkdir -p "$2"
 output=$(realpath "$2")
 cd "$(dirname "$0")/../.."
 
-version=$("$binary" version)
+version=$(run_kelda version)
 version=${version#kelda }
-name=kelda-$version-linux-$(uname -m)
+name=kelda-$version-linux-$architecture
 : "${SOURCE_DATE_EPOCH:=$(git log -1 --format=%ct 2> /dev/null || date +%s)}"
 export SOURCE_DATE_EPOCH
 work=$(mktemp -d)
@@ -37,17 +85,21 @@ stage_document() {
 stage() {
   local kelda=$prefix/bin/kelda share=$prefix/share tool file
   mkdir -p "$prefix/bin" "$share"/{bash-completion/completions,zsh/site-functions,fish/vendor_completions.d}
-  strip -o "$kelda" "$binary"
+  if [[ $(readelf --sections "$binary") = *.symtab* ]]; then
+    "$strip" -o "$kelda" "$binary"
+  else
+    cp "$binary" "$kelda"
+  fi
   chmod 755 "$kelda"
   while read -r tool; do
     ln -s kelda "$prefix/bin/$tool"
     ln -s kelda "$prefix/bin/$tool.sh"
   done < broker/dist/kafka-tools.txt
 
-  "$kelda" completions bash > "$share/bash-completion/completions/kelda"
-  "$kelda" completions zsh > "$share/zsh/site-functions/_kelda"
-  "$kelda" completions fish > "$share/fish/vendor_completions.d/kelda.fish"
-  "$kelda" man "$share/man/man1"
+  run_kelda completions bash > "$share/bash-completion/completions/kelda"
+  run_kelda completions zsh > "$share/zsh/site-functions/_kelda"
+  run_kelda completions fish > "$share/fish/vendor_completions.d/kelda.fish"
+  run_kelda man "$share/man/man1"
   gzip -9n "$share"/man/man1/*
 
   install -Dm644 -t "$prefix/lib/systemd/system" docs/ops/kelda.service
@@ -68,17 +120,17 @@ stage_test_broker() {
 }
 
 build_npm() {
-  local cpu
-  cpu=$(uname -m | sed 's/x86_64/x64/; s/aarch64/arm64/')
+  # A release has the files of both architectures in one directory.
+  local suffix=-$npm_cpu
   stage_test_broker "$work/package" broker/dist/testing/node/{index.js,index.d.ts,package.json}
-  sed -i -e "s/@VERSION@/$version/" -e "s/@CPU@/$cpu/" "$work/package/package.json"
-  build_tarball package "kelda-testing-$version.tgz"
+  sed -i -e "s/@VERSION@/$version/" -e "s/@CPU@/$npm_cpu/" "$work/package/package.json"
+  build_tarball package "kelda-testing-$version${suffix#-x64}.tgz"
 }
 
 build_wheel() {
   local platform wheel
-  platform=manylinux_${glibc/./_}_$(uname -m)
-  [ -n "$glibc" ] || platform=linux_$(uname -m)
+  platform=manylinux_${glibc/./_}_$architecture
+  [ -n "$glibc" ] || platform=linux_$architecture
   stage_test_broker "$work/wheel" broker/dist/testing/python/*.py
   touch "$work/wheel/py.typed"
   wheel=$(python3 broker/dist/testing/wheel.py "$work/wheel" "${version/-/}" "$platform" "$output")
@@ -87,9 +139,10 @@ build_wheel() {
 
 # Moves the staged files.
 build_deb() {
-  local root=$work/deb architecture deb
-  architecture=$(dpkg --print-architecture)
-  deb=kelda_${version}_$architecture.deb
+  local root=$work/deb depends="libc6 (>= ${glibc:-0})" deb
+  : "${debian_architecture:=$(dpkg --print-architecture)}"
+  deb=kelda_${version}_$debian_architecture.deb
+  [[ $libraries != *libgcc_s.* ]] || depends+=", libgcc-s1"
 
   install -Dm644 -t "$root/etc/kelda" docs/ops/server.properties
   mv "$prefix" "$root/usr"
@@ -100,18 +153,19 @@ build_deb() {
 
   install -Dm755 -t "$root/DEBIAN" broker/dist/debian/{postinst,prerm,postrm}
   echo /etc/kelda/server.properties > "$root/DEBIAN/conffiles"
-  (cd "$root" && find usr -type f | LC_ALL=C sort | xargs md5sum > DEBIAN/md5sums)
-  sed -e "s/@VERSION@/${version/-/\~}/" -e "s/@ARCHITECTURE@/$architecture/" \
-    -e "s/@GLIBC@/${glibc:-0}/" -e "s/@SIZE@/$(du -sk --apparent-size "$root/usr" | cut -f1)/" \
+  (cd "$root" && find usr -type f | sort | xargs md5sum > DEBIAN/md5sums)
+  sed -e "s/@VERSION@/${version/-/\~}/" -e "s/@ARCHITECTURE@/$debian_architecture/" \
+    -e "s/@LIBRARIES@/$depends/" -e "s/@SIZE@/$(du -sk --apparent-size "$root/usr" | cut -f1)/" \
     broker/dist/debian/control > "$root/DEBIAN/control"
   find "$root" -exec touch -h -d "@$SOURCE_DATE_EPOCH" {} +
-  dpkg-deb --root-owner-group --build "$root" "$output/$deb" > /dev/null
+  # Ubuntu's default is zstd, which Debian 11 cannot read. Older versions of dpkg also need gzip for the control files.
+  dpkg-deb -Z"${DPKG_DEB_COMPRESSOR_TYPE:-xz}" --no-uniform-compression --root-owner-group \
+    --build "$root" "$output/$deb" > /dev/null
   files+=("$deb")
 }
 
 files=()
 stage
-glibc=$(readelf --version-info "$prefix/bin/kelda" | sed -n 's/.* GLIBC_\([0-9.]*\) .*/\1/p' | sort -V | tail -n 1)
 build_tarball "$name" "$name.tar.gz"
 build_npm
 if command -v python3 > /dev/null; then

@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
 # Installs Kelda outside the checkout as docs/install.md describes, and runs a broker for kcat.
 #
-#   install.sh tarball DIRECTORY  the tarball that `make dist` wrote to DIRECTORY
-#   install.sh deb DIRECTORY      the .deb, on a throwaway overlay of this system; needs root
-#   install.sh git URL            a release build of the repository's last commit
+#   install.sh tarball DIRECTORY    the tarball that `make dist` wrote to DIRECTORY
+#   install.sh deb DIRECTORY        the .deb, on a throwaway overlay of this system; needs root
+#   install.sh debian-11 DIRECTORY  the same on Debian 11, which debootstrap installs once; needs root
+#   install.sh git URL              a release build of the repository's last commit
 set -Eeuo pipefail
 shopt -s inherit_errexit
 here=$(dirname "$(realpath "$0")")
@@ -48,13 +49,26 @@ from_git() {
   serves "$PWD"
 }
 
-# Runs in its own mount namespace. Every change to the system goes to a tmpfs.
+# Prints the root directory of a minimal Debian 11, which has glibc 2.31.
+debian_11() {
+  local system=${KELDA_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/kelda}/debian-11
+  if [ ! -e "$system/complete" ]; then
+    rm -rf --one-file-system "$system"
+    PATH=$PATH:/usr/sbin unshare --mount debootstrap --variant=minbase --include=kafkacat,systemd bullseye "$system" >&2
+    ln -s kafkacat "$system/usr/bin/kcat"
+    echo '127.0.0.1 localhost' > "$system/etc/hosts"
+    touch "$system/complete"
+  fi
+  echo "$system"
+}
+
+# Runs in its own mount namespace. Every change to the system goes to a tmpfs: deb DIRECTORY SYSTEM
 deb() {
   local unit=root/usr/lib/systemd/system/kelda.service user command
   mkdir layers root
   mount -t tmpfs tmpfs layers
   mkdir layers/{upper,work}
-  mount -t overlay overlay -o "lowerdir=/,upperdir=$PWD/layers/upper,workdir=$PWD/layers/work" root
+  mount -t overlay overlay -o "lowerdir=$2,upperdir=$PWD/layers/upper,workdir=$PWD/layers/work" root
   mount -t proc proc root/proc
   mount --rbind /dev root/dev
   # Hides the host's systemd from the package's scripts.
@@ -92,7 +106,7 @@ deb() {
 }
 
 if [ "${1:-}" = deb-isolated ]; then
-  deb "$2"
+  deb "$2" "$3"
   exit
 fi
 [ -d "${2:-}" ] && set -- "$1" "$(realpath "$2")"
@@ -101,8 +115,9 @@ trap 'rm -rf --one-file-system "$work"' EXIT
 cd "$work"
 case ${1:-} in
   tarball) tarball "$2" ;;
-  deb) "$here/isolated.sh" "$here/install.sh" deb-isolated "$2" ;;
+  deb) "$here/isolated.sh" "$here/install.sh" deb-isolated "$2" / ;;
+  debian-11) system=$(debian_11); "$here/isolated.sh" "$here/install.sh" deb-isolated "$2" "$system" ;;
   git) from_git "$2" ;;
-  *) echo "usage: install.sh tarball|deb DIRECTORY, or install.sh git URL" >&2; exit 2 ;;
+  *) echo "usage: install.sh tarball|deb|debian-11 DIRECTORY, or install.sh git URL" >&2; exit 2 ;;
 esac
 echo "install.sh: $1 passed"

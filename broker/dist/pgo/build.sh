@@ -2,12 +2,21 @@
 # Builds DIRECTORY/release/kelda with profile-guided optimisation: see docs/development.md.
 #
 #   build.sh DIRECTORY [CARGO_BUILD_ARGUMENT...]    PGO_PORT is the first of train.sh's ports
+#
+# With PGO_GLIBC, portable.sh builds DIRECTORY/TARGET/release/kelda for that version of glibc.
 set -euo pipefail
 fail() { echo "build.sh: $1" >&2; exit 2; }
 [ -n "${1:-}" ] || fail "usage: build.sh DIRECTORY [CARGO_BUILD_ARGUMENT...]"
 here=$(dirname "$(realpath "$0")") target=$(realpath -m "$1") arguments=("${@:2}")
 kelda=$target/release/kelda profiles=$target/profiles
 read -ra cargo <<< "${CARGO:-cargo}"
+compile=("${cargo[@]}" build --release) clean=("${cargo[@]}" clean --quiet --release)
+if [ -n "${PGO_GLIBC:-}" ]; then
+  triple=$(uname -m)-unknown-linux-gnu
+  kelda=$target/$triple/release/kelda
+  compile=("$here/../portable.sh" "$(uname -m)" "$PGO_GLIBC")
+  clean+=(--target "$triple")
+fi
 cd "$here/../../.."
 
 # The training starts only after a long build, so its conditions are checked first.
@@ -42,8 +51,8 @@ run() {
 build() {
   local packages
   read -ra packages <<< "$PGO_PACKAGES"
-  "${cargo[@]}" clean --quiet --release --target-dir "$target" "${packages[@]/#/--package=}"
-  PGO_FLAG=$1 RUSTC_WRAPPER=$here/rustc.sh run "${cargo[@]}" build --release --target-dir "$target" \
+  "${clean[@]}" --target-dir "$target" "${packages[@]/#/--package=}"
+  PGO_FLAG=$1 RUSTC_WRAPPER=$here/rustc.sh run "${compile[@]}" --target-dir "$target" \
     --config profile.release.package.kelda-coordinator.opt-level=3 "${arguments[@]}" --bin kelda
 }
 
