@@ -63,8 +63,7 @@ def evict_each_pod_twice(release: Release) -> None:
 
 def scale_up(release: Release) -> None:
     with release.keeping_pods(*VOTERS):
-        release.upgrade({"replicas": 5, "decommissioned": []})
-        release.namespace.kubectl("rollout", "status", "statefulset/kelda", "--timeout=5m")
+        release.upgrade({"replicas": 5, "decommissioned": []}, "--wait")
         release.kelda("cluster", "rebalance", "--execute")
         release.await_healthy(5)
     require(holders(release) == set(range(5)), "the rebalance left a broker without replicas")
@@ -105,7 +104,6 @@ def operations(scenario: Scenario) -> None:
 
     with load.step(f"upgrade from {OLD_COMMIT}"):
         with release.replacing_all_pods():
-            # --reuse-values would keep the old chart's timer, which could hide an early readiness.
             release.upgrade({**scenario.image.values(), "minReadySeconds": 0})
         require_image(release, scenario.image)
     upgraded = release.revision()

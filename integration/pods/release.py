@@ -52,8 +52,8 @@ class Release:
         files = [f"--values={it}" for it in (small, self.values_file, "-") if it]
         self.namespace.helm("install", self.name, str(chart), *files, stdin=json.dumps(values))
 
-    def upgrade(self, values: Json) -> None:
-        self.namespace.helm("upgrade", self.name, str(CHART), "--reuse-values", "--values=-", stdin=json.dumps(values))
+    def upgrade(self, values: Json, *options: str) -> None:
+        self.namespace.helm("upgrade", self.name, str(CHART), "--reuse-values", "--values=-", *options, stdin=json.dumps(values))
 
     def roll_back(self, revision: int) -> None:
         self.namespace.helm("rollback", self.name, str(revision))

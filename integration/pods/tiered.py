@@ -85,10 +85,8 @@ def tiered(scenario: Scenario) -> None:
     release.install({**values, "restore": {"enabled": True}})
     await_logs(release, "Last backup")
     release.upgrade({"restore": {"arguments": ["--apply"]}})
-    namespace.kubectl("delete", "pod", "-l", release.selector)
     await_logs(release, "Restored node")
     release.upgrade({"restore": {"enabled": False}})
-    namespace.kubectl("delete", "pod", "-l", release.selector)
     release.await_healthy()
 
     load = Load(client, "restored")
