@@ -27,13 +27,20 @@ SCENARIOS: dict[str, Callable[[Scenario], None]] = {
 }
 
 
+def parse_image(text: str) -> Image:
+    repository, _, tag = text.rpartition(":")
+    if not repository or not tag or "/" in tag or "@" in text:
+        raise argparse.ArgumentTypeError(f"{text!r} is not REPOSITORY:TAG")
+    return Image(repository, tag)
+
+
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--kubeconfig", type=Path, required=True)
     parser.add_argument("--context", required=True)
-    parser.add_argument("--image", type=Image.parse, required=True, metavar="REPOSITORY:TAG")
+    parser.add_argument("--image", type=parse_image, required=True, metavar="REPOSITORY:TAG")
     parser.add_argument("--client-image", required=True)
-    parser.add_argument("--old-image", type=Image.parse, metavar="REPOSITORY:TAG")
+    parser.add_argument("--old-image", type=parse_image, metavar="REPOSITORY:TAG")
     parser.add_argument("--minio-image")
     parser.add_argument("--values", type=Path)
     parser.add_argument("--logs", type=Path, required=True)

@@ -16,13 +16,6 @@ class Image:
     repository: str
     tag: str
 
-    @classmethod
-    def parse(cls, text: str) -> "Image":
-        repository, _, tag = text.rpartition(":")
-        if not repository or not tag or "/" in tag or "@" in text:
-            raise ValueError(f"{text!r} is not REPOSITORY:TAG")
-        return cls(repository, tag)
-
     def __str__(self) -> str:
         return f"{self.repository}:{self.tag}"
 
