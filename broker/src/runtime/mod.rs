@@ -23,6 +23,7 @@ pub mod placement;
 pub mod pool;
 pub(crate) mod reachability;
 pub(crate) mod resolver;
+pub(crate) mod service_manager;
 pub(crate) mod stats;
 pub(crate) mod tasks;
 pub(crate) mod thread_clock;

@@ -21,6 +21,7 @@ use super::http_security::Protection;
 use super::{ServerError, bind_admin};
 use crate::net::dial::Destination;
 use crate::net::link::Link;
+use crate::runtime::service_manager;
 use crate::security::Security;
 use crate::security::dialer::Dialer;
 
@@ -53,7 +54,7 @@ pub async fn complete(
     let mut admin = None;
     let found = tokio::select! {
         found = find(&config, &known, &dialer, expected.as_deref(), can_fetch) => Some(found),
-        Err(error) = serve_liveness(&config, &dialer, &mut admin) => return Err(error),
+        Err(error) = serve_liveness(&config, &known, &dialer, &mut admin) => return Err(error),
         () = stop => None,
     };
     if let Some(admin) = admin {
@@ -87,6 +88,7 @@ pub async fn complete(
 /// node that waits for its controllers. Returns only with an error.
 async fn serve_liveness(
     config: &BrokerConfig,
+    known: &Known,
     dialer: &Arc<Dialer>,
     admin: &mut Option<Admin>,
 ) -> Result<Infallible, ServerError> {
@@ -96,6 +98,7 @@ async fn serve_liveness(
         let protection = Protection::new(config, &security);
         *admin = Some(Admin::wait_with(&socket, protection, Arc::clone(dialer))?);
     }
+    service_manager::waiting_for(Some(format!("a controller in {}", known.setting)));
     std::future::pending().await
 }
 

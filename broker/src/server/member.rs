@@ -26,6 +26,7 @@ use crate::log_dirs::space::volume::Volumes;
 use crate::runtime::bind::SocketOptions;
 use crate::runtime::host::{self, BoundListener, Controller, bind};
 use crate::runtime::reachability::Unreachable;
+use crate::runtime::service_manager;
 use crate::runtime::stats::registry::Metrics;
 use crate::runtime::tasks::{self, Task};
 use crate::security::Security;
@@ -208,9 +209,12 @@ impl Member {
     /// Watches the node's tasks and its quorum thread, until that thread stops.
     pub(super) async fn supervise(&self) {
         let controller = self.active.own().clone();
+        let (leadership, dialer) = (self.active.leadership(), Arc::clone(&self.dialer));
         let ping = tasks::spawn_send(Task::Quorum, async move {
             loop {
                 controller.ping().await;
+                let has_leader = leadership.borrow().leader.is_some();
+                service_manager::waiting_for((!has_leader).then(|| quorum(&missing(&dialer))));
                 tokio::time::sleep(PING_INTERVAL).await;
             }
         });
@@ -231,7 +235,8 @@ impl Member {
                         if self.active.incompatible().is_some() {
                             return false;
                         }
-                        let missing = self.missing();
+                        let missing = missing(&self.dialer);
+                        service_manager::waiting_for(Some(quorum(&missing)));
                         tracing::warn!(%missing, "waiting for the metadata quorum: a majority of controller.quorum.voters must be running and reachable; a voter that lost its metadata does not count (see docs/runbook.md)");
                     }
                 }
@@ -276,16 +281,6 @@ impl Member {
         controller::mixed::check_untiered(&image, config.node_id)
     }
 
-    /// The controllers that cannot be reached, with the reasons.
-    fn missing(&self) -> String {
-        let describe = |it: &Unreachable| {
-            let id = it.node.id().map(|id| format!("{id}@")).unwrap_or_default();
-            format!("{id}{} ({})", it.address, it.detail)
-        };
-        let missing: Vec<_> = self.dialer.reachability.failing().iter().map(describe).collect();
-        if missing.is_empty() { "none".to_owned() } else { missing.join(", ") }
-    }
-
     /// Leaves the quorum.
     pub async fn stop(self) {
         self.active.own().shutdown().await;
@@ -293,6 +288,20 @@ impl Member {
             thread.stop();
         }
     }
+}
+
+/// The controllers that cannot be reached, with the reasons.
+fn missing(dialer: &Dialer) -> String {
+    let describe = |it: &Unreachable| {
+        let id = it.node.id().map(|id| format!("{id}@")).unwrap_or_default();
+        format!("{id}{} ({})", it.address, it.detail)
+    };
+    let missing: Vec<_> = dialer.reachability.failing().iter().map(describe).collect();
+    if missing.is_empty() { "none".to_owned() } else { missing.join(", ") }
+}
+
+fn quorum(missing: &str) -> String {
+    format!("the metadata quorum; unreachable controllers: {missing}")
 }
 
 /// What a controller does once the quorum knows it: it tells who it is, and sees to its place among the voters. `joins` is
@@ -391,6 +400,7 @@ pub async fn run(config: BrokerConfig, stop: impl Future<Output = ()>) -> Result
             return Err(ServerError::Refused(error));
         }
         tracing::info!("Kelda started, as a controller");
+        service_manager::serving("serving as a controller");
         let (active, joins) = (member.active.clone(), config.joins_quorum);
         let introducing = tasks::spawn_send(Task::Step, async move {
             introduce_controller(&active, &controller, joins).await;

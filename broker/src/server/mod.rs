@@ -14,6 +14,7 @@ mod resources;
 mod room;
 mod schema_registry;
 pub(crate) mod shutdown;
+mod signals;
 pub mod timers;
 
 use std::collections::BTreeMap;
@@ -30,7 +31,6 @@ use kelda_config::{BrokerConfig, dynamic};
 use protocol_compat::ids::TopicPartition;
 use storage::dirs::CloseBudget;
 use storage::log::Log;
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::AbortHandle;
 
 use self::http::Admin;
@@ -38,6 +38,7 @@ use self::http::listener::HttpListener;
 use self::http_security::Protection;
 use self::member::Member;
 use self::shutdown::Shutdown;
+use self::signals::StopSignals;
 use crate::cluster::apply;
 use crate::cluster::register::{self, Heartbeats};
 use crate::core::Core;
@@ -57,6 +58,7 @@ use crate::runtime::file_limit::FileLimit;
 use crate::runtime::host::{self, BoundListener};
 use crate::runtime::placement::CoreId;
 use crate::runtime::pool::PoolThreads;
+use crate::runtime::service_manager;
 use crate::runtime::stats::registry::Metrics;
 use crate::runtime::tasks::{self, Task};
 use crate::security::Security;
@@ -119,19 +121,21 @@ pub struct Server {
 /// It cannot start, or its shutdown was not clean.
 pub fn run(config: BrokerConfig) -> Result<(), ServerError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(async {
-        // Before anything is started, so that no signal is lost.
-        let mut terminate = signal(SignalKind::terminate())?;
-        let mut interrupt = signal(SignalKind::interrupt())?;
-        let (shutdown, deadline) = (Shutdown::default(), Shutdown::deadline(&config));
-        let stop = async {
-            tokio::select! {
-                _ = terminate.recv() => tracing::info!("SIGTERM: stopping"),
-                _ = interrupt.recv() => tracing::info!("SIGINT: stopping"),
-            }
-        };
-        run_until(config, stop, &shutdown, || shutdown.watch(deadline)).await
-    })
+    runtime.block_on(run_until_signal(config))
+}
+
+async fn run_until_signal(config: BrokerConfig) -> Result<(), ServerError> {
+    // Before anything is started, so that no signal is lost.
+    let mut signals = StopSignals::listen()?;
+    service_manager::connect();
+    service_manager::status("starting");
+    let (shutdown, deadline) = (Shutdown::default(), Shutdown::deadline(&config));
+    let stop = async {
+        let signal = signals.next().await;
+        tracing::info!("{signal}: stopping");
+        service_manager::stopping();
+    };
+    run_until(config, stop, &shutdown, || shutdown.watch(deadline)).await
 }
 
 /// Runs a node until `stop` completes or the node fails. Calls `stopping` when the shutdown begins.
@@ -190,6 +194,7 @@ pub(crate) async fn run_until(
         node = server.shared.node_id()
     );
     tracing::info!("[KafkaServer id={node}] started", node = server.shared.node_id());
+    service_manager::serving("serving");
     tokio::select! {
         () = &mut stop => {}
         () = server.member.supervise() => stopping(),
@@ -299,6 +304,7 @@ impl Server {
             member.stop().await;
             return Err(ServerError::Refused(error));
         }
+        service_manager::status("starting: recovering logs and registering with the controller");
         tell_overridden(&config, &image);
         directories.reconcile(&*fs, &image, config.node_id);
         if let Some(failure) = directories.shortage() {

@@ -17,6 +17,7 @@ use super::ServerError;
 use crate::health::readiness;
 use crate::log_dirs::Directories;
 use crate::log_dirs::space::volume::Volumes;
+use crate::runtime::service_manager;
 
 const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 /// A whole start joins the quorum, so it is repeated less often.
@@ -38,6 +39,7 @@ impl Wait {
 
 fn warn(cause: &str) {
     tracing::warn!(%cause, "waiting for disk space in order to start: see \"A disk is full\" in docs/runbook.md");
+    service_manager::waiting_for(Some(format!("disk space: {cause}")));
 }
 
 /// Repeats `attempt` while it names a full disk. Returns `None` if `stop` comes first.

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use kelda_config::BrokerConfig;
 
 use crate::runtime::clock::monotonic;
+use crate::runtime::service_manager;
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// The deadline, as a multiple of `kelda.stall.timeout.ms`. A final sync may write a whole segment.
@@ -68,6 +69,7 @@ impl Shutdown {
 
     /// Watches the shutdown from another thread, until the last other handle is dropped.
     pub(super) fn watch(&self, deadline: Option<Duration>) {
+        service_manager::stopping();
         self.lock().advanced = monotonic();
         let state = Arc::downgrade(&self.0);
         let watch = move || {
@@ -96,6 +98,11 @@ impl Shutdown {
             std::process::exit(1);
         } else if silence >= REPORT_INTERVAL / 2 {
             tracing::warn!(seconds, "the shutdown is waiting for {step}");
+        }
+        service_manager::status(&format!("stopping: waiting for {step}"));
+        // The deadline above ends a shutdown that hangs, so systemd need not end one that is long.
+        if let Some(deadline) = deadline {
+            service_manager::extend_timeout(deadline.saturating_add(REPORT_INTERVAL));
         }
     }
 }
