@@ -73,7 +73,7 @@ impl StateCell {
     /// The state now.
     #[must_use]
     pub fn get(&self) -> BrokerState {
-        match self.0.load(Ordering::Relaxed) {
+        match self.0.load(Ordering::Acquire) {
             2 => BrokerState::Recovery,
             3 => BrokerState::Running,
             6 => BrokerState::PendingShutdown,
@@ -83,7 +83,7 @@ impl StateCell {
 
     /// Goes on to a later state; an earlier one is not taken.
     pub fn advance(&self, state: BrokerState) {
-        self.0.fetch_max(state as u8, Ordering::Relaxed);
+        self.0.fetch_max(state as u8, Ordering::Release);
     }
 
     /// Whether the controller has compared this broker's logs with the metadata. Until then the

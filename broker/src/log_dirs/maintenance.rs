@@ -51,7 +51,7 @@ async fn retry_deletions(core: Rc<Core>) {
     let lines = Quiet::new(1, Duration::from_secs(60));
     while !core.shared.is_stopping() {
         for (at, directory) in core.shared.directories.all().enumerate() {
-            if directory.is_offline() || !directory.needs_sweep.swap(false, Ordering::Relaxed) {
+            if directory.is_offline() || !directory.needs_sweep.swap(false, Ordering::Acquire) {
                 continue;
             }
             let directories = Arc::clone(&core.shared.directories);

@@ -26,7 +26,7 @@ impl Directory {
         if !names.is_empty() {
             self.undeleted.lock().unwrap_or_else(PoisonError::into_inner).extend_from_slice(names);
         }
-        self.needs_sweep.store(true, Ordering::Relaxed);
+        self.needs_sweep.store(true, Ordering::Release);
     }
 
     /// Leaves the removal of a directory with a unique name to the next [`Self::sweep`].

@@ -57,7 +57,8 @@ impl ClusterClock {
 
     /// How far this node's wall clock is ahead of the agreed time; 0 within the tolerance.
     pub(crate) fn error_ms(&self, now: Instant, wall: Timestamp) -> i64 {
-        let agreed = self.agreed_offset_ms.load(Ordering::Relaxed);
+        // A caller that sees a new time must then see its doubt.
+        let agreed = self.agreed_offset_ms.load(Ordering::SeqCst);
         if agreed == OWN || Protection::ClockAgreement.is_disabled() {
             return 0;
         }

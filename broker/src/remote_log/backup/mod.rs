@@ -285,7 +285,7 @@ pub(crate) fn start(core: &Rc<Core>) {
 /// Brings the next backup forward, so that a restore does not return records that a client deleted.
 pub(crate) fn expedite(shared: &Shared) {
     if let Some(storage) = &shared.remote_storage {
-        storage.backup.is_urgent.store(true, Ordering::Relaxed);
+        storage.backup.is_urgent.store(true, Ordering::Release);
     }
 }
 

@@ -105,7 +105,7 @@ pub(super) async fn run(core: Rc<Core>, storage: Arc<RemoteStorage>, interval: D
             continue;
         }
         job.begin_if_due(now);
-        let is_urgent = backup.is_urgent.swap(false, Ordering::Relaxed);
+        let is_urgent = backup.is_urgent.swap(false, Ordering::Acquire);
         if !(is_urgent || failures > 0 || job.has_work()) {
             continue;
         }
