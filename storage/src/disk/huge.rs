@@ -63,6 +63,13 @@ pub(super) fn slot_bytes(len: usize) -> Option<usize> {
     (SLOT_BYTES_MIN / 2 < len && len <= SLOT_BYTES_MAX).then(|| len.next_power_of_two())
 }
 
+/// A huge page replaces one page of 8-byte page table entries: it has 2 MiB with pages of 4 KiB, but
+/// 512 MiB with pages of 64 KiB. One that large cannot back a mapping here, and enabling it for a
+/// moment could give one to the heap. The slots then lie in ordinary pages.
+fn huge_page_bytes(page_bytes: u64) -> u64 {
+    page_bytes / 8 * page_bytes
+}
+
 #[derive(Debug)]
 struct Mapping(NonNull<u8>);
 
@@ -83,7 +90,9 @@ impl Mapping {
         let start = unsafe { libc::mmap(null_mut(), MAPPED_BYTES, access, flags, -1, 0) };
         let mapping = Self(NonNull::new(start.cast()).filter(|_| start != libc::MAP_FAILED)?);
         RESIDENT_BYTES.fetch_add(PAGE_BYTES, Relaxed);
-        mapping.fault_huge_page();
+        if huge_page_bytes(super::plain::page_bytes()) == PAGE_BYTES as u64 {
+            mapping.fault_huge_page();
+        }
         Some(mapping)
     }
 
@@ -264,6 +273,12 @@ mod tests {
         let [third, fourth] = [take(0), take(0)].map(|it| it.expect("a free slot"));
         assert_eq!([&first, &second, &third, &fourth].map(index), [0, 1, 1, 0].map(Some));
         assert!(take(0).is_none());
+    }
+
+    #[test]
+    fn only_pages_of_4_kib_have_huge_pages_that_fit() {
+        let sizes = [4 << 10, 16 << 10, 64 << 10].map(huge_page_bytes);
+        assert_eq!(sizes, [PAGE_BYTES as u64, 32 << 20, 512 << 20]);
     }
 
     #[test]

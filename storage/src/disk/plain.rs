@@ -51,7 +51,7 @@ const IOV_ON_STACK: usize = 32;
 /// Largest piece in which the page cache holds a file.
 const FOLIO_BYTES_MAX: u64 = 4 << 20;
 
-fn page_bytes() -> u64 {
+pub(super) fn page_bytes() -> u64 {
     rustix::param::page_size() as u64
 }
 
@@ -271,6 +271,16 @@ impl PlainFile {
         result
     }
 
+    /// Fails with `WouldBlock` unless the file ends at or before `pos`. Linux 5.9 and 5.10 can
+    /// return no bytes from an `RWF_NOWAIT` read of a page that is not cached (see `preadv2(2)`).
+    fn confirm_end(&self, pos: u64) -> io::Result<()> {
+        if pos < self.file.metadata()?.len() {
+            Err(io::ErrorKind::WouldBlock.into())
+        } else {
+            Ok(())
+        }
+    }
+
     fn cached_pages(&self, pos: u64, len: u32) -> Option<u64> {
         let is_on_overlayfs = || {
             rustix::fs::fstatfs(&self.file).is_ok_and(|it| it.f_type == libc::OVERLAYFS_SUPER_MAGIC)
@@ -346,7 +356,7 @@ impl File for PlainFile {
                 pos + done as u64,
                 ReadWriteFlags::NOWAIT,
             ) {
-                Ok(0) => return Ok(done),
+                Ok(0) => return self.confirm_end(pos + done as u64).map(|()| done),
                 Ok(count) => done += count,
                 Err(Errno::INTR) => {}
                 Err(Errno::OPNOTSUPP | Errno::NOSYS) => {
@@ -614,6 +624,17 @@ mod tests {
     fn a_long_write_ends_its_steps_at_multiples_of_their_size() {
         assert_eq!(step_bytes(3 * STEP_BYTES as u64 + 100, 2 * STEP_BYTES), STEP_BYTES - 100);
         assert_eq!(step_bytes(100, STEP_BYTES), STEP_BYTES, "a short write is not split");
+    }
+
+    #[test]
+    fn an_empty_read_inside_the_file_is_not_its_end() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("file");
+        fs::write(&path, [1; 10]).expect("written");
+        let file = PlainFile::open(&path, OpenMode::Read).expect("opened");
+        assert_eq!(file.confirm_end(9).map_err(|it| it.kind()), Err(io::ErrorKind::WouldBlock));
+        assert_eq!(file.read_at_nowait(&mut [0; 4], 8).expect("the end"), 2);
+        assert_eq!(file.read_at_nowait(&mut [0; 4], 11).expect("beyond the end"), 0);
     }
 
     #[test]
