@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use integration::harness::{build_kelda, free_port_pair, repository, spawn_bound, wait_for};
+use integration::harness::{build_kelda, free_port_pair, repository, run, spawn_bound, wait_for};
 use integration::wire::Client;
 use tempfile::TempDir;
 
@@ -150,6 +150,56 @@ fn a_node_that_is_told_of_a_zookeeper_needs_none() {
         "[KafkaServer id=1] started",
     );
     assert_eq!(container.advertised(), format!("localhost:{}", container.port));
+}
+
+#[test]
+fn the_acls_of_a_zookeeper_authorizer_are_enforced() {
+    const JAAS: &str = "org.apache.kafka.common.security.plain.PlainLoginModule required \
+                        username=admin password=secret user_admin=secret user_bob=secret;";
+    for (prefix, authorizer, is_open) in [
+        ("KAFKA", "kafka.security.authorizer.AclAuthorizer", false),
+        ("KAFKA", "kafka.security.authorizer.AclAuthorizer", true),
+        ("KAFKA_CFG", "kafka.security.auth.SimpleAclAuthorizer", false),
+    ] {
+        let variables = [
+            ("BROKER_ID", "-1"),
+            ("ZOOKEEPER_CONNECT", "zookeeper:2181"),
+            ("ZOOKEEPER_SET_ACL", "true"),
+            ("AUTHORIZER_CLASS_NAME", authorizer),
+            ("ALLOW_EVERYONE_IF_NO_ACL_FOUND", if is_open { "true" } else { "false" }),
+            ("SUPER_USERS", "User:admin"),
+            ("LISTENERS", "CLIENT://127.0.0.1:PORT"),
+            ("LISTENER_SECURITY_PROTOCOL_MAP", "CLIENT:SASL_PLAINTEXT"),
+            ("INTER_BROKER_LISTENER_NAME", "CLIENT"),
+            ("SASL_ENABLED_MECHANISMS", "PLAIN"),
+            ("SASL_MECHANISM_INTER_BROKER_PROTOCOL", "PLAIN"),
+            ("LISTENER_NAME_CLIENT_PLAIN_SASL_JAAS_CONFIG", JAAS),
+        ]
+        .map(|(name, value)| (format!("{prefix}_{name}"), value));
+        let mut container = Container::new();
+        let variables = Vec::from_iter(variables.iter().map(|(name, value)| (&**name, *value)));
+        container.run("exec /etc/confluent/docker/run", &variables, "Kafka Server started");
+        let kelda = |user: &str, words: &str| {
+            let login = container.path("/login");
+            let properties = "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\n";
+            fs::write(&login, format!("{properties}sasl.username={user}\nsasl.password=secret\n"))
+                .expect("written");
+            let mut command = Command::new(build_kelda());
+            command.args(words.split(' ')).arg("--command-config").arg(login);
+            run(command.args(["-b", &format!("127.0.0.1:{}", container.port)]), LIMIT)
+        };
+        let bob_may_create = |topic: &str| match kelda("bob", &format!("topic create {topic}")) {
+            Ok(_) => true,
+            Err(error) if error.to_string().contains("TOPIC_AUTHORIZATION_FAILED") => false,
+            Err(error) => panic!("{error}"),
+        };
+        for grant in ["bob --topic granted", "eve --topic private", "eve --cluster"] {
+            kelda("admin", &format!("acl allow {grant} --operation create")).expect("added");
+        }
+        assert!(bob_may_create("granted"), "{authorizer}");
+        assert!(!bob_may_create("private"), "{authorizer}");
+        assert_eq!(bob_may_create("unnamed"), is_open, "{authorizer}");
+    }
 }
 
 #[test]
