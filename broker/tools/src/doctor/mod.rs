@@ -4,6 +4,7 @@
 mod bucket;
 mod cluster;
 mod host;
+mod sandbox;
 mod schemas;
 mod settings;
 pub(crate) mod startup;
@@ -199,6 +200,7 @@ impl Doctor {
             [settings, Startup::check(preflight, config, node), host, bucket].concat()
         })?;
         findings.push(host::descriptors(&directories, process.as_ref()));
+        findings.extend(self.file.iter().flat_map(|file| sandbox::check(file, config)));
         findings.extend(unchecked);
         Ok(findings)
     }
