@@ -1,6 +1,6 @@
 //! The values of a node, merged from their layers, each with its origin.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fmt, io};
@@ -15,6 +15,9 @@ use super::providers::{self, Providers};
 use super::security::{STANDARD_AUTHORIZER, is_listener_security};
 use super::valid::{self, ConfigType};
 use super::{environment, image_secrets, literal, properties, tiered};
+
+const ZOOKEEPER_AUTHORIZERS: [&str; 2] =
+    ["kafka.security.authorizer.AclAuthorizer", "kafka.security.auth.SimpleAclAuthorizer"];
 
 /// Whether a setting takes effect with the prefix `listener.name.NAME.`.
 fn is_per_listener(name: &str) -> bool {
@@ -207,6 +210,28 @@ impl Settings {
         self.explicit.insert(name.to_owned(), setting);
     }
 
+    /// The names whose values differ in `other`. Setting a default counts, because it can
+    /// override a synonym.
+    #[must_use]
+    pub fn changes<'a>(&'a self, other: &'a Self) -> BTreeSet<&'a str> {
+        let names = self.explicit.keys().chain(other.explicit.keys()).map(String::as_str);
+        names.filter(|name| self.explicit_value(name) != other.explicit_value(name)).collect()
+    }
+
+    /// These settings, with the values of `other` for the names that `is_replaced` accepts. Dynamic
+    /// configs keep their precedence.
+    #[must_use]
+    pub fn with_values_of(&self, other: &Self, is_replaced: impl Fn(&str) -> bool) -> Self {
+        let mut new = self.clone();
+        new.explicit.retain(|name, it| it.origin == Origin::Dynamic || !is_replaced(name));
+        for (name, setting) in other.explicit.iter().filter(|(name, _)| is_replaced(name)) {
+            new.explicit.entry(name.clone()).or_insert_with(|| setting.clone());
+        }
+        new.unexpanded.retain(|name, _| !is_replaced(name));
+        new.unexpanded.extend(other.unexpanded.clone().into_iter().filter(|it| is_replaced(&it.0)));
+        new
+    }
+
     /// What was set, with origins, by name.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &Setting)> {
         self.explicit.iter().map(|(name, setting)| (name.as_str(), setting))
@@ -286,6 +311,12 @@ fn refusal(name: &str, value: &str) -> Option<String> {
             "Kelda cannot load JVM plug-ins: remove this setting if the cluster can run without it"
                 .to_owned(),
         );
+    }
+    if name == "authorizer.class.name" && ZOOKEEPER_AUTHORIZERS.contains(&value.trim()) {
+        return Some(format!(
+            "this authorizer keeps its ACLs in ZooKeeper: expected {STANDARD_AUTHORIZER}, which \
+             has the same rules"
+        ));
     }
     if name == "authorizer.class.name" && !["", STANDARD_AUTHORIZER].contains(&value.trim()) {
         return Some(format!("Kelda cannot load JVM plug-ins: expected {STANDARD_AUTHORIZER}"));

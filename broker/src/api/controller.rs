@@ -226,8 +226,9 @@ pub(super) async fn api_versions(call: &ControllerCall<'_>, _: Body) -> Response
 }
 
 pub(super) async fn describe_configs(call: &ControllerCall<'_>, body: Body) -> Response {
-    let (config, image) = (call.session.links.config(), call.controller()?.image());
-    call.serve(body, |r| ready(Ok(configs::describe(config, &image, call.version(), &r)))).await
+    let (config, image) =
+        (call.session.links.security().reloaded_config(), call.controller()?.image());
+    call.serve(body, |r| ready(Ok(configs::describe(&config, &image, call.version(), &r)))).await
 }
 
 pub(super) async fn list_reassignments(call: &ControllerCall<'_>, body: Body) -> Response {

@@ -201,10 +201,11 @@ pub(super) const fn handler(api: Api) -> Handler {
             .and(acls::alter_on_controller::<m::CreateAclsRequest>),
         Api::DeleteAcls => change!(|c, r| acls::alter::<m::DeleteAclsRequest>(c.core, r).await?)
             .and(acls::alter_on_controller::<m::DeleteAclsRequest>),
-        Api::DescribeConfigs => {
-            query!(|c, r| configs::describe(c.core.config(), &c.core.image(), c.version(), &r))
-                .and(|c, body| Box::pin(controller::describe_configs(c, body)))
-        }
+        Api::DescribeConfigs => query!(|c, r| {
+            let config = c.core.shared.security.reloaded_config();
+            configs::describe(&config, &c.core.image(), c.version(), &r)
+        })
+        .and(|c, body| Box::pin(controller::describe_configs(c, body))),
         Api::AlterConfigs => on!(|c, r| configs::alter(c.core, &c.context(), r).await)
             .and(decide::<m::AlterConfigsRequest>),
         Api::AlterReplicaLogDirs => on!(|c, r| alter_replica_log_dirs::handle(c.core, r).await),

@@ -62,7 +62,8 @@ async fn rejection(core: &Core, new: Configs, names_store: bool) -> Option<StrBy
     }
     let (shared, image) = (Arc::clone(&core.shared), core.image());
     let validate = move || {
-        let settings = dynamic::proposed(&shared.config.settings, image.configs(), node, &new);
+        let settings =
+            dynamic::proposed(&shared.security.static_settings(), image.configs(), node, &new);
         shared.security.validate(settings)
     };
     let result = core.shared.pool.call(validate).await;

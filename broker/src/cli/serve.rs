@@ -2,20 +2,27 @@
 
 use std::error::Error;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
 use kelda_client::error::CliError;
-use kelda_config::BrokerConfig;
+use kelda_client::escape;
+use kelda_config::{BrokerConfig, Settings};
 use kelda_tools::node_config::load;
 use kelda_tools::say;
 use protocol_compat::threads;
 
-use crate::runtime::{audit, host, log_output, logging};
+use crate::runtime::{audit, host, log_output, logging, service_manager};
+use crate::security;
 use crate::server::ServerError;
+use crate::server::process::Process;
+use crate::server::reload::Source;
 
 const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
+/// `EX_CONFIG`, for the unit's `RestartPreventExitStatus`. Other callers get 1, as for any failure.
+const INVALID_SETTINGS_STATUS: i32 = 78;
 
 #[derive(Debug, Args)]
 pub(super) struct Serve {
@@ -32,11 +39,13 @@ pub(super) struct Serve {
 
 impl Serve {
     pub(super) fn run(self) -> Result<(), CliError> {
-        let config = load(self.file.as_deref(), &self.overrides)?;
-        logging::start(config.settings.text("kelda.log.format"))
-            .map_err(|wrong| CliError::Failed(format!("invalid configuration:\n{wrong}")))?;
+        let process = Process::new().map_err(|error| CliError::Failed(error.to_string()))?;
+        let config = load(self.file.as_deref(), &self.overrides).map_err(refuse_settings)?;
+        logging::start(config.settings.text("kelda.log.format")).map_err(|wrong| {
+            refuse_settings(CliError::Failed(format!("invalid configuration:\n{wrong}")))
+        })?;
         host::system::log_panics();
-        let result = self.serve(config);
+        let result = self.serve(process, config);
         // Standard error is often the same pipe, so the error's message would block the exit.
         if !log_output::flush() && result.is_err() {
             drop(threads::spawn("exit", None, || {
@@ -47,7 +56,7 @@ impl Serve {
         result
     }
 
-    fn serve(&self, config: BrokerConfig) -> Result<(), CliError> {
+    fn serve(&self, process: Process, config: BrokerConfig) -> Result<(), CliError> {
         for warning in config.settings.warnings() {
             tracing::warn!("{warning}");
         }
@@ -61,12 +70,37 @@ impl Serve {
             })?;
         }
         let result = match &self.delete_config[..] {
-            [] => run_server(config),
+            [] => run_server(process, config, self.source()),
             names => delete_configs(config, names),
         };
         audit::flush();
         result
     }
+
+    fn source(&self) -> Source {
+        Source { file: self.file.clone(), overrides: self.overrides.clone(), is_known: true }
+    }
+}
+
+/// Under a service manager, exits with a status that tells it not to start the node again.
+fn refuse_settings(error: CliError) -> CliError {
+    if let (CliError::Failed(text), true) = (&error, service_manager::is_present()) {
+        log_output::flush();
+        kelda_client::errln!("kelda: {}", escape::lines(text));
+        service_manager::connect();
+        service_manager::status(&Vec::from_iter(text.lines().map(str::trim)).join(" "));
+        std::process::exit(INVALID_SETTINGS_STATUS);
+    }
+    error
+}
+
+/// Whether security settings that failed may load later without an edit, because an identity
+/// provider comes back or another service writes a store.
+fn may_load_later(settings: &Settings) -> bool {
+    settings.iter().any(|(name, setting)| {
+        let is_missing = || !Path::new(setting.value.trim()).exists();
+        name.ends_with(".endpoint.url") || security::is_store_location(name) && is_missing()
+    })
 }
 
 fn delete_configs(config: BrokerConfig, names: &[String]) -> Result<(), CliError> {
@@ -80,9 +114,15 @@ fn delete_configs(config: BrokerConfig, names: &[String]) -> Result<(), CliError
 }
 
 /// Runs the broker until it is told to stop.
-fn run_server(config: BrokerConfig) -> Result<(), CliError> {
-    crate::server::run(config).map_err(|error| {
+fn run_server(process: Process, config: BrokerConfig, source: Source) -> Result<(), CliError> {
+    let settings = Arc::clone(&config.settings);
+    process.run(config, source).map_err(|error| {
         let hint = match &error {
+            ServerError::Refused(text)
+                if text.starts_with(security::INVALID) && !may_load_later(&settings) =>
+            {
+                return refuse_settings(CliError::Failed(text.clone()));
+            }
             ServerError::Listen { source, .. } => address_hint(source.kind()).to_owned(),
             ServerError::ListenAdmin { .. } => {
                 ". Choose another address with --override kelda.admin.listener=127.0.0.1:9405, or disable the listener with --override kelda.admin.listener=".to_owned()
@@ -109,17 +149,23 @@ fn address_hint(kind: io::ErrorKind) -> &'static str {
     }
 }
 
+const SANDBOX_HINT: &str = ". If the systemd unit's sandbox protects the directory, allow it with `systemctl edit`: \
+    ReadWritePaths=-DIRECTORY, and ProtectHome=no for a home directory";
+
 /// Who would have to be let in, where that is what was wrong.
 fn permission_hint(error: &(dyn Error + 'static)) -> String {
     let causes = std::iter::successors(Some(error), |error| (*error).source());
-    let refused = causes
-        .filter_map(|cause| cause.downcast_ref::<io::Error>())
-        .any(|cause| cause.kind() == io::ErrorKind::PermissionDenied);
-    if !refused {
+    let kinds = causes.filter_map(|cause| cause.downcast_ref::<io::Error>()).map(io::Error::kind);
+    let kinds = Vec::from_iter(kinds);
+    // systemd sets the variable for every unit.
+    let sandbox = if std::env::var_os("INVOCATION_ID").is_some() { SANDBOX_HINT } else { "" };
+    if kinds.contains(&io::ErrorKind::ReadOnlyFilesystem) {
+        return format!(". Mount the file system read-write{sandbox}");
+    } else if !kinds.contains(&io::ErrorKind::PermissionDenied) {
         return String::new();
     }
     let (user, group) = (rustix::process::geteuid(), rustix::process::getegid());
     format!(
-        ". This process runs as user {user}, group {group}; grant write access, for example with chown -R {user}:{group}"
+        ". This process runs as user {user}, group {group}; grant write access, for example with chown -R {user}:{group}{sandbox}"
     )
 }

@@ -140,10 +140,15 @@ impl Dialer {
     /// Loads only the credentials for controllers, which a node needs to discover them. Blocks.
     pub(crate) fn to_controllers(config: &BrokerConfig) -> Result<Self, String> {
         let dialer = Self::new(Target { is_required: true, ..Target::controllers(config) });
-        let jaas = dialer.protocol().uses_sasl().then(kelda_sasl::JaasFile::from_env).transpose();
-        let jaas = jaas.map_err(|error| error.to_string())?.flatten();
-        dialer.reload(Sources::new(&config.settings, jaas.as_ref()), false)?;
+        dialer.load(&config.settings)?;
         Ok(dialer)
+    }
+
+    /// Reads the credentials of a node that has not joined its cluster yet. Blocks.
+    pub(crate) fn load(&self, settings: &Arc<Settings>) -> Result<(), String> {
+        let jaas = self.protocol().uses_sasl().then(kelda_sasl::JaasFile::from_env).transpose();
+        let jaas = jaas.map_err(|error| error.to_string())?.flatten();
+        self.reload(Sources::new(settings, jaas.as_ref()), false)
     }
 
     pub(crate) fn protocol(&self) -> SecurityProtocol {

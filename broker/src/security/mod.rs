@@ -38,6 +38,9 @@ pub(crate) const ADMIN: &str = "KELDA_ADMIN";
 /// The same for the schema registry.
 pub(crate) const SCHEMA_REGISTRY: &str = "KELDA_SCHEMA_REGISTRY";
 
+/// How the error of settings that cannot be honoured begins.
+pub(crate) const INVALID: &str = "invalid security configuration";
+
 type Listeners = BTreeMap<String, Arc<ListenerSecurity>>;
 
 /// The security configuration that all threads of a node share.
@@ -48,6 +51,8 @@ pub(crate) struct Security {
     pub(crate) to_controllers: Arc<Dialer>,
     /// The broker listeners that are bound.
     open: Mutex<Vec<Listener>>,
+    /// The static settings, with the stores of the last SIGHUP. Changed only under `wanted`.
+    static_settings: Mutex<Arc<Settings>>,
     /// The static settings with the dynamic configs at a metadata offset applied.
     wanted: Mutex<(i64, Arc<Settings>)>,
     /// Held while files are read. Cores never take this lock.
@@ -96,13 +101,19 @@ fn is_of_broker(config: &BrokerConfig, listener: &Listener) -> bool {
 fn into_result(errors: &[String]) -> Result<(), String> {
     match errors {
         [] => Ok(()),
-        _ => Err(format!("invalid security configuration:\n{}", errors.join("\n"))),
+        _ => Err(format!("{INVALID}:\n{}", errors.join("\n"))),
     }
 }
 
 /// Whether a config names the file of a key store or trust store.
 pub(crate) fn is_store_location(name: &str) -> bool {
     name.ends_with("ssl.keystore.location") || name.ends_with("ssl.truststore.location")
+}
+
+/// Whether a setting describes a key store or trust store of the listeners, or of one of them.
+pub(crate) fn is_store_setting(name: &str) -> bool {
+    let of_listener = name.strip_prefix("listener.name.").and_then(|rest| rest.split_once('.'));
+    kelda_tls::RECONFIGURABLE.contains(&of_listener.map_or(name, |(_, name)| name))
 }
 
 /// The dynamic configs of a node's listeners, with their resources and names. The key is the name
@@ -139,6 +150,7 @@ impl Security {
             open: Mutex::new(
                 config.listeners.iter().filter(|it| is_of_broker(config, it)).cloned().collect(),
             ),
+            static_settings: Mutex::new(Arc::clone(&config.settings)),
             wanted: Mutex::new((-1, Arc::clone(&config.settings))),
             reloader: OnceLock::new(),
             on_reload: OnceLock::new(),
@@ -213,9 +225,8 @@ impl Security {
 
     /// Has the reload thread apply the dynamic configs of `image`. Does not block.
     pub(crate) fn want(self: &Arc<Self>, image: &MetadataImage) {
-        let config = &self.config;
-        let new = dynamic::effective(&config.settings, image.configs(), config.node_id);
         let mut wanted = lock(&self.wanted);
+        let new = dynamic::effective(&self.static_settings(), image.configs(), self.config.node_id);
         if image.offset().0 >= wanted.0 {
             let is_changed = !new.has_same_listeners(&wanted.1);
             *wanted = (image.offset().0, Arc::new(new));
@@ -270,6 +281,29 @@ impl Security {
         )
     }
 
+    pub(crate) fn static_settings(&self) -> Arc<Settings> {
+        Arc::clone(&lock(&self.static_settings))
+    }
+
+    /// The node's config with [`Self::static_settings`], for DescribeConfigs.
+    pub(crate) fn reloaded_config(&self) -> Arc<BrokerConfig> {
+        let (mut config, settings) = (Arc::clone(&self.config), self.static_settings());
+        if !Arc::ptr_eq(&config.settings, &settings) {
+            Arc::make_mut(&mut config).settings = settings;
+        }
+        config
+    }
+
+    /// Takes the store settings of `new` for the next reload, unless that would fail. Blocks.
+    pub(crate) fn replace_stores(&self, new: &Settings) -> Result<(), String> {
+        let replaced = |settings: &Settings| settings.with_values_of(new, is_store_setting);
+        self.validate(replaced(&self.wanted()))?;
+        let (mut wanted, mut fixed) = (lock(&self.wanted), lock(&self.static_settings));
+        wanted.1 = Arc::new(replaced(&wanted.1));
+        *fixed = Arc::new(replaced(&fixed));
+        Ok(())
+    }
+
     fn wanted(&self) -> Arc<Settings> {
         Arc::clone(&lock(&self.wanted).1)
     }
@@ -299,11 +333,12 @@ impl Security {
         while wakes.recv_timeout(interval) != Err(RecvTimeoutError::Disconnected)
             && let Some(security) = security.upgrade()
         {
-            tasks::run_job(Task::Certificates, || security.reload_files(), drop);
+            tasks::run_job(Task::Certificates, || drop(security.reload_files()), drop);
         }
     }
 
-    fn reload_files(&self) {
+    /// Reads the stores again, and returns what could not be applied. Blocks.
+    pub(crate) fn reload_files(&self) -> Vec<String> {
         let mut loader = lock(&self.loader);
         let errors = self.rebuild(loader.is_running);
         for error in errors.iter().filter(|error| !loader.errors.contains(error)) {
@@ -312,8 +347,9 @@ impl Security {
             );
         }
         self.is_failing.store(!errors.is_empty(), Ordering::Relaxed);
-        loader.errors = errors;
+        loader.errors.clone_from(&errors);
         self.on_reload.get().into_iter().for_each(|call| call());
+        errors
     }
 
     /// Applies the wanted settings and the current files. Returns what could not be applied.

@@ -49,6 +49,7 @@ pub async fn complete(
 ) -> Result<Option<BrokerConfig>, ServerError> {
     let Some(known) = known(&config, fs)? else { return Ok(Some(config)) };
     let dialer = Arc::new(Dialer::to_controllers(&config).map_err(ServerError::Refused)?);
+    super::reload::watch(super::reload::Holder::Discovery(Arc::downgrade(&dialer)));
     let can_fetch = !config.roles.controller && knows_cluster(&config, fs);
     let expected = config.cluster_id.clone().or_else(|| stored_cluster_id(&config, fs));
     let mut admin = None;

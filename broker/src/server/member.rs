@@ -367,6 +367,7 @@ async fn register(active: &ActiveController, config: &ControllerConfig) {
 pub async fn run(config: BrokerConfig, stop: impl Future<Output = ()>) -> Result<(), ServerError> {
     let (config, mut stop) = (Arc::new(config), std::pin::pin!(stop));
     let security = Security::load(&config).map_err(ServerError::Refused)?;
+    super::reload::watch(super::reload::Holder::Node(Arc::downgrade(&security)));
     let admin = bind_admin(&config)?;
     let fs = host::file_system();
     let listeners = bind_controllers(&config)?;

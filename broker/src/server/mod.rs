@@ -10,11 +10,12 @@ pub mod http;
 mod http_security;
 pub mod member;
 pub(crate) mod preflight;
+pub(crate) mod process;
+pub(crate) mod reload;
 mod resources;
 mod room;
 mod schema_registry;
 pub(crate) mod shutdown;
-mod signals;
 pub mod timers;
 
 use std::collections::BTreeMap;
@@ -38,7 +39,6 @@ use self::http::listener::HttpListener;
 use self::http_security::Protection;
 use self::member::Member;
 use self::shutdown::Shutdown;
-use self::signals::StopSignals;
 use crate::cluster::apply;
 use crate::cluster::register::{self, Heartbeats};
 use crate::core::Core;
@@ -115,27 +115,12 @@ pub struct Server {
     monitors: Option<Monitors>,
 }
 
-/// Runs a broker until SIGTERM or SIGINT, then stops it cleanly.
+/// Runs a broker until SIGTERM or SIGINT, then stops it cleanly. SIGHUP reloads its certificates.
 ///
 /// # Errors
 /// It cannot start, or its shutdown was not clean.
 pub fn run(config: BrokerConfig) -> Result<(), ServerError> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(run_until_signal(config))
-}
-
-async fn run_until_signal(config: BrokerConfig) -> Result<(), ServerError> {
-    // Before anything is started, so that no signal is lost.
-    let mut signals = StopSignals::listen()?;
-    service_manager::connect();
-    service_manager::status("starting");
-    let (shutdown, deadline) = (Shutdown::default(), Shutdown::deadline(&config));
-    let stop = async {
-        let signal = signals.next().await;
-        tracing::info!("{signal}: stopping");
-        service_manager::stopping();
-    };
-    run_until(config, stop, &shutdown, || shutdown.watch(deadline)).await
+    process::Process::new()?.run(config, reload::Source::default())
 }
 
 /// Runs a node until `stop` completes or the node fails. Calls `stopping` when the shutdown begins.
@@ -245,6 +230,7 @@ impl Server {
         let config = Arc::new(config);
         let fs = host::file_system();
         let security = Security::load(&config).map_err(ServerError::Refused)?;
+        reload::watch(reload::Holder::Node(Arc::downgrade(&security)));
         let remote_storage = RemoteStorage::open(&config)?;
         let sockets = bind_all(&config)?;
         let controller_sockets = member::bind_controllers(&config)?;

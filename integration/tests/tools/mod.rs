@@ -15,3 +15,4 @@ mod monitoring;
 mod released;
 mod runner;
 mod samples;
+mod service;

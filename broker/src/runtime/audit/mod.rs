@@ -122,6 +122,14 @@ pub(crate) fn flush() {
     }
 }
 
+/// Has the writer reopen a file that was moved, without waiting for the next event.
+pub(crate) fn reopen() {
+    let (sender, done) = sync_channel(1);
+    if QUEUE.get().is_some_and(|queue| queue.try_send(Message::Flush(sender)).is_ok()) {
+        let _ = done.recv_timeout(FLUSH_TIMEOUT);
+    }
+}
+
 fn line(event: &str, mut fields: Value) -> String {
     shorten(&mut fields);
     let mut object = json!({ "time": format!("{:.3}", jiff::Timestamp::now()), "event": event });

@@ -226,6 +226,12 @@ impl Node {
         Ok(())
     }
 
+    /// Writes the settings and sends SIGHUP.
+    pub(crate) fn reload(&self) -> Result<()> {
+        self.write_settings()?;
+        Ok(kill_process(Pid::from_child(self.child.as_ref().context("not started")?), Signal::HUP)?)
+    }
+
     /// The content of one of the process's files in `/proc`.
     pub(crate) fn proc(&self, name: &str) -> Result<String> {
         let pid = self.child.as_ref().context("not started")?.id();

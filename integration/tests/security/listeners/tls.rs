@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use integration::harness::eventually;
 use integration::wire::requests::{fetch_request, metadata_request};
-use kafka_protocol::messages::{ApiVersionsRequest, FetchRequest};
+use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
+use kafka_protocol::messages::{ApiVersionsRequest, DescribeConfigsRequest, FetchRequest};
 use kelda_client::Security;
 
 use super::node::{Node, PLAIN_JAAS, Pki, alter, assert_fails, consume, create, produce, values};
@@ -121,6 +122,43 @@ fn changed_files_are_reloaded_and_connections_stay_open() -> Result<()> {
     assert!(node.connect("SSL", &security).is_err(), "the old certificate is gone");
     assert_ne!(key_serial(&node)?, before);
     assert_eq!(old.call(0, &ApiVersionsRequest::default())?.error_code, 0);
+    Ok(())
+}
+
+#[test]
+fn sighup_reloads_the_stores_and_applies_their_settings() -> Result<()> {
+    let pki = Pki::new()?;
+    let mut node = Node::new(1, &pki, &["PLAINTEXT", "SSL", "CONTROLLER"])?;
+    node.set(&[("kelda.ssl.reload.interval.ms", "0")]);
+    node.start()?;
+    let security = pki.client("SSL", &[])?;
+    let (mut old, first) = (node.connect("SSL", &security)?, key_serial(&node)?);
+    pki.issue("node1", "CN=node")?;
+    node.reload()?;
+    node.await_log("INFO reloaded\n")?;
+    let second = key_serial(&node)?;
+    assert_ne!(second, first);
+
+    node.set(&[("ssl.keystore.location", &pki.issue("renamed", "CN=other")?)]);
+    node.reload()?;
+    node.await_log("keeping the previous ssl.keystore.location")?;
+    assert_eq!(key_serial(&node)?, second);
+
+    let next = Pki::new()?;
+    let path = next.issue("node", "CN=node")?;
+    node.set(&[("ssl.keystore.location", &path), ("ssl.client.auth", "required")]);
+    node.reload()?;
+    node.await_log("need a restart: ssl.client.auth\n")?;
+    // A dynamic config must not bring the store of the start back.
+    alter(&mut old, &[("listener.name.ssl.ssl.truststore.location", &next.path("ca"))])?;
+    node.connect("SSL", &next.client("SSL", &[])?)?.broker_count()?;
+    let resource = DescribeConfigsResource::default()
+        .with_resource_type(4)
+        .with_resource_name("1".into())
+        .with_configuration_keys(Some(vec!["ssl.keystore.location".into()]));
+    let request = DescribeConfigsRequest::default().with_resources(vec![resource]);
+    let described = node.raw("SSL", &next.client("SSL", &[])?)?.call(4, &request)?;
+    assert_eq!(described.results[0].configs[0].value.as_deref(), Some(&*path));
     Ok(())
 }
 
