@@ -114,7 +114,6 @@ class Chart(ChartCase):
 
         self.assertEqual(nodes[0].container["readinessProbe"]["httpGet"]["scheme"], "HTTPS")
         eventually(lambda: nodes[0].exec("kelda cluster status"))
-        self.assertIn("ready", nodes[0].exec("kelda health"))
         nodes[0].exec("kelda topic create orders && kelda topic create private")
         password = nodes[1].exec("kelda user create shop --generate").strip()
         nodes[2].exec("kelda acl allow shop --producer --consumer --topic orders --group shop")

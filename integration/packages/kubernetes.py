@@ -158,7 +158,8 @@ class Container:
         self.namespace = pod["metadata"]["namespace"]
         self.root = plane.work / f"{self.namespace}-{pod['metadata']['name']}"
         self.log = self.root.with_suffix(".log")
-        self.mounts = {it["name"]: it["mountPath"] for it in container.get("volumeMounts", [])}
+        # Only the first mount of a volume counts.
+        self.mounts = {it["name"]: it["mountPath"] for it in reversed(container.get("volumeMounts", []))}
         for volume in pod["spec"].get("volumes", []):
             if volume["name"] in self.mounts:
                 directory = Path(self.placed(self.mounts[volume["name"]]))

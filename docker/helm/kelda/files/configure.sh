@@ -24,8 +24,14 @@ if [ "$ordinal" -lt "$CHART_VOTERS" ]; then
   advertised=${advertised:-CONTROLLER://$host:9093}
 fi
 
+shared=$CHART_SERVER_PROPERTIES
+if [ "$roles" = controller ]; then
+  # A controller would warn about the client authentication of listeners that it lacks.
+  shared=$(printf '%s\n' "$shared" | grep -Ev '^listener\.name\.(client|internal|external)\.ssl\.(client\.auth|principal\.mapping\.rules)=')
+fi
+
 {
-  printf '%s\n' "$CHART_SERVER_PROPERTIES" "node.id=$id" "process.roles=$roles" "listeners=$listeners" \
+  printf '%s\n' "$shared" "node.id=$id" "process.roles=$roles" "listeners=$listeners" \
     "advertised.listeners=$advertised" kelda.admin.listener=0.0.0.0:9404
   if [ -s $config/rack ]; then
     printf 'broker.rack=%s\n' "$(cat $config/rack)"
@@ -37,5 +43,4 @@ fi
   fi
 } > $config/server.properties
 
-# The pod's own name is in its /etc/hosts, and in the certificate.
-printf '%s\n' "$CHART_CLIENT_PROPERTIES" "kelda.admin.url=$CHART_ADMIN_SCHEME://$host:9404" > $config/client.properties
+printf '%s\n' "$CHART_CLIENT_PROPERTIES" > $config/client.properties

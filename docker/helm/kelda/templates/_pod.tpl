@@ -93,8 +93,8 @@ env:
     valueFrom:
       fieldRef: {fieldPath: "metadata.annotations['kelda/server.properties']"}
   {{- include "kelda.variables" (dict
-    "CHART_DOMAIN" (include "kelda.domain" $root) "CHART_ADMIN_SCHEME" (include "kelda.adminScheme" $root | lower)
-    "CHART_IS_BROKER" $group.isBroker "CHART_FIRST_ID" (int $group.firstId) "CHART_VOTERS" (int $group.voters)) | trim | nindent 2 }}
+    "CHART_DOMAIN" (include "kelda.domain" $root) "CHART_IS_BROKER" $group.isBroker
+    "CHART_FIRST_ID" (int $group.firstId) "CHART_VOTERS" (int $group.voters)) | trim | nindent 2 }}
   {{- /* Without a limit, the broker would budget a share of the whole machine. */}}
   {{- if and (($group.resources).requests).memory (not (($group.resources).limits).memory) (not (hasKey $values.config "kelda.memory.bytes")) }}
   - name: CHART_MEMORY_REQUEST
@@ -115,6 +115,8 @@ envFrom:
 volumeMounts:
   - {name: data, mountPath: /var/lib/kafka/data}
   {{- include "kelda.clientMounts" (list $root (index . 2)) | nindent 2 }}
+  # In the image, `kelda health` takes the admin listener's TLS and login from the settings in this directory.
+  - {name: config, mountPath: /mnt/shared/config, readOnly: true}
   {{- if $values.mirror.secretName }}
   - {name: mirrors, mountPath: /etc/kelda/mirrors, readOnly: true}
   {{- end }}
