@@ -43,6 +43,8 @@ enum Command {
     Restore(kelda_tools::Restore),
     /// Copy another Kafka cluster at the same offsets; promote the copy, fail over to it, and go back.
     Mirror(kelda_tools::Mirror),
+    /// Read a pod's zone and address from Kubernetes, and guard rollouts. The Helm chart runs these.
+    Pod(kelda_tools::Pod),
     /// Print a shell completion script: `source <(kelda completions bash)`.
     Completions {
         /// The shell.
@@ -75,6 +77,7 @@ pub fn main() -> ExitCode {
         Command::Profile(profiles) => profiles.run(),
         Command::Restore(restore) => restore.run(),
         Command::Mirror(mirror) => mirror.run(),
+        Command::Pod(pod) => pod.run(),
         Command::Completions { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Cli::command(), "kelda", &mut script);

@@ -35,10 +35,18 @@ pub(super) struct Serve {
     /// serving clients. default:NAME deletes a cluster-wide config. Repeatable.
     #[arg(long, value_name = "NAME")]
     delete_config: Vec<String>,
+    /// Validate the settings and the files that they name, and exit. Opens no log directory and
+    /// no port.
+    #[arg(long, conflicts_with = "delete_config")]
+    check: bool,
 }
 
 impl Serve {
     pub(super) fn run(self) -> Result<(), CliError> {
+        if self.check {
+            let config = load(self.file.as_deref(), &self.overrides)?;
+            return crate::server::preflight::settings::check(&config);
+        }
         let process = Process::new().map_err(|error| CliError::Failed(error.to_string()))?;
         let config = load(self.file.as_deref(), &self.overrides).map_err(refuse_settings)?;
         logging::start(config.settings.text("kelda.log.format")).map_err(|wrong| {

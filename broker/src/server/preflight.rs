@@ -2,6 +2,8 @@
 //!
 //! Each check calls the function that a start calls, and reports the warnings that it logs.
 
+pub(crate) mod settings;
+
 use std::fmt::{self, Write};
 use std::fs::OpenOptions;
 use std::io::{self, ErrorKind};

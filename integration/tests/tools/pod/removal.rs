@@ -1,0 +1,85 @@
+//! `kelda pod check-removal`.
+
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+use integration::harness::{Broker, Cluster, Kind, build_kelda, eventually, free_port_pair};
+use integration::load::commit;
+use integration::wire::create_named;
+
+use super::api_server::error;
+use super::{run, stateful_set};
+use crate::tools::input;
+
+/// Waits until the command exits with `code` and prints `text`.
+fn expect(address: &str, keep: i32, code: i32, text: &str) -> Result<()> {
+    eventually(|| {
+        let words = ["pod", "check-removal", "--keep", &keep.to_string(), "-b", address];
+        let output = Command::new(build_kelda()).args(words).output()?;
+        let printed = String::from_utf8([&output.stdout[..], &output.stderr].concat())?;
+        ensure!(output.status.code() == Some(code) && printed.contains(text), "{output:?}");
+        Ok(())
+    })
+}
+
+#[test]
+fn only_a_scale_down_needs_the_brokers() -> Result<()> {
+    let words = format!("check-removal --keep 3 --statefulset k -b 127.0.0.1:{}", free_port_pair());
+    let set = |replicas| stateful_set(replicas, "RollingUpdate", 2, "new");
+    for (reply, timeout, code, text) in [
+        (set(3), 30, 0, "has 3 pods, so no broker is removed"),
+        (set(0), 30, 0, "has 0 pods"),
+        (error(404, "not found"), 30, 0, "does not exist"),
+        (set(4), 3, 5, "the cluster is unavailable"),
+        (error(403, "forbidden"), 30, 1, "allows get on statefulsets"),
+        (error(500, "broken"), 1, 1, "timed out"),
+    ] {
+        let outcome = run(&format!("{words} --timeout {timeout}"), vec![reply])?;
+        let printed = format!("{}{}", outcome.output, outcome.errors);
+        assert!(outcome.code == Some(code) && printed.contains(text), "{outcome:?}");
+    }
+    Ok(())
+}
+
+#[test]
+fn a_replica_that_is_being_added_counts_and_a_controller_does_not() -> Result<()> {
+    let (mut cluster, _controller) = Cluster::start_apart(2, 1, &[]);
+    let address = cluster.node(1).address();
+    let topic = "--create --topic t --replica-assignment 1";
+    input::run(&format!("kafka-topics {topic} --bootstrap-server {address}"), b"")?;
+    expect(&address, 1, 6, "broker 1 holds 1 replica, including t-0")?;
+    expect(&address, 2, 0, "No broker with an id of 2 or more")?;
+
+    // The reassignment cannot complete while its target is down.
+    cluster.node(2).stop();
+    let plan = tempfile::NamedTempFile::new()?;
+    std::fs::write(&plan, r#"{"partitions":[{"topic":"t","partition":0,"replicas":[2]}]}"#)?;
+    let words = format!("--execute --reassignment-json-file {}", plan.path().display());
+    input::run(&format!("kafka-reassign-partitions {words} --bootstrap-server {address}"), b"")?;
+    expect(&address, 2, 6, "kelda broker decommission 2 --execute")?;
+    expect(&address, 3, 0, "No broker with an id of 3 or more")
+}
+
+#[test]
+fn an_internal_topic_counts() -> Result<()> {
+    let broker = Broker::start_kind(Kind::Kelda, &[]);
+    create_named(&mut broker.connect(), "t", 1, &[]);
+    commit(&mut broker.connect(), "g", "t", 0);
+    expect(&broker.address(), 0, 6, "including __consumer_offsets-0")
+}
+
+#[test]
+fn a_topic_that_the_caller_may_not_describe_fails_the_check() -> Result<()> {
+    let settings = [
+        ("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer"),
+        ("allow.everyone.if.no.acl.found", "true"),
+    ];
+    let broker = Broker::start_kind(Kind::Kelda, &settings);
+    create_named(&mut broker.connect(), "t", 1, &[]);
+    let address = broker.address();
+    input::run(
+        &format!("kelda acl deny ANONYMOUS --topic t --operation describe -b {address}"),
+        b"",
+    )?;
+    expect(&address, 0, 1, "needs DESCRIBE on every topic, including t")
+}
