@@ -216,8 +216,8 @@ impl Schema {
         self.protobuf()?.former_text(is_normalized)
     }
 
-    /// Fails if a stock client cannot parse an option in the Protobuf text that this schema was parsed
-    /// from. Its canonical text may still be readable.
+    /// Fails if a stock client cannot parse an option or a group in the Protobuf text that this schema
+    /// was parsed from. Its canonical text may still be readable.
     pub fn check_readable(&self) -> Result<(), Error> {
         self.protobuf().map_or(Ok(()), protobuf::Schema::check_readable)
     }

@@ -94,3 +94,37 @@ fn doctor_names_the_texts_that_have_no_repair() -> Result<()> {
     assert!(matches!(&eventually(findings)?[..], [only] if only["level"] == "ok"));
     Ok(())
 }
+
+#[test]
+fn a_text_that_java_cannot_parse_is_refused_unless_its_subject_has_it() -> Result<()> {
+    let texts = [
+        "message M {\n  optional group G = 1 [deprecated = true] {}\n}\n",
+        "message M {\n  optional int32 a = 1 [(x).a.(y) = 1];\n}\n",
+    ];
+    let registry = Registry::start(1, &[])?;
+    registry.fill((1..).zip(texts).map(|(id, text)| {
+        let subject = format!("old-{id}");
+        let key = json!({"keytype": "SCHEMA", "subject": subject, "version": 1, "magic": 1});
+        let value = json!({"subject": subject, "version": 1, "id": id,
+            "schemaType": "PROTOBUF", "schema": text, "deleted": false});
+        (key.to_string(), Some(value.to_string()))
+    }))?;
+    let mut http = registry.http(1);
+    for (id, text) in (1..).zip(texts) {
+        assert_eq!(http.get(&format!("/schemas/ids/{id}"))?["schema"], text);
+        for route in ["", "/versions"] {
+            let found = http.ok("POST", &format!("/subjects/old-{id}{route}"), &request(text))?;
+            assert_eq!(found["id"], id, "{text}");
+        }
+        let refused = http.ok("POST", "/subjects/new/versions", &request(text));
+        assert!(format!("{refused:?}").contains("Java cannot parse"), "{refused:?}");
+    }
+    eventually(|| {
+        let report = registry.kelda("doctor --json --wait 60")?;
+        ensure!(
+            report.contains("old-1 version 1") && report.contains("old-2 version 1"),
+            "{report}"
+        );
+        Ok(())
+    })
+}

@@ -28,6 +28,7 @@ pub(super) fn encoded(bytes: Vec<u8>) -> UninterpretedOption {
 const PARAMS_ENTRY: &str = "confluent.Meta.ParamsEntry";
 
 const EXPANDED_ANY: &str = "Java cannot parse an expanded Any";
+const LATE_EXTENSION: &str = "Java cannot parse a name in parentheses after one without them";
 
 /// Whose text to print.
 #[derive(Clone, Copy, PartialEq)]
@@ -42,7 +43,7 @@ pub(super) enum Spelling {
 pub(super) struct Notes {
     /// The two spellings may differ.
     pub(super) is_respelled: bool,
-    /// The first option that a stock client cannot parse in the printed text.
+    /// The first option or group that a stock client cannot parse in the printed text.
     pub(super) unreadable: Option<Error>,
     /// The first one that it can parse in the printed text, but not as it was written.
     pub(super) miswritten: Option<Error>,
@@ -91,7 +92,7 @@ impl<'a> Options<'a> {
     }
 
     /// Notes a difference between the spellings, and returns whether the current one applies.
-    fn respells(&mut self) -> bool {
+    pub(super) fn respells(&mut self) -> bool {
         self.notes.is_respelled = true;
         self.spelling == Spelling::Current
     }
@@ -131,6 +132,10 @@ impl<'a> Options<'a> {
                     bytes.extend(parsed.encode_to_vec());
                     if aggregate::expands_any(option.aggregate_value()) {
                         let error = || option_error(option, EXPANDED_ANY);
+                        self.notes.miswritten.get_or_insert_with(error);
+                    }
+                    if has_late_extension(option) {
+                        let error = || option_error(option, LATE_EXTENSION);
                         self.notes.miswritten.get_or_insert_with(error);
                     }
                 }
@@ -266,6 +271,13 @@ impl<'a> Options<'a> {
             }
         }
         for option in undeclared {
+            // In braces, protoc would look the extension up in another scope.
+            if has_late_extension(option) {
+                let fix =
+                    "write the value in braces, or reference the files that declare the option";
+                let error = || option_error(option, &format!("{LATE_EXTENSION}; {fix}"));
+                self.notes.unreadable.get_or_insert_with(error);
+            }
             printed.push((written_name(option), self.undeclared_value(option)));
         }
         if self.keeps_order {
@@ -357,6 +369,11 @@ fn lookup_scope<'s>(holder: &str, scope: &'s str) -> &'s str {
 
 fn option_error(option: &UninterpretedOption, fault: &str) -> Error {
     error_at(&format!("option {}", written_name(option)), fault)
+}
+
+/// Whether the name has the form `(x).a.(y)`.
+fn has_late_extension(option: &UninterpretedOption) -> bool {
+    option.name.iter().skip_while(|part| part.is_extension).any(|part| part.is_extension)
 }
 
 fn written_name(option: &UninterpretedOption) -> String {

@@ -258,7 +258,12 @@ impl Printer<'_> {
         services.into_iter().try_for_each(|service| self.service(package, service))
     }
 
-    fn message_body(&mut self, parent: &str, message: &DescriptorProto) -> Result<(), Error> {
+    fn message_body(
+        &mut self,
+        parent: &str,
+        message: &DescriptorProto,
+        nested_form: Form,
+    ) -> Result<(), Error> {
         let name = &tree::join(parent, message.name());
         self.reserved(tree::reserved_fields(message), FIELD_NUMBER_MAX, &message.reserved_name)?;
         if tree::is_marked_as_entry(message) {
@@ -266,7 +271,7 @@ impl Printer<'_> {
         }
         self.option_statements("MessageOptions", name, options!(message))?;
         let all_fields = message.field.iter().chain(&message.extension);
-        let scope = Scope::new((name, &message.nested_type), all_fields, self.form)?;
+        let scope = Scope::new((name, &message.nested_type), all_fields, nested_form)?;
         // Plain fields come first, then oneofs, then groups.
         let section = |field: &FieldDescriptorProto| match tree::oneof_of(field) {
             Some(_) => 1,
@@ -317,7 +322,7 @@ impl Printer<'_> {
             let name = message.name();
             if !scope.is_implicit[index] {
                 self.block(&format!("message {name}"), |this| {
-                    this.message_body(scope.name, message)
+                    this.message_body(scope.name, message, this.form)
                 })?;
             } else if self.is_descriptor
                 && index < scope.named_count
@@ -369,9 +374,44 @@ impl Printer<'_> {
                 self.line(&format!("map<{key}, {value}> {name} {tail};"))
             }
             None => self.block(&format!("{label}group {} {tail}", message.name()), |this| {
-                this.message_body(scope.name, message)
+                let place = tree::join(scope.name, name);
+                let form = this.check_group((scope.name, &place), message, !options.is_empty())?;
+                this.message_body(scope.name, message, form)
             }),
         }
+    }
+
+    /// Notes what keeps Java from parsing a group, which may have only plain fields and maps.
+    /// Returns the form of its nested messages, which prints map entries as maps if that suffices.
+    fn check_group(
+        &mut self,
+        (parent, place): (&str, &str),
+        group: &DescriptorProto,
+        has_field_options: bool,
+    ) -> Result<Form, Error> {
+        let name = tree::join(parent, group.name());
+        let has_messages = |form| {
+            let fields = group.field.iter().chain(&group.extension);
+            Scope::new((&name, &group.nested_type), fields, form)
+                .map(|it| it.is_implicit.contains(&false))
+        };
+        let has_types = has_messages(Form::Identity)? || !group.enum_type.is_empty();
+        let faults = [
+            (has_field_options || !options!(group).is_empty(), "options"),
+            (group.field.iter().any(|it| it.r#type() == Type::Group), "a nested group"),
+            (group.field.iter().any(|it| tree::oneof_of(it).is_some()), "a oneof"),
+            (group.extension.len() + group.extension_range.len() > 0, "extensions"),
+            (group.reserved_range.len() + group.reserved_name.len() > 0, "reserved fields"),
+            (has_types, "a nested type"),
+        ];
+        let error = |fault| error_at(place, format!("Java cannot parse a group with {fault}"));
+        if let Some((_, fault)) = faults.into_iter().find(|it| it.0) {
+            self.options.notes.unreadable.get_or_insert_with(|| error(fault));
+        } else if has_messages(self.form)? && self.options.respells() {
+            self.options.notes.miswritten.get_or_insert_with(|| error("a map's entry message"));
+            return Ok(Form::Identity);
+        }
+        Ok(self.form)
     }
 
     fn reserved(

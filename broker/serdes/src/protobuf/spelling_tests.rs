@@ -134,6 +134,74 @@ fn a_value_that_a_client_cannot_parse_is_stored_data_but_no_new_schema() {
 }
 
 #[test]
+fn an_extension_after_a_field_name_needs_its_declaration() {
+    for (name, is_readable) in [
+        ("(x).(y)", true),
+        ("(x).(y).(z).a.b", true),
+        ("(x).a.(y)", false),
+        ("(x).(z).a.(y).b", false),
+        ("x.(y)", false),
+    ] {
+        let schema = with_option(&format!("{name} = 1"));
+        assert_eq!(option_of(&schema.canonical), format!("{name} = 1"));
+        assert_eq!(schema.validate_leniently().is_ok(), is_readable, "{name}");
+    }
+    let declared = with_option("(range).parts.(Units.unit) = 'C'");
+    assert_eq!(
+        option_of(&declared.canonical),
+        r#"(lab.range) = { parts: [{ [lab.Units.unit]: "C" }] }"#
+    );
+    declared.validate().unwrap();
+    assert!(declared.check_readable().unwrap_err().to_string().contains("in parentheses"));
+}
+
+#[test]
+fn a_group_has_only_fields_and_no_options() {
+    for (group, fault) in [
+        ("{ optional int32 n = 1 [deprecated = true]; map<int32, M> m = 2; }", None),
+        ("[json_name = 'g'] {}", None),
+        ("[deprecated = true] {}", Some("options")),
+        ("[json_name = 'h'] {}", Some("options")),
+        ("{ option deprecated = true; }", Some("options")),
+        ("{ optional group H = 1 {} }", Some("a nested group")),
+        ("{ oneof o { int32 n = 1; } }", Some("a oneof")),
+        ("{ extensions 1 to 2; }", Some("extensions")),
+        ("{ extend M { optional int32 n = 9; } }", Some("extensions")),
+        ("{ reserved 1; }", Some("reserved fields")),
+        ("{ reserved 'n'; }", Some("reserved fields")),
+        ("{ message N {} }", Some("a nested type")),
+        ("{ enum E { A = 0; } }", Some("a nested type")),
+    ] {
+        let text = format!("message M {{ extensions 9; optional group G = 1 {group} }}");
+        let schema = Schema::parse(&text, &[]).unwrap();
+        let described = Schema::parse(&schema.serialized().unwrap(), &[]).unwrap();
+        let expected = fault.map(|it| format!("M.g: Java cannot parse a group with {it}"));
+        for schema in [schema, described] {
+            assert_eq!(
+                schema.validate_leniently().err().map(|it| it.to_string()),
+                expected,
+                "{group}"
+            );
+        }
+    }
+}
+
+#[test]
+fn the_entry_message_of_a_map_in_a_group_is_printed_as_a_map() {
+    let schema = Schema::parse(
+        "message M { optional group G = 1 { repeated MEntry m = 1; message MEntry {
+           option map_entry = true; optional bool key = 1; optional bool value = 2; } } }",
+        &[],
+    )
+    .unwrap();
+    schema.validate().unwrap();
+    assert!(schema.canonical.contains("map<bool, bool> m = 1;"), "{}", schema.canonical);
+    let stored = Schema::parse(schema.former_text(false).unwrap(), &[]).unwrap();
+    assert_eq!(stored.identity(), schema.identity());
+    assert!(stored.check_readable().unwrap_err().to_string().contains("entry message"));
+}
+
+#[test]
 fn a_repair_is_bounded() {
     for parts in [["a : { ", "} "], ["[ ", "] "]] {
         let [start, end] = parts.map(|it| it.repeat(50_000));

@@ -80,7 +80,7 @@ impl Survey {
             let (subject, fault) = (subject.escape_debug(), fault.replace(char::is_control, " "));
             self.findings.push(SCHEMAS.warn(
                 format!("clients may fail to parse id {id} ({subject} version {version}): {fault}"),
-                "register a version without that option or with another value, and move producers to it",
+                "register a version without that option or group, or with another value, and move producers to it",
             ));
         }
     }
@@ -88,8 +88,9 @@ impl Survey {
 
 fn fault(registry: &Registry<'_>, version: &Version) -> Result<Option<String>, Error> {
     let (definition, text) = (&version.definition, version.definition.text());
-    // Only a custom option can be at fault, and its name is in parentheses.
-    if definition.type_name() != Format::Protobuf.name() || !text.contains('(') {
+    // Only a group or a custom option, whose name is in parentheses, can be at fault.
+    let is_suspect = text.contains('(') || text.contains("group");
+    if definition.type_name() != Format::Protobuf.name() || !is_suspect {
         return Ok(None);
     }
     match registry.parse(definition, Some(&version.subject)) {
