@@ -179,8 +179,8 @@ async fn find_losses(
     {
         let partitions = cluster.of_topic(core, link, (name, *id));
         let causes = comparison::of_records(topic, &link.definition().settings, &partitions);
-        let overdue = causes.into_iter().filter(|it| matches!(it, Cause::Overdue { .. }));
-        losses.extend(overdue.map(|it| it.of_topic(name)));
+        let refused = causes.into_iter().filter(Cause::needs_allow_expiry);
+        losses.extend(refused.map(|it| it.of_topic(name)));
     }
     Ok(losses)
 }

@@ -217,6 +217,12 @@ impl Cause {
         matches!(self, Self::Expiring { .. } | Self::Overdue { .. })
     }
 
+    /// Whether a promotion loses records that the source keeps, and so needs `--allow-expiry`.
+    #[must_use]
+    pub fn needs_allow_expiry(&self) -> bool {
+        matches!(self, Self::Overdue { .. } | Self::MaybeRecreated)
+    }
+
     /// What the cause means for an operator.
     #[must_use]
     pub fn severity(&self) -> Severity {

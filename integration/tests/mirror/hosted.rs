@@ -250,6 +250,47 @@ fn a_promotion_checks_the_retention_of_records_that_arrive_while_it_waits() {
     assert!(!output.status.success() && text(&output).contains("--allow-expiry"), "{output:?}");
 }
 
+fn delete_before(site: &Site, offset: i64) {
+    let partition = DeleteRecordsPartition::default().with_offset(offset);
+    let topic = DeleteRecordsTopic::default().with_name(requests::topic_name("orders"));
+    let request = m::DeleteRecordsRequest::default().with_timeout_ms(30_000);
+    site.client().call(2, &request.with_topics(vec![topic.with_partitions(vec![partition])]));
+}
+
+#[test]
+fn a_promotion_notices_a_topic_without_an_id_that_starts_earlier_while_it_waits() {
+    let (source, service, mirror) = hosted(&["orders"], &[]);
+    let is_recreated = Arc::new(AtomicBool::new(false));
+    let recreated = Arc::clone(&is_recreated);
+    service.adopt(move |response| {
+        response.change(ApiKey::Metadata, |it: &mut m::MetadataResponse| {
+            it.topics.iter_mut().for_each(|it| it.topic_id = uuid::Uuid::nil());
+        });
+        if !recreated.load(Ordering::Relaxed) {
+            return hide_batches(response);
+        }
+        response.change(ApiKey::Fetch, |it: &mut m::FetchResponse| {
+            let partitions = it.responses.iter_mut().flat_map(|it| &mut it.partitions);
+            partitions.for_each(|it| it.log_start_offset = 0);
+        });
+    });
+    append_to(&source.router(), "orders", numbered("deleted", 0..3));
+    delete_before(&source, 3);
+    append_to(&source.router(), "orders", Batch::value(HIDDEN));
+    mirror.run("mirror create old");
+    mirror.await_status("1 copying");
+    let start = || mirror.client().try_offset("orders", 0, -2).ok();
+    assert!(wait_for(LIMIT, || start().filter(|it| *it == 3)).is_some());
+    let address = mirror.address();
+    let promotion = thread::spawn(move || kelda(&address, "mirror promote old --quiet 0.1s"));
+    mirror.await_status("promoting");
+    is_recreated.store(true, Ordering::Relaxed);
+    let output = promotion.join().expect("no panic");
+    let is_explained = text(&output).contains("may have created it again");
+    assert!(!output.status.success() && is_explained, "{output:?}");
+    mirror.run("mirror promote old --quiet 0.1s --allow-expiry");
+}
+
 #[test]
 fn a_copy_follows_a_log_start_offset_that_only_list_offsets_reports() {
     let (source, service, mirror) =
@@ -265,10 +306,7 @@ fn a_copy_follows_a_log_start_offset_that_only_list_offsets_reports() {
     append_to(&source.router(), "orders", numbered("shop", 0..3));
     mirror.run("mirror create old");
     mirror.await_copy();
-    let partition = DeleteRecordsPartition::default().with_offset(2);
-    let topic = DeleteRecordsTopic::default().with_name(requests::topic_name("orders"));
-    let request = m::DeleteRecordsRequest::default().with_timeout_ms(30_000);
-    source.client().call(2, &request.with_topics(vec![topic.with_partitions(vec![partition])]));
+    delete_before(&source, 2);
     let start = || mirror.client().try_offset("orders", 0, -2).ok();
     assert!(wait_for(LIMIT, || start().filter(|it| *it == 2)).is_some());
 }

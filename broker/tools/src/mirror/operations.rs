@@ -204,7 +204,7 @@ impl Session {
         let is_compared = !before.compares || is_recent(before.comparison.map(|it| it.age_ms));
         let is_healthy =
             is_compared && is_recent(before.contact_age_ms) && before.problems().is_empty();
-        let expires = !before.topics_with(|it| matches!(it, Cause::Overdue { .. })).is_empty();
+        let expires = !before.topics_with(Cause::needs_allow_expiry).is_empty();
         if is_copying && !applies && is_healthy && !expires && !before.settings.paused {
             say!(
                 "The source still responds. `kelda mirror promote {}` would lose no record.",

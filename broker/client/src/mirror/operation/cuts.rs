@@ -55,11 +55,9 @@ impl Operation {
         Ok(self.submit(change, Stage::Running, now))
     }
 
-    /// The brokers repeat the check of overdue records once the copy is complete.
+    /// The brokers repeat this check once the copy is complete.
     fn check_expiry(&self, status: &MirrorStatus) -> Result<(), Failure> {
-        match self
-            .differences(status, |it| matches!(it, Cause::Overdue { .. } | Cause::MaybeRecreated))
-        {
+        match self.differences(status, Cause::needs_allow_expiry) {
             overdue if overdue.is_empty() || self.allows_expiry => Ok(()),
             overdue => Err(Failure::WouldExpire(overdue)),
         }
