@@ -382,7 +382,8 @@ impl Copier {
                     Plain::NeedsConversion => {
                         let size = records.len();
                         let job = move |limit| batches::take_converted(records, position, limit);
-                        let (batch, rest) = local::convert(core, size, job).await?;
+                        let (batch, rest) =
+                            local::convert(core, local::Origin::Source, size, job).await?;
                         current()?;
                         records = rest;
                         Vec::from_iter(batch)

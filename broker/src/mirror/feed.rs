@@ -19,8 +19,8 @@ use super::copier::Copier;
 use super::dispatcher::Lane;
 use super::halt::{Failure, Halt, Wait};
 use super::link::LocalLink;
-use super::rules::bounds;
 use super::rules::marks::Named;
+use super::rules::{bounds, feeds};
 use super::source::{Address, offsets_of};
 use crate::core::Core;
 use crate::net::peer::foreign::ForeignConnection;
@@ -40,8 +40,6 @@ const BULK_TIME: Duration = Duration::from_secs(5);
 const COMMIT_TIME_MAX: Duration = Duration::from_secs(2);
 /// The time between two looks for partitions that get no records although they are behind.
 const LOOK_INTERVAL: Duration = Duration::from_secs(10);
-/// The least time that a copier stays with a leader, unless that refuses it or has an older epoch.
-const LEADER_TIME: Duration = Duration::from_secs(60);
 const THROTTLE_MAX: Duration = Duration::from_secs(60);
 
 pub(super) struct Feed {
@@ -232,12 +230,10 @@ impl Fetcher<'_> {
         let version = self.connection.version::<ListOffsetsRequest>(6)?;
         let starts = offsets_of(self.connection.call(version, &request).await?.0);
         for (copier, _) in members.iter().filter(|it| is_current(it)) {
-            // The next Fetch response has the same error, or is out of range.
-            if let (Some(Ok(start)), Some((_, end))) =
-                (starts.get(&copier.name), copier.source.get())
-                && Offset(*start) <= copier.position()
-            {
-                copier.source.set(Some((Offset(*start), end)));
+            let listed = starts.get(&copier.name);
+            let start = listed.and_then(|it| feeds::listed_start(*it, copier.position()));
+            if let (Some(start), Some((_, end))) = (start, copier.source.get()) {
+                copier.source.set(Some((start, end)));
                 self.link.dispatcher.settle_later(copier.key);
             }
         }
@@ -366,13 +362,8 @@ impl Fetcher<'_> {
             return Ok(());
         }
         copier.lacks_start.set(data.log_start_offset < 0);
-        let start = match data.log_start_offset {
-            ..0 => copier.source.get().unwrap_or_default().0.min(copier.position()),
-            start => Offset(start),
-        };
-        if start > copier.position() {
-            return Err(Failure::StartsBeyond(start).into());
-        }
+        let known = copier.source.get().unwrap_or_default().0;
+        let start = feeds::fetched_start(data.log_start_offset, known, copier.position())?;
         copier.heard(self.core, self.link, start, end);
         copier.route.borrow_mut().backoff = Duration::ZERO;
         if size >= TAIL_PARTITION_BYTES / 2
@@ -400,11 +391,10 @@ impl Fetcher<'_> {
                 let behind = copier.is_behind().then_some(position);
                 let before = std::mem::replace(&mut copier.route.borrow_mut().looked_at, behind);
                 let has_stalled = behind.is_some() && before == behind;
-                let has_other_leader = view.leader(&copier.name).is_ok_and(|(address, epoch)| {
+                let has_other_leader = view.leader(&copier.name).is_ok_and(|named| {
                     let route = copier.route.borrow();
-                    *address != self.feed.address
-                        && epoch == route.epoch
-                        && route.routed_at.is_none_or(|it| it.elapsed() >= LEADER_TIME)
+                    let stayed = route.routed_at.map(|it| it.elapsed());
+                    feeds::changes_leader((&self.feed.address, route.epoch), named, stayed)
                 });
                 if has_stalled && let Err(halt) = copier.found_nothing(self.core) {
                     self.conclude(&asked, Err(halt));

@@ -80,10 +80,20 @@ pub(super) async fn compare(
     range: Range<Offset>,
     returned_epoch: i32,
 ) -> Result<Compared, Failure> {
-    let ours = read(core, partition, range.start, theirs.len() + (64 << 10)).await?;
-    let size = ours.len();
-    convert(core, size, move |limit| batches::compare((theirs, ours), range, returned_epoch, limit))
-        .await
+    let (size, sides) = read_sides(core, partition, theirs, range.start).await?;
+    let job = move |limit| batches::compare(sides, range, returned_epoch, limit);
+    convert(core, Origin::Source, size, job).await
+}
+
+/// The size of the local records from `start` on that cover a response's, and both sides' records.
+async fn read_sides(
+    core: &Rc<Core>,
+    partition: &Weak<Partition>,
+    theirs: Bytes,
+    start: Offset,
+) -> Result<(usize, (Bytes, Bytes)), Failure> {
+    let ours = read(core, partition, start, theirs.len() + (64 << 10)).await?;
+    Ok((ours.len(), (theirs, ours)))
 }
 
 /// As [`compare`], with the result of [`batches::observe`].
@@ -93,14 +103,13 @@ pub(super) async fn verify(
     (theirs, range): (Bytes, Range<Offset>),
     (returned_epoch, wants_all): (i32, bool),
 ) -> Result<(Compared, Vec<Seen>), Failure> {
-    let ours = read(core, partition, range.start, theirs.len() + (64 << 10)).await?;
-    let (size, sides) = (ours.len(), (theirs, ours));
+    let (size, sides) = read_sides(core, partition, theirs, range.start).await?;
     let job = move |limit| {
         let compared = batches::compare(sides.clone(), range.clone(), returned_epoch, limit)?;
         let (seen, end) = batches::observe(sides, range.start..compared.end, wants_all, limit)?;
         Ok((Compared { end, ..compared }, seen))
     };
-    convert(core, size, job).await
+    convert(core, Origin::Source, size, job).await
 }
 
 /// Checks the records of a source's batch as those of a client's. Returns whether that has decompressed them.
@@ -110,7 +119,7 @@ pub(super) async fn check(core: &Core, batch: &CheckedBatch) -> Result<bool, Fai
     let is_checked = stored::check_in_place(&header, bytes, &mut core.unpacker.borrow_mut());
     if !is_checked.map_err(|it| invalid(it.into()))? {
         let (size, bytes) = (bytes.len(), bytes.clone());
-        convert(core, size, move |limit| stored::check(&header, &bytes, limit))
+        convert(core, Origin::Source, size, move |limit| stored::check(&header, &bytes, limit))
             .await
             .map_err(invalid)?;
     }
@@ -121,29 +130,33 @@ pub(super) async fn check(core: &Core, batch: &CheckedBatch) -> Result<bool, Fai
 pub(super) async fn renumber(core: &Core, batch: &CheckedBatch) -> Option<CheckedBatch> {
     let (size, batch) = (batch.bytes.len(), batch.clone());
     let batch =
-        convert(core, size, move |limit| batches::renumbered(&batch, limit)).await.ok()??;
+        convert(core, Origin::Source, size, move |limit| batches::renumbered(&batch, limit))
+            .await
+            .ok()??;
     check(core, &batch).await.is_ok().then_some(batch)
 }
 
-/// Runs a job that decompresses a source's records, on the pool and within the limit of a client's.
-pub(super) async fn convert<T: Send + 'static>(
-    core: &Core,
-    input_bytes: usize,
-    job: impl FnOnce(usize) -> Result<T, BatchError> + Clone + Send + 'static,
-) -> Result<T, Failure> {
-    let (size, max_bytes) = (input_bytes.min(1 << 20), core.config().socket_request_max_bytes);
-    let converted = core.shared.memory.convert(&core.shared.pool, size, max_bytes, job).await;
-    Ok(converted.or(Err(Failure::Stopping))??)
+/// Where records come from, which decides how far they may be decompressed.
+#[derive(Clone, Copy)]
+pub(super) enum Origin {
+    /// A source's records have the limit of a client's.
+    Source,
+    /// The records of the local log stay readable under any memory budget.
+    Local,
 }
 
-/// As [`convert`], for records of the local log.
-pub(super) async fn convert_own<T: Send + 'static>(
+/// Runs a job that decompresses records, on the pool.
+pub(super) async fn convert<T: Send + 'static>(
     core: &Core,
+    origin: Origin,
     input_bytes: usize,
     job: impl FnOnce(usize) -> Result<T, BatchError> + Clone + Send + 'static,
 ) -> Result<T, Failure> {
     let (size, max_bytes) = (input_bytes.min(1 << 20), core.config().socket_request_max_bytes);
-    let converted =
-        core.shared.memory.convert_stored(&core.shared.pool, size, max_bytes, job).await;
+    let (memory, pool) = (&core.shared.memory, &core.shared.pool);
+    let converted = match origin {
+        Origin::Source => memory.convert(pool, size, max_bytes, job).await,
+        Origin::Local => memory.convert_stored(pool, size, max_bytes, job).await,
+    };
     Ok(converted.or(Err(Failure::Stopping))??)
 }

@@ -123,6 +123,8 @@ fn transactions_return_translated_to_a_source_that_takes_offsets_for_itself() ->
     mirror.await_status("cannot keep their offsets");
 
     let before = Contents::read(&source.router(), "orders");
+    let said = mirror.fail("mirror return old --prepare", 1);
+    assert!(said.contains("--translate") && !said.contains("Returned only"), "{said}");
     let said = mirror.fail("mirror return old", 1);
     assert!(
         said.contains("Returned only these topics: plain") && said.contains("--translate"),
@@ -332,4 +334,25 @@ fn records_whose_offset_deltas_are_all_zero_are_numbered() {
     mirror.await_copy();
     mirror.run("mirror verify old");
     assert_same(&source.router(), &mirror.router(), "orders");
+}
+
+#[test]
+fn a_copy_pauses_below_twice_the_low_space_mark_while_local_producers_continue() -> Result<()> {
+    // The free space is one and a half times this mark.
+    let disk = rustix::fs::statvfs(std::env::temp_dir())?;
+    let mark = (disk.f_bavail * disk.f_frsize / 3 * 2).to_string();
+    let (source, _service, mut mirror) = hosted(&["orders"], &[("kelda.low.space.bytes", &mark)]);
+    append_to(&source.router(), "orders", numbered("shop", 0..3));
+    mirror.run("mirror create old");
+    mirror.await_status("the log directory is low on space");
+    assert_eq!(mirror.client().try_offset("orders", 0, -1).ok(), Some(0));
+    create_named(&mut mirror.client(), "local", 1, &[]);
+    append_to(&mirror.router(), "local", Batch::value("served"));
+
+    mirror.broker.stop();
+    mirror.broker.unset("kelda.low.space.bytes");
+    mirror.broker.start_again();
+    mirror.await_copy();
+    assert_same(&source.router(), &mirror.router(), "orders");
+    Ok(())
 }

@@ -42,6 +42,13 @@ struct Comparison {
     cut: Option<Offset>,
 }
 
+impl Comparison {
+    /// A comparison of these offsets, which does not go back to earlier ones.
+    fn new(Range { start: from, end: to }: Range<Offset>, cut: Option<Offset>) -> Self {
+        Self { floor: from, from, to, common_end: to, matched: None, cut }
+    }
+}
+
 /// What the copier must do.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Verdict {
@@ -112,7 +119,7 @@ impl Cursor {
         if from >= to {
             return self.confirm();
         }
-        self.compare(Comparison { floor, from, to, common_end: to, matched: None, cut: None })
+        self.compare(Comparison { floor, ..Comparison::new(from..to, None) })
     }
 
     /// In place of [`Self::located`], keeps of the records from `from` on only those that the source
@@ -125,14 +132,7 @@ impl Cursor {
         let to = ends.0.min(ends.1);
         let from = from.max(Offset(self.proven.0.min(to.0) - WINDOW));
         self.local_end = ends.0;
-        self.compare(Comparison {
-            floor: from,
-            from,
-            to,
-            common_end: to,
-            matched: None,
-            cut: Some(cut),
-        })
+        self.compare(Comparison::new(from..to, Some(cut)))
     }
 
     fn compared_forward(&mut self, mut it: Comparison, cut: Offset, compared: Compared) -> Verdict {
@@ -181,16 +181,9 @@ impl Cursor {
     }
 
     /// Makes a verification compare further offsets.
-    pub(crate) fn revisit(&mut self, Range { start: from, end: to }: Range<Offset>) {
-        self.local_end = to;
-        self.compare(Comparison {
-            floor: from,
-            from,
-            to,
-            common_end: to,
-            matched: None,
-            cut: None,
-        });
+    pub(crate) fn revisit(&mut self, offsets: Range<Offset>) {
+        self.local_end = offsets.end;
+        self.compare(Comparison::new(offsets, None));
     }
 
     /// The log now ends here.

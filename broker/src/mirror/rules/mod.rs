@@ -7,6 +7,7 @@ pub(super) mod bounds;
 pub(super) mod comparison;
 pub(super) mod cursor;
 pub(super) mod expiry;
+pub(super) mod feeds;
 pub(super) mod homes;
 pub(super) mod lacking;
 pub(super) mod marks;

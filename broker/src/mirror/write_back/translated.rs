@@ -268,10 +268,11 @@ impl Writer {
     ) -> Result<(), Halt> {
         let mut batch = batch.clone();
         if batch.header.records_count <= batch.header.last_offset_delta {
-            batch = local::convert_own(&self.core, batch.bytes.len(), move |limit| {
-                batches::without_gaps(&batch, limit)
-            })
-            .await?;
+            batch =
+                local::convert(&self.core, local::Origin::Local, batch.bytes.len(), move |limit| {
+                    batches::without_gaps(&batch, limit)
+                })
+                .await?;
         }
         let records = as_produced(
             &batch,

@@ -346,7 +346,7 @@ impl Session {
         };
         print::lines("Note", &notes);
         if let Some(Err(failure)) = ended {
-            if is_final && operation.has_returned_others() {
+            if operation.has_returned_others() {
                 say!("Returned only these topics: {}", names(&mut operation.topics().iter()));
             }
             return Err(self.explain(&status, &failure));

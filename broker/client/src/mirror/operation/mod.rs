@@ -66,6 +66,8 @@ pub struct Operation {
     topics: BTreeSet<String>,
     translated: BTreeSet<String>,
     left_out: BTreeSet<String>,
+    /// A final return has completed for all of `topics`.
+    has_returned: bool,
     expiring: Vec<Difference>,
     /// The log end offsets that [`Self::wait`] has seen.
     ends: BTreeMap<(String, i32), i64>,
@@ -100,6 +102,7 @@ impl Operation {
             topics,
             translated,
             left_out,
+            has_returned: false,
             expiring: Vec::new(),
             ends,
         }

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use controller::mirror::{Cause, Change, Phase};
 
-use super::{Activity, Decided, Failure, Operation, SETTLING_TIME, SOURCE_TIME, Stage, Step};
+use super::{
+    Activity, Command, Decided, Failure, Operation, SETTLING_TIME, SOURCE_TIME, Stage, Step,
+};
 use crate::mirror::{CopyState, MirrorStatus, PartitionStatus, TopicStatus};
 
 /// A preparation ends near the end of the log, because producers are still writing.
@@ -114,9 +116,8 @@ impl Operation {
 
     /// `unequal` has the topics that have stopped on their way.
     fn end_return(&mut self, mut unequal: Vec<String>) -> Decided {
-        if unequal.is_empty() {
-            self.stage = Stage::Ending;
-        }
+        let is_final = matches!(self.command, Command::Return { is_final: true, .. });
+        self.has_returned = is_final && unequal.is_empty();
         unequal.extend(self.left_out.iter().cloned());
         if unequal.is_empty() { Ok(Step::Done) } else { Err(Failure::NeedsTranslation(unequal)) }
     }
@@ -127,10 +128,10 @@ impl Operation {
         &self.left_out
     }
 
-    /// Whether a return has failed only for the topics that it has left out.
+    /// Whether a final return has failed only for the topics that it has left out.
     #[must_use]
     pub fn has_returned_others(&self) -> bool {
-        self.stage == Stage::Ending && !self.topics.is_empty()
+        self.has_returned && !self.topics.is_empty()
     }
 
     pub(super) fn cancelling(&mut self, status: &MirrorStatus, now: Duration) -> Decided {
