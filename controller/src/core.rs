@@ -505,6 +505,7 @@ impl Core {
             new_id: &mut new_id,
             quota: None,
             just_back: self.sessions.just_back(self.clock.now_ms()),
+            unreached: self.sessions.unreached(self.replay.image()),
             full_disks: self.sessions.full_disks.clone(),
             dead_links: self.sessions.demotions.dead_links(self.replay.image()),
         };

@@ -36,6 +36,7 @@ pub mod raft;
 pub mod records;
 pub mod repair;
 mod requests;
+pub mod restarts;
 pub mod restore;
 pub mod scram;
 pub mod token;

@@ -18,12 +18,13 @@ use protocol_compat::codec::UnregisterControllerRequest;
 
 use crate::core::{Core, ToldWhen};
 use crate::decide::{
-    PartitionQuota, acls, activation, brokers, configs, directories, elections, isr, partitions,
-    quorum, quotas, reassignments, scram, topics,
+    Decision, PartitionQuota, acls, activation, brokers, configs, directories, elections, isr,
+    partitions, quorum, quotas, reassignments, scram, topics,
 };
 use crate::error::ControllerError;
 use crate::not_controller::NotController;
 use crate::records::control::Voter;
+use crate::restarts::{Claim, Restarts};
 use crate::token::TokenRequest;
 
 /// The newest version whose answers depend on it.
@@ -115,7 +116,13 @@ requests! {
         core.decide(|context, _, _| scram::alter(context.image, r))
     };
     55 DescribeQuorumRequest = |core, asked, r| {
-        Ok(quorum::describe(&core.quorum_view(), r, asked.version.unwrap_or(NEWEST)))
+        let response = quorum::describe(&core.quorum_view(), r, asked.version.unwrap_or(NEWEST));
+        let Some((claim, id)) = Claim::read(r) else { return Ok(response) };
+        core.decide(|context, sessions, now| {
+            let holder = sessions.stop_turn.claim(claim, id, now);
+            let unreached = context.unreached.clone();
+            Decision::answer(Restarts { holder, unreached }.attach(response))
+        })
     };
     56 AlterPartitionRequest = |core, _asked, r| core.decide(|context, _, _| isr::alter(context, r));
     57 UpdateFeaturesRequest = |core, asked, r| {

@@ -98,6 +98,10 @@ rows! {
     REMOTE_SIZE = 10_000, [DescribeLogDirs], [Request, ResponsePartition], "0.3.0",
         "Empty, and the remote bytes of a tiered partition",
         DESCRIBE_CLUSTER;
+    STOP_TURN = 19_269, [DescribeQuorum], [Request, Response], UNRELEASED,
+        "A node's claim to be the next that stops; the holder of that turn, and the brokers that \
+         their peers do not reach yet",
+        NODE;
     LINEAGE = 19_269, [Vote, BeginQuorumEpoch, EndQuorumEpoch, Fetch, FetchSnapshot],
         [Request, Response], "0.3.0",
         "The sender's quorum id and checksums of its latest epochs, on controller listeners",
@@ -122,6 +126,9 @@ rows! {
     COPIES = 10_005, [DescribeCluster], [Request, Response], "0.4.0",
         "A broker id and a time, and that broker's metrics history after it",
         NODE;
+    PROBE = 10_006, [DescribeCluster], [Request, Response], UNRELEASED,
+        "A node id, and whether the receiver can connect to that node's advertised address",
+        NODE;
     UNFLUSHED_TOPICS = 19_269, [BrokerRegistration], [Request], "0.2.0",
         "The ids of the topics whose acknowledged writes may not have been durable",
         CLUSTER_ACTION;
@@ -139,6 +146,9 @@ rows! {
         CLUSTER_ACTION;
     ACCUSATIONS = 19_272, [BrokerHeartbeat], [Request], UNRELEASED,
         "The brokers that the sender finds unreachable or slow",
+        CLUSTER_ACTION;
+    UNREACHED = 19_273, [BrokerHeartbeat], [Request], UNRELEASED,
+        "Empty. The sender's peers have not reached it since its start",
         CLUSTER_ACTION;
 }
 

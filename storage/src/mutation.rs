@@ -131,6 +131,12 @@ pub enum Protection {
     HeldAllows,
     /// A mirror checks the numbers and the records of its source as a client's.
     SourceBounds,
+    /// A broker that its peers have not reached since its start leads only as a last resort.
+    ReachedFirst,
+    /// A stop waits until it costs neither the quorum nor a minimum ISR.
+    SafeStop,
+    /// Nodes that wait to stop take turns.
+    StopTurns,
 }
 
 thread_local! {

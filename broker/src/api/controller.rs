@@ -33,9 +33,9 @@ use crate::kraft::codes::Codes;
 use crate::kraft::{Links, answer_header};
 use crate::net::connection::{CloseReason, Peer};
 use crate::net::context::RequestContext;
-use crate::net::identity;
 use crate::net::link::{CLIENT_ID, frame};
 use crate::net::principal::Principal;
+use crate::net::{identity, probe};
 use crate::runtime::host;
 
 const CONTROLLERS: i8 = 2;
@@ -237,7 +237,16 @@ pub(super) async fn list_reassignments(call: &ControllerCall<'_>, body: Body) ->
 }
 
 pub(super) async fn describe_cluster(call: &ControllerCall<'_>, body: Body) -> Response {
-    call.serve(body, |request| ready(controllers(call, &request))).await
+    let handle = |request| async move {
+        let (mut response, links) = (controllers(call, &request)?, &call.session.links);
+        if let Some(probe) = probe::Request::read(&request) {
+            let to = links.controllers().remove(&probe.target);
+            let outcome = probe.respond(&links.security().to_controllers, to).await;
+            response.unknown_tagged_fields.insert(probe::TAG, outcome);
+        }
+        Ok(response)
+    };
+    call.serve(body, handle).await
 }
 
 fn controllers(

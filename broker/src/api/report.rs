@@ -8,8 +8,10 @@ use kelda_client::report::{ACTIVITY_TAG, HEALTH_TAG, MIRROR_TAG, TIMELINE_TAG};
 
 use super::describe_cluster;
 use crate::authorization::rules::report::refuse_oversized;
+use crate::cluster::restart::reach;
 use crate::core::Core;
 use crate::net::context::Context;
+use crate::net::probe;
 use crate::{health, mirror};
 
 /// Responds to DescribeCluster, with the reports that the request asks for.
@@ -32,6 +34,9 @@ pub(super) async fn describe(
     }
     if let Some(pull) = wanted.get(&COPIES_TAG) {
         tags.extend(core.shared.history.copies(pull).map(|frames| (COPIES_TAG, frames)));
+    }
+    if let Some(probe) = probe::Request::read(&request) {
+        tags.insert(probe::TAG, Box::pin(reach::respond(&core.shared, probe)).await);
     }
     if wanted.contains_key(&HEALTH_TAG) {
         tags.insert(HEALTH_TAG, health::report::of(&core.shared).report().encode().into());

@@ -5,5 +5,6 @@ pub(crate) mod clocks;
 pub mod departed;
 pub(crate) mod peer_watch;
 pub mod register;
+pub(crate) mod restart;
 mod topic_configs;
 mod unsynced;

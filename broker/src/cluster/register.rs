@@ -13,8 +13,9 @@ use kafka_protocol::messages::{
 use kelda_client::client::text;
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::{TopicId, Uuid};
-use storage::mutation::Safeguard;
+use storage::mutation::{Protection, Safeguard};
 
+use super::restart::{Local, reach};
 use crate::core::shared::Shared;
 use crate::health::watchdog;
 use crate::kraft::assignments;
@@ -87,6 +88,9 @@ async fn enter(shared: &Shared) -> Result<bool, String> {
     };
     shared.set_broker_epoch(response.broker_epoch);
     shared.wait_applied(response.broker_epoch).await;
+    if !shared.state.has_recovered() {
+        Box::pin(reach::check_before_unfencing(&Local::of(shared))).await;
+    }
     // One that stops meanwhile has been let go, and is not to lead again.
     while !shared.is_stopping() {
         // The controller must know the damaged replicas before it can elect this broker.
@@ -209,6 +213,9 @@ async fn heartbeat(shared: &Shared, offset: i64, want_shut_down: bool) -> Broker
     log_report::attach_full_directories(&mut request, &shared.directories.full());
     let image = shared.controller.image();
     controller::accusations::attach(&mut request, &shared.laggards.accusations(&image));
+    if shared.rejoin.is_unreached_by_brokers() && !Protection::ReachedFirst.is_disabled() {
+        controller::restarts::mark_unreached(&mut request);
+    }
     if let Some(cordoned) = shared.directories.unreported_cordon(&image, shared.node_id()) {
         protocol_compat::codec::set_cordoned_log_dirs(&mut request, &cordoned);
     }

@@ -16,6 +16,7 @@ use tokio::sync::watch;
 use super::mailbox::Mailbox;
 use crate::authorization::Authorizer;
 use crate::health::laggards::Laggards;
+use crate::health::rejoin::Rejoin;
 use crate::health::replicas::Replicas;
 use crate::health::suspects::Suspects;
 use crate::health::watchdog::Progress;
@@ -183,6 +184,7 @@ pub struct Shared {
     /// Brokers that cannot be reached.
     pub suspects: Suspects,
     pub(crate) laggards: Laggards,
+    pub(crate) rejoin: Arc<Rejoin>,
     /// A peer's metadata has fenced this broker since its last heartbeat.
     pub(crate) is_reported_fenced: AtomicBool,
     pub(crate) refused: RefusedBatches,
@@ -295,6 +297,7 @@ impl Shared {
             contact: Contact::default(),
             suspects: Suspects::default(),
             laggards: Laggards::default(),
+            rejoin: Arc::default(),
             is_reported_fenced: AtomicBool::new(false),
             refused: RefusedBatches::default(),
             metrics: parts.metrics,

@@ -5,6 +5,7 @@ mod disks;
 pub(crate) mod laggards;
 pub(crate) mod peers;
 pub(crate) mod readiness;
+pub(crate) mod rejoin;
 pub(crate) mod replicas;
 pub(crate) mod report;
 pub(crate) mod stall;

@@ -19,6 +19,7 @@ pub(crate) fn cause(condition: Condition, details: &str) -> Finding {
         Condition::Stalled | Condition::VitalTaskStalled => "stalled",
         Condition::CutOff | Condition::StaleMetadata => "cut off",
         Condition::Recovering => "starting",
+        Condition::Rejoining => "rejoining",
         _ => "not ready",
     };
     condition.finding(format!("{state}: {details}"))

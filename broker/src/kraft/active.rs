@@ -1,5 +1,6 @@
 //! The active controller, wherever it is: this node's own, or another's over the network.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::codes::Codes;
 use super::{Links, Said};
 use crate::core::Core;
+use crate::net::dial::Destination;
 use crate::runtime::budget::Budget;
 
 /// Between two tries to find it.
@@ -90,6 +92,11 @@ impl ActiveController {
     #[must_use]
     pub fn image(&self) -> Arc<MetadataImage> {
         self.own.image()
+    }
+
+    /// The other controllers whose addresses this node knows.
+    pub(crate) fn others(&self) -> BTreeMap<BrokerId, Destination> {
+        self.links.as_ref().map(Links::controllers).unwrap_or_default()
     }
 
     /// What this node has said to others of the quorum.

@@ -361,6 +361,15 @@ impl Links {
         }
     }
 
+    /// The other controllers whose addresses this node knows.
+    pub(crate) fn controllers(&self) -> BTreeMap<BrokerId, Destination> {
+        let (book, own) = (lock(&self.shared.book), &self.shared.speaker);
+        let others = book.range(BrokerId(0)..).filter(|(id, _)| **id != own.id);
+        let locate =
+            |id, (host, port): &Address| Destination::controller(&own.cluster_id, id, host, *port);
+        others.map(|(id, address)| (*id, locate(*id, address))).collect()
+    }
+
     pub(crate) fn speaker(&self) -> &Speaker {
         &self.shared.speaker
     }

@@ -21,6 +21,7 @@ pub mod partial;
 pub(crate) mod peer;
 pub(crate) mod pending_produce;
 pub(crate) mod principal;
+pub(crate) mod probe;
 pub mod replies;
 mod scratch;
 mod sockets;

@@ -16,8 +16,10 @@ use tokio::sync::Mutex;
 
 use super::http::CONTENT_TYPE;
 use super::http::probes::{self, Probe};
+use crate::cluster::restart::Local;
 use crate::health;
 use crate::health::readiness::Readiness;
+use crate::health::rejoin::Rejoin;
 use crate::kraft::ActiveController;
 use crate::metrics::jmx::controller::{Member, write};
 use crate::metrics::security;
@@ -37,18 +39,16 @@ struct Served {
     meters: Arc<Mutex<Meters>>,
     /// A controller that lost its disk votes only once it has caught up.
     has_caught_up: Arc<AtomicBool>,
+    rejoin: Arc<Rejoin>,
 }
 
 /// The pages.
-pub(super) fn routes(
-    controller: ActiveController,
-    metrics: Metrics,
-    dialects: Dialects,
-    security: Arc<Security>,
-) -> Router {
+pub(super) fn routes(local: Local, metrics: Metrics) -> Router {
+    let (controller, security) = (local.controller.clone(), Arc::clone(&local.security));
+    let dialects = local.config.metrics_dialects;
     let meters = Arc::new(Mutex::new(Meters::new(monotonic())));
-    let served =
-        Served { controller, metrics, dialects, security, meters, has_caught_up: Arc::default() };
+    let (has_caught_up, rejoin) = (Arc::default(), Arc::clone(&local.rejoin));
+    let served = Served { controller, metrics, dialects, security, meters, has_caught_up, rejoin };
     Router::new()
         .route("/", get(|| async { "/metrics\n/readyz\n/healthz\n/livez\n" }))
         .route("/console", get(|| async { (StatusCode::NOT_FOUND, NO_CONSOLE) }))
@@ -56,6 +56,7 @@ pub(super) fn routes(
         .route("/readyz/news", get(news))
         .with_state(served.clone())
         .merge(probes::routes(
+            local,
             move || readiness(&served),
             || health::tasks::outage(supervisor()).is_none(),
         ))
@@ -66,7 +67,7 @@ async fn news(State(served): State<Served>, request: Request) -> Response {
 }
 
 fn readiness(served: &Served) -> Readiness {
-    let Served { controller, security, has_caught_up, .. } = served;
+    let Served { controller, security, has_caught_up, rejoin, .. } = served;
     let leadership = *controller.leadership().borrow();
     has_caught_up.fetch_or(leadership.is_current || controller.is_here(), Ordering::Relaxed);
     let condition = match leadership.leader {
@@ -79,7 +80,7 @@ fn readiness(served: &Served) -> Readiness {
     let peers = health::peers::findings(&[&security.to_controllers], image.as_deref());
     let others =
         health::tasks::findings(supervisor()).chain(health::report::security_warnings(security));
-    Readiness { node: None, cause, peers, others: others.collect() }
+    Readiness { node: None, cause, peers, others: others.chain(rejoin.warning()).collect() }
 }
 
 async fn page(State(served): State<Served>) -> impl IntoResponse {

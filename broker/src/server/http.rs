@@ -26,6 +26,7 @@ use self::listener::{Handler, HttpListener, Limits};
 use self::probes::Probe;
 use self::scrapes::Scrapes;
 use super::http_security::Protection;
+use crate::cluster::restart::Local;
 use crate::coordination::host;
 use crate::core::shared::Shared;
 use crate::health;
@@ -108,6 +109,7 @@ impl Admin {
         let console = super::console::routes(&shared);
         let [checked, live] = [(); 2].map(|()| Arc::clone(&shared));
         let probes = probes::routes(
+            Local::of(&shared),
             move || health::report::of(&checked),
             move || health::report::fatal(&live).is_none(),
         );

@@ -21,6 +21,8 @@ use uuid::Uuid;
 use super::http::Admin;
 use super::http_security::Protection;
 use super::{ServerError, bind_admin, controller_config, controller_http, discover, introduce};
+use crate::cluster::restart::stop::SafeStop;
+use crate::cluster::restart::{Local, reach};
 use crate::kraft::{ActiveController, Links, LinksThread, membership};
 use crate::log_dirs::space::volume::Volumes;
 use crate::runtime::bind::SocketOptions;
@@ -365,6 +367,15 @@ async fn register(active: &ActiveController, config: &ControllerConfig) {
 /// # Errors
 /// It cannot start, or its metadata log failed.
 pub async fn run(config: BrokerConfig, stop: impl Future<Output = ()>) -> Result<(), ServerError> {
+    run_with(config, stop, &SafeStop::default()).await
+}
+
+/// As [`run`]. Arms `safe_stop` once the node has joined the quorum.
+pub(super) async fn run_with(
+    config: BrokerConfig,
+    stop: impl Future<Output = ()>,
+    safe_stop: &SafeStop,
+) -> Result<(), ServerError> {
     let (config, mut stop) = (Arc::new(config), std::pin::pin!(stop));
     let security = Security::load(&config).map_err(ServerError::Refused)?;
     super::reload::watch(super::reload::Holder::Node(Arc::downgrade(&security)));
@@ -384,13 +395,15 @@ pub async fn run(config: BrokerConfig, stop: impl Future<Output = ()>) -> Result
     let member = join_with(&config, controller.clone(), fs, listeners, &security, |_, _| {})?;
     volumes.refresh(None);
     let _monitors = volumes.monitor(None)?;
+    let local = Local {
+        config: Arc::clone(&config),
+        cluster_id: identity.cluster_id.as_str().into(),
+        security: Arc::clone(&security),
+        controller: member.active.clone(),
+        rejoin: Arc::default(),
+    };
     let admin = admin.map(|socket| {
-        let routes = controller_http::routes(
-            member.active.clone(),
-            metrics,
-            config.metrics_dialects,
-            Arc::clone(&security),
-        );
+        let routes = controller_http::routes(local.clone(), metrics);
         Admin::serve_with(routes, socket, Protection::new(&config, &security))
     });
     let admin = admin.transpose()?;
@@ -402,6 +415,8 @@ pub async fn run(config: BrokerConfig, stop: impl Future<Output = ()>) -> Result
         }
         tracing::info!("Kelda started, as a controller");
         service_manager::serving("serving as a controller");
+        let _confirmation = reach::start(local.clone());
+        safe_stop.arm(local, || true);
         let (active, joins) = (member.active.clone(), config.joins_quorum);
         let introducing = tasks::spawn_send(Task::Step, async move {
             introduce_controller(&active, &controller, joins).await;

@@ -41,10 +41,13 @@ use self::member::Member;
 use self::shutdown::Shutdown;
 use crate::cluster::apply;
 use crate::cluster::register::{self, Heartbeats};
+use crate::cluster::restart::stop::SafeStop;
+use crate::cluster::restart::{Local, reach};
 use crate::core::Core;
 use crate::core::mailbox::mailbox;
 use crate::core::reactor::CoreThread;
 use crate::core::shared::{BrokerState, Parts, Shared};
+use crate::health;
 use crate::log_dirs::descriptors::Descriptors;
 use crate::log_dirs::space::volume::Monitors;
 use crate::net::listener;
@@ -60,7 +63,7 @@ use crate::runtime::placement::CoreId;
 use crate::runtime::pool::PoolThreads;
 use crate::runtime::service_manager;
 use crate::runtime::stats::registry::Metrics;
-use crate::runtime::tasks::{self, Task};
+use crate::runtime::tasks::{self, AbortOnDrop, Task};
 use crate::security::Security;
 
 /// Why a broker did not start.
@@ -113,6 +116,8 @@ pub struct Server {
     member: Member,
     heartbeats: Option<Heartbeats>,
     monitors: Option<Monitors>,
+    /// Has the peers connect to this node, until they succeed.
+    confirmation: Option<AbortOnDrop>,
 }
 
 /// Runs a broker until SIGTERM or SIGINT, then stops it cleanly. SIGHUP reloads its certificates.
@@ -123,18 +128,24 @@ pub fn run(config: BrokerConfig) -> Result<(), ServerError> {
     process::Process::new()?.run(config, reload::Source::default())
 }
 
-/// Runs a node until `stop` completes or the node fails. Calls `stopping` when the shutdown begins.
+/// Runs a node until a `signal` comes or the node fails. A second signal ends the wait for a safe
+/// stop. Calls `stopping` when the shutdown begins.
 pub(crate) async fn run_until(
     config: BrokerConfig,
-    stop: impl Future<Output = ()>,
+    mut signal: impl AsyncFnMut(),
     shutdown: &Shutdown,
     stopping: impl Fn(),
 ) -> Result<(), ServerError> {
     let started = monotonic();
     let is_stopping = std::sync::atomic::AtomicBool::new(false);
     let was_stopped = || is_stopping.load(std::sync::atomic::Ordering::Relaxed);
+    let safe_stop = SafeStop::default();
     let mut stop = std::pin::pin!(async {
-        stop.await;
+        signal().await;
+        tokio::select! {
+            () = Box::pin(safe_stop.wait()) => {}
+            () = signal() => {}
+        }
         is_stopping.store(true, std::sync::atomic::Ordering::Relaxed);
         stopping();
     });
@@ -148,7 +159,7 @@ pub(crate) async fn run_until(
                 addresses_file::SETTING
             );
         }
-        while let Err(error) = member::run(config.clone(), stop.as_mut()).await {
+        while let Err(error) = member::run_with(config.clone(), stop.as_mut(), &safe_stop).await {
             if !room::back_off(error, was_stopped(), stop.as_mut()).await? {
                 break;
             }
@@ -165,6 +176,10 @@ pub(crate) async fn run_until(
             return Ok(());
         }
     };
+    let shared = Arc::downgrade(&server.shared);
+    let is_ready =
+        move || shared.upgrade().is_some_and(|it| health::report::of(&it).cause.is_none());
+    safe_stop.arm(Local::of(&server.shared), is_ready);
     for (name, address) in server.listening() {
         tracing::info!(listener = %name, %address, "listening");
     }
@@ -342,6 +357,7 @@ impl Server {
             member,
             heartbeats: None,
             monitors: Some(monitors),
+            confirmation: None,
         };
         let served = tokio::select! {
             served = server.serve(sockets, controller, descriptors) => Some(served),
@@ -363,6 +379,7 @@ impl Server {
             }
         }
         server.heartbeats = Some(Heartbeats::start(Arc::clone(&server.shared))?);
+        server.confirmation = Some(reach::start(Local::of(&server.shared)));
         server.registry =
             registry.map(|it| schema_registry::start(&server.shared, it)).transpose()?;
         server.shared.state.advance(BrokerState::Running);
@@ -447,6 +464,7 @@ impl Server {
         }
         // The ballast must not take back the space that the logs need in order to close.
         self.monitors = None;
+        self.confirmation = None;
         let progress = shutdown.clone();
         self.on_first_core(move |core| leave(core, progress)).await;
         shutdown.wait_for("the HTTP listeners");

@@ -44,7 +44,7 @@ async fn run_until_signal(config: BrokerConfig) -> Result<(), ServerError> {
     let mut signals = StopSignals::listen()?;
     service_manager::status("starting");
     let (shutdown, deadline) = (Shutdown::default(), Shutdown::deadline(&config));
-    let stop = async {
+    let stop = async || {
         let signal = signals.next().await;
         tracing::info!("{signal}: stopping");
         service_manager::stopping();

@@ -14,7 +14,7 @@ use super::os::network::address;
 use super::random;
 
 pub(super) const BROKER_PORT: u16 = 9092;
-const CONTROLLER_PORT: u16 = 9093;
+pub(super) const CONTROLLER_PORT: u16 = 9093;
 pub(super) const MIN_ISR: usize = 2;
 
 /// Timeouts keep their defaults. Background work runs often enough to happen within a run.

@@ -39,6 +39,7 @@ mod pushes;
 mod racks;
 mod random;
 mod registry;
+mod restarts;
 mod runner;
 mod scenario;
 mod scripts;

@@ -55,6 +55,7 @@ enum Scenario {
     FullDisks,
     PartialFailures,
     Racks,
+    Evictions,
     /// The crash model of `storage`, whose own tests plant the fault.
     CrashModel,
 }
@@ -123,6 +124,9 @@ const TABLE: &[Row] = &[
     (P(SlowFollowers), PartialFailures, OnRequest, &["stay slow"]),
     (P(Demotion), PartialFailures, OnRequest, &["stall for", "stay slow"]),
     (P(MinRacks), Racks, Always, &["in one rack"]),
+    (P(ReachedFirst), Evictions, Always, &["leads unreached"]),
+    (P(SafeStop), Evictions, OnRequest, &["stall for"]),
+    (P(StopTurns), Evictions, OnRequest, &["stall for"]),
 ];
 
 /// `Protection` is not exhaustive for this crate, so the test reads the variants in the source.
@@ -161,6 +165,7 @@ mod detection {
     use super::super::partial_failures::lasting_partial_failure;
     use super::super::racks::two_racks;
     use super::super::registry::operated_registry;
+    use super::super::restarts::uncoordinated_evictions;
     use super::super::runner::{Runner, selection};
     use super::super::scenario::{power_failure, random_faults};
     use super::super::tiered::faulty_store;
@@ -225,5 +230,6 @@ mod detection {
         a_disabled_safeguard_of_full_disks_is_detected: FullDisks => lasting_full_disks,
         a_disabled_step_of_self_healing_is_detected: PartialFailures => lasting_partial_failure,
         a_commit_in_one_rack_is_detected: Racks => two_racks,
+        an_unsafe_restart_is_detected: Evictions => uncoordinated_evictions,
     }
 }

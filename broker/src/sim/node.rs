@@ -139,7 +139,11 @@ impl Node {
         self.machine.unfinished_runs.update(|count| count + 1);
         process.spawn_event_loop(LocalSet::new(), async move {
             let got_sigterm = Cell::new(false);
-            let stop = async { got_sigterm.set(terminated.await.is_ok()) };
+            let mut terminated = Some(terminated);
+            let stop = async || match terminated.take() {
+                Some(terminated) => got_sigterm.set(terminated.await.is_ok()),
+                None => std::future::pending().await,
+            };
             let shutdown = server::shutdown::Shutdown::default();
             let result = Box::pin(server::run_until(config, stop, &shutdown, || ())).await;
             let is_clean = own.is_alive() && result.is_ok();
@@ -174,6 +178,17 @@ impl Node {
             Partition::new(self.machine.id, 0..=3)
         });
         Down { _hold: hold, _silence: silence }
+    }
+
+    /// Sends SIGTERM, and waits for the exit however long the node finds that unsafe.
+    pub(super) async fn evict(&self) -> Down {
+        tracing::info!(node = %self.id, "SIM evict");
+        let hold = self.down.hold();
+        if let Some((process, sigterm)) = self.process().zip(self.sigterm.take()) {
+            let _ = sigterm.send(());
+            process.ended().await;
+        }
+        Down { _hold: hold, _silence: None }
     }
 
     async fn terminate(&self, process: &Process) {

@@ -25,7 +25,7 @@ use super::scenario::{await_health, finish, start_workload};
 use crate::health::laggards::Trouble;
 
 const SETTINGS: &[&str] = &["replica.lag.time.max.ms=30000", "kelda.low.space.bytes=0"];
-const TOPICS: [&str; 3] = ["first", "second", "third"];
+pub(super) const TOPICS: [&str; 3] = ["first", "second", "third"];
 const DELAY: Duration = Duration::from_millis(200);
 /// The longest stall of a producer and of a consumer. The clients' own timeout of 1.5 s is a part of it.
 const WRITE_STALL: Duration = Duration::from_secs(7);
@@ -74,8 +74,8 @@ impl Fault {
 
 /// When each acknowledged write began and ended, and when the consumer got records.
 #[derive(Default)]
-struct Progress {
-    writes: Vec<(Instant, Instant)>,
+pub(super) struct Progress {
+    pub writes: Vec<(Instant, Instant)>,
     reads: Vec<Instant>,
 }
 
@@ -101,7 +101,7 @@ pub(super) async fn find_leader(
     last
 }
 
-async fn produce(
+pub(super) async fn produce(
     cluster: Rc<Cluster>,
     (topic, mut leader): (&str, BrokerId),
     progress: Rc<RefCell<Progress>>,
@@ -142,7 +142,7 @@ async fn consume(
 }
 
 /// The longest time without an event from `start` until now.
-fn longest_gap(start: Instant, events: impl Iterator<Item = Instant>) -> Duration {
+pub(super) fn longest_gap(start: Instant, events: impl Iterator<Item = Instant>) -> Duration {
     let times = Vec::from_iter(
         [start].into_iter().chain(events.filter(|at| *at > start)).chain([Instant::now()]),
     );

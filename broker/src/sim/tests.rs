@@ -72,6 +72,11 @@ fn partitions_make_progress_during_a_partial_failure() {
 }
 
 #[test]
+fn evictions_stop_no_write() {
+    Runner::new(super::restarts::uncoordinated_evictions).run_all(seeds(0..6));
+}
+
+#[test]
 fn acknowledged_records_span_the_minimum_of_racks() {
     Runner::new(super::racks::two_racks).run_all(seeds(0..4));
 }

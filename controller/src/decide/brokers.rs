@@ -282,6 +282,7 @@ pub(crate) fn heartbeat(
     sessions.demotions.replace(context.image, broker.id, crate::accusations::read(request));
     let lowest = sessions.lowest_active_offset(context);
     let session = sessions.hear(broker, now_ms);
+    session.is_unreached = crate::restarts::is_unreached(request);
     let next = next_state(context, broker, session, lowest, request);
     let mut records = Vec::new();
     if next != state_of(broker) {

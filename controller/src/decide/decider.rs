@@ -80,6 +80,7 @@ impl Decider {
             new_id: &mut new_id,
             quota: None,
             just_back: self.sessions.just_back(self.now_ms),
+            unreached: self.sessions.unreached(self.replay.image()),
             full_disks: self.sessions.full_disks.clone(),
             dead_links: self.sessions.demotions.dead_links(self.replay.image()),
         };

@@ -279,7 +279,7 @@ impl Demotions {
         }
         let is_unreachable = self.proof(context, id, Reason::Unreachable).is_some();
         // A broker in maintenance mode is a better leader than this one.
-        let (avoided, all_avoided) = ([id], maintenance::brokers(context.image));
+        let (avoided, all_avoided) = ([id], maintenance::brokers(context));
         let partitions = context.image.topics().iter().flat_map(|topic| {
             topic.partitions().map(move |(index, partition)| (topic, index, partition))
         });

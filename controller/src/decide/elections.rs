@@ -31,7 +31,7 @@ pub(crate) fn elect(
         UNCLEAN => Election::Unclean,
         other => return Decision::answer(unknown_type(request, other)),
     };
-    let avoided = maintenance::brokers(context.image);
+    let avoided = maintenance::brokers(context);
     let mut records = Vec::new();
     let mut elect = |topic: &str, index: i32| {
         let decided = elect_one(context, reports, topic, PartitionIndex(index), election, &avoided);
@@ -66,7 +66,7 @@ pub(crate) const BALANCED_MAX: usize = 1_000;
 
 /// Gives brokers back what they should lead, as the first of its replicas.
 pub(crate) fn balance(context: &Context<'_>) -> Vec<MetadataRecord> {
-    let avoided = &maintenance::brokers(context.image);
+    let avoided = &maintenance::brokers(context);
     let topics = context.image.topics();
     // Only maintenance mode moves leadership away from a first replica.
     let candidates: Box<dyn Iterator<Item = _>> = if avoided.is_empty() {
@@ -98,7 +98,7 @@ pub(crate) fn leave_full_disks(
     if !context.full_disks.stays_full(broker, now_ms) {
         return Vec::new();
     }
-    let avoided = &maintenance::brokers(context.image);
+    let avoided = &maintenance::brokers(context);
     let is_full =
         |partition: &PartitionImage, id| context.full_disks.holds(id, partition.directory(id));
     let has_successor = |topic: &TopicImage, partition: &PartitionImage| {

@@ -25,7 +25,7 @@ pub(crate) fn alter(
         let response = AlterPartitionResponse::default().with_error_code(error.code().code());
         return Decision::answer(response);
     }
-    let (mut records, avoided) = (Vec::new(), maintenance::brokers(context.image));
+    let (mut records, avoided) = (Vec::new(), maintenance::brokers(context));
     let topics = request.topics.iter().map(|asked| {
         let topic = context.image.topics().by_id(TopicId(asked.topic_id));
         let partitions = asked.partitions.iter().map(|asked| {

@@ -36,11 +36,13 @@ pub fn is_in_maintenance(image: &MetadataImage, id: BrokerId) -> bool {
     value.is_some_and(|value| value.trim().eq_ignore_ascii_case("true"))
 }
 
-/// The registered brokers that lead only as a last resort. The demoted ones come last.
-pub(super) fn brokers(image: &MetadataImage) -> Vec<BrokerId> {
-    let mut ids =
-        Vec::from_iter(image.brokers().map(|it| it.id).filter(|id| is_avoided(image, *id)));
-    ids.sort_by_key(|id| demotion(image, *id).is_some());
+/// The registered brokers that lead only as a last resort. Those that are demoted, or that their
+/// peers have not reached yet, come last.
+pub(super) fn brokers(context: &Context<'_>) -> Vec<BrokerId> {
+    let (image, is_unreached) = (context.image, |id| context.unreached.contains(&id));
+    let all = image.brokers().map(|it| it.id);
+    let mut ids = Vec::from_iter(all.filter(|id| is_avoided(image, *id) || is_unreached(*id)));
+    ids.sort_by_key(|id| (is_unreached(*id), demotion(image, *id).is_some()));
     ids
 }
 

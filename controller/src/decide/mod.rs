@@ -110,6 +110,8 @@ pub(crate) struct Context<'a> {
     pub(crate) quota: PartitionQuota,
     /// Brokers that have come back a moment ago: see [`sessions::Sessions::just_back`].
     pub(crate) just_back: Vec<BrokerId>,
+    /// See [`sessions::Sessions::unreached`].
+    pub(crate) unreached: Vec<BrokerId>,
     pub(crate) full_disks: full_disks::FullDisks,
     /// See [`demotions::Demotions::dead_links`].
     pub(crate) dead_links: Vec<(BrokerId, BrokerId)>,

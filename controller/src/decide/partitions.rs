@@ -86,7 +86,8 @@ pub(crate) fn place(
 fn with_directories(context: &Context<'_>, replicas: Vec<BrokerId>) -> NewPartition {
     let mut isr: Vec<_> = replicas.iter().copied().filter(|&id| context.is_active(id)).collect();
     isr.sort_by_key(|&id| {
-        (context.full_disks.has_any(id), maintenance::is_avoided(context.image, id))
+        let is_avoided = maintenance::is_avoided(context.image, id);
+        (context.unreached.contains(&id), context.full_disks.has_any(id), is_avoided)
     });
     NewPartition {
         directories: replicas.iter().map(|&id| context.default_directory(id)).collect(),
@@ -341,7 +342,7 @@ pub(crate) fn broker_changes(
     event: BrokerEvent<'_>,
     records: &mut Vec<MetadataRecord>,
 ) {
-    let in_maintenance = maintenance::brokers(context.image);
+    let in_maintenance = maintenance::brokers(context);
     let just_back = context.just_back.iter().filter(|id| !in_maintenance.contains(id));
     let last_choice: Vec<_> = just_back.chain(&in_maintenance).copied().collect();
     for topic in context.image.topics().iter() {

@@ -36,7 +36,7 @@ pub(crate) fn alter(
         // So a broker answers that has nothing to forward.
         return Decision::answer(response.with_error_message(Some(text(""))));
     }
-    let (mut records, avoided) = (Vec::new(), maintenance::brokers(context.image));
+    let (mut records, avoided) = (Vec::new(), maintenance::brokers(context));
     let mut responses = Vec::with_capacity(request.topics.len());
     let mut changed = BTreeSet::new();
     for topic in &request.topics {

@@ -18,6 +18,7 @@ use super::succession::{Cause, Succession};
 use crate::image::{BrokerRegistration, MetadataImage};
 use crate::log_report::sends_reports;
 use crate::mixed::{KAFKA_SESSION_MS, KELDA_FEATURE};
+use crate::restarts::StopTurn;
 
 /// `reconnect.backoff.max.ms` of librdkafka.
 const RECONNECT_MS: u64 = 10_000;
@@ -66,6 +67,8 @@ pub(crate) struct Session {
     held_until: Option<Offset>,
     /// When the controller learned that the process has ended.
     gone_ms: Option<u64>,
+    /// Its last heartbeat said that its peers have not reached it since its start.
+    pub(super) is_unreached: bool,
 }
 
 impl Session {
@@ -82,6 +85,7 @@ impl Session {
             is_heard: false,
             held_until: None,
             gone_ms: None,
+            is_unreached: false,
         }
     }
 
@@ -108,13 +112,15 @@ pub(crate) struct Sessions {
     pub(crate) reports: Reports,
     pub(crate) full_disks: FullDisks,
     pub(crate) demotions: Demotions,
+    pub(crate) stop_turn: StopTurn,
     succession: Succession,
 }
 
 impl Sessions {
     /// Sessions of the brokers that stand in the image when the controller starts.
     pub(crate) fn new(timeout_ms: u64, image: &MetadataImage, now_ms: u64) -> Self {
-        let mut all = Self { timeout_ms, succession: Succession::new(now_ms), ..Self::default() };
+        let (stop_turn, succession) = (StopTurn::new(now_ms), Succession::new(now_ms));
+        let mut all = Self { timeout_ms, stop_turn, succession, ..Self::default() };
         for broker in image.brokers() {
             // Since when it is fenced only the controller before knows.
             let caught_up_at = if broker.fenced { image.offset().0 } else { broker.epoch.0 };
@@ -187,6 +193,12 @@ impl Sessions {
         back.retain(|(since, _)| now_ms < since + RECONNECT_MS);
         back.sort_unstable();
         back.into_iter().map(|(_, id)| id).collect()
+    }
+
+    /// The brokers that their peers have not reached since their start.
+    pub(crate) fn unreached(&self, image: &MetadataImage) -> Vec<BrokerId> {
+        let all = self.sessions.iter().filter(|(_, session)| session.is_unreached);
+        all.map(|(id, _)| *id).filter(|id| image.broker(*id).is_some()).collect()
     }
 
     /// Why this controller should resign, if it should. Call about once a second.

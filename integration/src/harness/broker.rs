@@ -434,6 +434,11 @@ impl Broker {
         assert!(clean, "{:?} ended with {status} on SIGTERM:\n{}", self.kind, self.log_tail());
     }
 
+    /// Sends SIGTERM, and does not wait.
+    pub fn terminate(&mut self) {
+        self.signal(Signal::TERM);
+    }
+
     /// As [`Self::stop`] for a broker with an offline log directory, where Kelda exits with 1 unless
     /// the directory was offline from the start.
     ///

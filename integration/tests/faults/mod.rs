@@ -24,6 +24,7 @@ mod power_loss;
 mod racks;
 mod remedies;
 mod repairs;
+mod restarts;
 mod silence;
 mod state;
 mod stock_clients;

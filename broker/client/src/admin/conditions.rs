@@ -207,6 +207,13 @@ conditions! {
         "meta.properties is damaged or missing",
         "restore meta.properties or kelda-identity from a backup; if all replicas are in sync on \
          other brokers, you can instead move the directory's contents aside and start the node";
+    Rejoining: "rejoining", Brokers, Warning,
+        "the node has not fully rejoined the cluster",
+        "wait, and stop no other node; see \"Rolling restart\" in docs/upgrades.md";
+    Unreached: "unreached", Brokers, Warning,
+        "peers cannot connect to the node, which leads only as a last resort",
+        "after a restart, wait for DNS caches to expire; otherwise correct advertised.listeners, \
+         controller.quorum.voters or the firewall";
     DetailsHidden: "details_hidden", Brokers, Warning,
         "the details require the admin login",
         "read the node's log; with an admin login, details need the client properties \

@@ -3,7 +3,7 @@
 use controller::acl::AclOperation::{Alter, Describe};
 use kafka_protocol::messages as m;
 use protocol_compat::api_table::ListenerKind;
-use protocol_compat::codec;
+use protocol_compat::{codec, private_tags};
 use serde_json::json;
 
 use super::{CLUSTER_DENIED, Rule, Verdict, authenticated_rules, cluster_rules, message, needs};
@@ -44,7 +44,11 @@ impl Rule for m::DescribeQuorumRequest {
     type Response = m::DescribeQuorumResponse;
 
     fn screen(&mut self, caller: &Caller<'_>) -> Verdict<Self::Response> {
-        Verdict::allow_if(caller.is_node() || caller.allows_cluster(Describe), || {
+        let is_node = caller.is_node();
+        if !is_node {
+            self.unknown_tagged_fields.remove(&private_tags::STOP_TURN.number);
+        }
+        Verdict::allow_if(is_node || caller.allows_cluster(Describe), || {
             Self::Response::default()
                 .with_error_code(CLUSTER_DENIED)
                 .with_error_message(message(CLUSTER_DENIED))

@@ -103,6 +103,7 @@ pub(crate) async fn supervise<F: Future<Output = ()>>(task: Task, mut start: imp
 }
 
 /// Ends a task together with its owner.
+#[derive(Debug)]
 pub(crate) struct AbortOnDrop(pub(crate) JoinHandle<()>);
 
 impl Drop for AbortOnDrop {

@@ -1,4 +1,5 @@
-//! The health routes of every kind of node: `/livez`, `/readyz`, `/healthz` and `/diagnosis`.
+//! The health routes of every kind of node: `/livez`, `/readyz`, `/healthz`, `/diagnosis` and
+//! `/can-stop`.
 
 use std::sync::Arc;
 
@@ -9,9 +10,12 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use kelda_client::admin::{Condition, Finding};
 
+use crate::cluster::restart::{Local, Verdict, stop};
 use crate::health::readiness::{self, Readiness};
 use crate::kraft::ActiveController;
 use crate::server::http_security::WithoutLogin;
+
+const JSON: &str = "format=json";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::server) enum Probe {
@@ -25,11 +29,14 @@ type Handler = Arc<dyn Fn(Probe, &Request) -> Response + Send + Sync>;
 
 /// The routes of a node whose health `check` returns. `is_live` must wait for nothing.
 pub(in crate::server) fn routes(
+    local: Local,
     check: impl Fn() -> Readiness + Send + Sync + 'static,
     is_live: impl Fn() -> bool + Send + Sync + 'static,
 ) -> Router {
+    let own = local.clone();
     let handle: Handler = Arc::new(move |probe, request| match probe {
         Probe::Live if is_live() => "ok\n".into_response(),
+        Probe::Ready if has_parameter(request, "rejoined") => rejoined(&own, request, check()),
         _ => respond(probe, request, check()),
     });
     let route = |probe| {
@@ -41,6 +48,32 @@ pub(in crate::server) fn routes(
         .route("/readyz", route(Probe::Ready))
         .route("/healthz", route(Probe::Healthy))
         .route("/diagnosis", route(Probe::Diagnosis))
+        .route("/can-stop", get(move || can_stop(local.clone())))
+}
+
+fn has_parameter(request: &Request, wanted: &str) -> bool {
+    request.uri().query().is_some_and(|query| query.split('&').any(|it| it == wanted))
+}
+
+/// The first line tells this response from that of an earlier release, which ignores the parameter.
+fn rejoined(local: &Local, request: &Request, mut health: Readiness) -> Response {
+    let missing = || local.rejoin.missing(&local.controller.image(), local.config.node_id);
+    health.cause = health.cause.or_else(missing);
+    if health.cause.is_none() && !has_parameter(request, JSON) {
+        return "rejoined\n".into_response();
+    }
+    respond(Probe::Ready, request, health)
+}
+
+async fn can_stop(local: Local) -> Response {
+    let costs = stop::assess(&local).await;
+    let (status, summary) = match costs.verdict() {
+        Verdict::Safe => (StatusCode::OK, "safe to stop"),
+        Verdict::Wait => (StatusCode::SERVICE_UNAVAILABLE, "not safe to stop yet"),
+        Verdict::Unavoidable => (StatusCode::CONFLICT, "not safe to stop, and waiting cannot help"),
+    };
+    let lines = [summary.to_owned()].into_iter().chain(costs.reasons());
+    (status, String::from_iter(lines.map(|line| line + "\n"))).into_response()
 }
 
 pub(in crate::server) fn respond(
@@ -57,7 +90,7 @@ pub(in crate::server) fn respond(
     if request.extensions().get::<WithoutLogin>().is_some() {
         health = health.without_details();
     }
-    if probe == Probe::Diagnosis || request.uri().query() == Some("format=json") {
+    if probe == Probe::Diagnosis || has_parameter(request, JSON) {
         return (status, [(header::CONTENT_TYPE, "application/json")], health.report().encode())
             .into_response();
     }

@@ -190,7 +190,11 @@ pub(in crate::sim) struct Firewall(SocketAddr);
 
 impl Firewall {
     pub(in crate::sim) fn new(machine: u8) -> Self {
-        let port = address(machine, BROKER_PORT);
+        Self::of_port(machine, BROKER_PORT)
+    }
+
+    pub(in crate::sim) fn of_port(machine: u8, port: u16) -> Self {
+        let port = address(machine, port);
         NETWORK.with_borrow_mut(|network| network.blocked.insert(port));
         Self(port)
     }

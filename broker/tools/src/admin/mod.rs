@@ -19,7 +19,7 @@ use self::local_node::LocalNode;
 pub(super) const DEFAULT_PORT: u16 = 9404;
 const USERNAME: &str = "kelda.admin.username";
 const PASSWORD: &str = "kelda.admin.password";
-const WITHIN: Duration = Duration::from_secs(5);
+pub(super) const WITHIN: Duration = Duration::from_secs(5);
 
 /// The admin listener that this environment configures for a node, or else the default one.
 pub(super) fn default_address() -> String {
@@ -43,8 +43,18 @@ impl Listener {
     ///
     /// For an address on this host, the node's own settings supply what the caller leaves open.
     pub(super) fn new(admin: &str, properties: Properties) -> Result<Self, CliError> {
+        Self::with_timeout(admin, properties, WITHIN)
+    }
+
+    /// As [`Self::new`], for a route that asks other nodes.
+    pub(super) fn with_timeout(
+        admin: &str,
+        properties: Properties,
+        timeout: Duration,
+    ) -> Result<Self, CliError> {
         profiles::check_url(&properties, "kelda.admin.url", Some(admin))?;
-        Self::with_node(admin, properties, LocalNode::at(&host_and_port(admin, DEFAULT_PORT)))
+        let node = LocalNode::at(&host_and_port(admin, DEFAULT_PORT));
+        Self::with_node(admin, properties, node, timeout)
     }
 
     /// The admin listener of a node on this host, unless its settings disable it.
@@ -54,7 +64,7 @@ impl Listener {
     ) -> Result<Option<Self>, CliError> {
         let node = LocalNode((*config.settings).clone());
         let address = node.address().unwrap_or_else(|| format!("localhost:{DEFAULT_PORT}"));
-        let open = || Self::with_node(&address, properties, Some(node));
+        let open = || Self::with_node(&address, properties, Some(node), WITHIN);
         config.admin_listener.is_some().then(open).transpose()
     }
 
@@ -62,6 +72,7 @@ impl Listener {
         admin: &str,
         properties: Properties,
         node: Option<LocalNode>,
+        timeout: Duration,
     ) -> Result<Self, CliError> {
         let address = host_and_port(admin, DEFAULT_PORT);
         let tls = match &node {
@@ -72,9 +83,9 @@ impl Listener {
             _ => Vec::new(),
         };
         let (scheme, clients) = if tls.is_empty() {
-            ("http", vec![http::Client::new(None, WITHIN)])
+            ("http", vec![http::Client::new(None, timeout)])
         } else {
-            ("https", tls.into_iter().map(|tls| http::Client::new(Some(tls), WITHIN)).collect())
+            ("https", tls.into_iter().map(|tls| http::Client::new(Some(tls), timeout)).collect())
         };
         let get = |name| properties.get(name).map(String::as_str);
         let login = get(USERNAME).zip(get(PASSWORD)).or_else(|| node.as_ref()?.login());

@@ -13,6 +13,14 @@ use super::{Case, case};
 pub(super) fn cases() -> Vec<Case> {
     vec![
         case("kelda.stall.timeout.ms=500", reports_a_blocked_core).unstarted(),
+        case("kelda.safe.stop.timeout.ms=6000", |rig| {
+            rig.cluster.node(3).kill();
+            let node = rig.cluster.node(1);
+            node.terminate();
+            stays(5000, || node.is_running())?;
+            equal(node.wait().code(), Some(0))
+        })
+        .nodes(3),
         case("node.id=7", is_node_7).given("controller.quorum.voters=").unstarted(),
         case("broker.id=7", is_node_7)
             .given("controller.quorum.voters= node.id=$UNSET")

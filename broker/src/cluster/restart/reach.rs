@@ -1,0 +1,131 @@
+//! Has a node's peers connect to it after its start, until they succeed.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::Local;
+use super::name::{self, Record};
+use super::peers::{self, PATIENCE, Report};
+use crate::core::shared::Shared;
+use crate::health::rejoin::{self, Reach};
+use crate::net::dial::Destination;
+use crate::net::probe::{Outcome, Request};
+use crate::runtime::reachability::Node;
+use crate::runtime::tasks::{self, AbortOnDrop, Task};
+
+/// The longest delay of a broker's start.
+const BEFORE_UNFENCING: Duration = Duration::from_secs(1);
+/// How long a peer waits for the metadata that has the registration.
+const METADATA_TIMEOUT: Duration = Duration::from_millis(300);
+/// Between two rounds, before and after [`PATIENCE`].
+const PAUSES: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(5)];
+
+type Reports = BTreeMap<Node, Report>;
+
+/// The peer's side: probes another broker.
+pub(crate) async fn respond(shared: &Shared, probe: Request) -> Bytes {
+    let _ = timeout(METADATA_TIMEOUT, shared.wait_applied(probe.metadata_offset)).await;
+    let image = shared.controller.image();
+    let broker = image.broker(probe.target).filter(|it| it.epoch.0 >= probe.metadata_offset);
+    let to = broker.and_then(|it| Destination::broker(&shared.config, &shared.cluster_id, it));
+    probe.respond(&shared.security.to_brokers, to).await
+}
+
+/// Lets the heartbeat that unfences a broker say that the broker should not lead yet.
+pub(crate) async fn check_before_unfencing(local: &Local) {
+    let mut reports = Reports::new();
+    let _ = timeout(BEFORE_UNFENCING, round(local, brokers(local), false, &mut reports)).await;
+    // A connection without a login may have reached another node, so only a failure counts.
+    if let reach @ Reach::Unreached(_) = peers::judge(&reports, Duration::ZERO) {
+        publish(local, reach);
+    }
+}
+
+/// Checks a node that has begun to serve, until its peers reach it.
+pub(crate) fn start(local: Local) -> AbortOnDrop {
+    AbortOnDrop(tasks::spawn_send(Task::Step, async move { confirm(&local).await }))
+}
+
+async fn confirm(local: &Local) {
+    let (start, mut reports) = (Instant::now(), Reports::new());
+    loop {
+        let mut peers = brokers(local);
+        if local.config.roles.controller {
+            let others = local.controller.others().into_iter();
+            peers.extend(others.map(|(id, to)| (Node::Controller(id), to)));
+        }
+        reports.retain(|peer, _| peers.contains_key(peer));
+        peers.retain(|peer, _| reports.get(peer) != Some(&Report::Reached));
+        round(local, peers, true, &mut reports).await;
+        match peers::judge(&reports, start.elapsed()) {
+            Reach::Reached => return publish(local, Reach::Reached),
+            Reach::Unknown => {}
+            unreached @ Reach::Unreached(_) => publish(local, unreached),
+        }
+        sleep(PAUSES[usize::from(start.elapsed() > PATIENCE)]).await;
+    }
+}
+
+fn publish(local: &Local, reach: Reach) {
+    match (local.rejoin.set_reach(reach.clone()), reach) {
+        (Reach::Unknown, Reach::Unreached(peers)) => {
+            let reason = rejoin::describe(&peers);
+            tracing::warn!("this node leads only as a last resort for now: {reason}");
+        }
+        (Reach::Unreached(_), Reach::Reached) => tracing::info!("peers now reach this node"),
+        _ => {}
+    }
+}
+
+/// The other brokers that are in service, if this node is a broker.
+fn brokers(local: &Local) -> BTreeMap<Node, Destination> {
+    let (config, image) = (&local.config, local.controller.image());
+    let others = image.brokers().filter(|it| it.id != config.node_id && it.is_active());
+    let locate = |it| Destination::broker(config, &local.cluster_id, it);
+    let others = others.filter(|_| config.roles.broker);
+    others.filter_map(|it| Some((Node::Broker(it.id), locate(it)?))).collect()
+}
+
+/// Records each report as it arrives. A peer without a result keeps an earlier failure.
+async fn round(
+    local: &Local,
+    peers: BTreeMap<Node, Destination>,
+    is_serving: bool,
+    reports: &mut Reports,
+) {
+    let mut probes = FuturesUnordered::new();
+    for (peer, to) in peers {
+        probes.push(async move { (ask(local, &peer, to, is_serving).await, peer) });
+    }
+    while let Some((report, peer)) = probes.next().await {
+        if report != Report::Awaited || !reports.contains_key(&peer) {
+            reports.insert(peer, report);
+        }
+    }
+}
+
+async fn ask(local: &Local, peer: &Node, to: Destination, is_serving: bool) -> Report {
+    let (target, is_broker) = (local.config.node_id, matches!(peer, Node::Broker(_)));
+    let metadata_offset = local.controller.image().broker(target).map_or(-1, |it| it.epoch.0);
+    let security = &local.security;
+    let dialer = if is_broker { &security.to_brokers } else { &security.to_controllers };
+    let outcome = Request { target, metadata_offset, is_serving }.send(dialer, to).await;
+    let is_leader = local.controller.leadership().borrow().leader == peer.id();
+    match outcome {
+        Outcome::Reached => Report::Reached,
+        Outcome::Unreached(reason) => Report::Unreached(reason),
+        Outcome::Unsupported if is_serving => match name::look_up(local).await {
+            Record::NotNeeded | Record::Current => Report::Reached,
+            Record::Outdated | Record::Missing => Report::Awaited,
+        },
+        Outcome::Silent if is_broker || is_leader => Report::Awaited,
+        Outcome::UnknownNode if is_broker => Report::Awaited,
+        // The voters have no address for a controller that is not one of them.
+        Outcome::Silent | Outcome::UnknownNode | Outcome::Unsupported => Report::Absent,
+    }
+}

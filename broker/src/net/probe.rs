@@ -1,0 +1,125 @@
+//! Asks a peer whether it can connect to a node's advertised address (docs/upgrades.md).
+//!
+//! The request names only a node id. The peer takes the address from its own metadata, and resolves
+//! it as it would for replication. Its resolver then remembers the address that worked.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Buf, BufMut, Bytes};
+use kafka_protocol::messages::{DescribeClusterRequest, DescribeClusterResponse};
+use kafka_protocol::protocol::Request as _;
+use protocol_compat::ids::BrokerId;
+use protocol_compat::private_tags;
+use tokio::time::timeout;
+
+use super::dial::{self, Destination};
+use super::link::{Link, PeerError};
+use crate::runtime::reachability::Node;
+use crate::security::dialer::Dialer;
+
+pub(crate) const TAG: i32 = private_tags::PROBE.number;
+const CONTROLLERS: i8 = 2;
+/// The kernel accepts a connection however busy its node is. This allows one lost packet.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// For TCP, TLS and SASL together.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(6);
+/// A starting broker waits for this probe. A longer one follows if it fails.
+const START_TIMEOUT: Duration = Duration::from_millis(500);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Request {
+    pub(crate) target: BrokerId,
+    /// The peer needs the metadata up to here, which has the target's registration.
+    pub(crate) metadata_offset: i64,
+    /// Whether the target responds to requests. Until then, only its kernel accepts connections.
+    pub(crate) is_serving: bool,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Outcome {
+    Reached,
+    /// With the peer's reason.
+    Unreached(String),
+    /// The peer has no address for the target.
+    UnknownNode,
+    /// The peer runs Kafka or an earlier release.
+    Unsupported,
+    /// The peer itself was not reached.
+    Silent,
+}
+
+impl Request {
+    fn encode(self) -> Bytes {
+        let mut field = Vec::new();
+        field.put_i32(self.target.0);
+        field.put_i64(self.metadata_offset);
+        field.put_u8(self.is_serving.into());
+        field.into()
+    }
+
+    pub(crate) fn read(request: &DescribeClusterRequest) -> Option<Self> {
+        let mut field = request.unknown_tagged_fields.get(&TAG)?.clone();
+        Some(Self {
+            target: BrokerId(field.try_get_i32().ok()?),
+            metadata_offset: field.try_get_i64().ok()?,
+            is_serving: field.try_get_u8().ok()? != 0,
+        })
+    }
+
+    /// Runs the probe on the peer, and returns the field of its response.
+    pub(crate) async fn respond(self, dialer: &Arc<Dialer>, to: Option<Destination>) -> Bytes {
+        let Some(to) = to else { return Bytes::from_static(&[0]) };
+        let result =
+            if self.is_serving { log_in(dialer, &to).await } else { connect(dialer, &to).await };
+        match result {
+            Ok(()) => Bytes::from_static(&[1]),
+            Err(reason) => [&[2], format!("{}: {reason}", to.address()).as_bytes()].concat().into(),
+        }
+    }
+
+    /// Has a peer run the probe.
+    pub(crate) async fn send(self, dialer: &Arc<Dialer>, peer: Destination) -> Outcome {
+        let mut request =
+            DescribeClusterRequest::default().with_unknown_tagged_field(TAG, self.encode());
+        if matches!(peer.node, Node::Controller(_)) {
+            request.endpoint_type = CONTROLLERS;
+        }
+        let locate = Box::new(move || Some(peer.clone()));
+        let link = Link::start_with(Arc::clone(dialer), locate, RESPONSE_TIMEOUT);
+        match link.call((DescribeClusterRequest::KEY, 1), &request).await {
+            Ok(response) => Outcome::of(&response),
+            Err(PeerError::UnsupportedVersion) => Outcome::Unsupported,
+            Err(_) => Outcome::Silent,
+        }
+    }
+}
+
+impl Outcome {
+    fn of(response: &DescribeClusterResponse) -> Self {
+        match response.unknown_tagged_fields.get(&TAG).map(|field| &field[..]) {
+            Some([0]) => Self::UnknownNode,
+            Some([1]) => Self::Reached,
+            Some([2, reason @ ..]) => Self::Unreached(String::from_utf8_lossy(reason).into_owned()),
+            _ => Self::Unsupported,
+        }
+    }
+}
+
+/// Opens a complete connection, in which the node confirms its identity.
+pub(crate) async fn log_in(dialer: &Arc<Dialer>, to: &Destination) -> Result<(), String> {
+    match timeout(LOGIN_TIMEOUT, dial::connect(dialer, to, CONNECT_TIMEOUT)).await {
+        Ok(result) => result.map(drop).map_err(|error| error.to_string()),
+        Err(_) => Err("timed out".to_owned()),
+    }
+}
+
+async fn connect(dialer: &Dialer, to: &Destination) -> Result<(), String> {
+    let connect = async {
+        let answer = dialer.resolver.resolve(&to.host, to.port).await;
+        let result = dial::probe(&answer.addresses, START_TIMEOUT).await;
+        result.map(drop).map_err(|kind| answer.error.unwrap_or_else(|| kind.to_string()))
+    };
+    timeout(START_TIMEOUT, connect).await.unwrap_or_else(|_| Err("timed out".to_owned()))
+}

@@ -1,0 +1,148 @@
+//! What nodes and the active controller exchange so that restarts stop no write (docs/upgrades.md).
+//!
+//! The messages are tagged fields, which a Kafka controller and earlier releases ignore.
+
+use bytes::{Buf, BufMut, Bytes};
+use kafka_protocol::messages::{
+    BrokerHeartbeatRequest, DescribeQuorumRequest, DescribeQuorumResponse,
+};
+use protocol_compat::ids::BrokerId;
+use protocol_compat::private_tags;
+
+const TURN_TAG: i32 = private_tags::STOP_TURN.number;
+const UNREACHED_TAG: i32 = private_tags::UNREACHED.number;
+
+/// A turn ends this long after its holder's last claim.
+pub(crate) const TURN_MS: u64 = 3_000;
+
+/// Marks the heartbeat of a broker that should not lead, because its peers do not reach it yet.
+pub fn mark_unreached(request: &mut BrokerHeartbeatRequest) {
+    request.unknown_tagged_fields.insert(UNREACHED_TAG, Bytes::new());
+}
+
+pub(crate) fn is_unreached(request: &BrokerHeartbeatRequest) -> bool {
+    request.unknown_tagged_fields.contains_key(&UNREACHED_TAG)
+}
+
+/// What a node wants of the turn to stop, which one node holds at a time.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Claim {
+    /// Only reads the state.
+    Look = 0,
+    /// Takes the turn if it is free.
+    Take = 1,
+    /// Renews a turn, which an earlier controller may have granted.
+    Keep = 2,
+}
+
+impl Claim {
+    /// Adds the claim of a node to a request.
+    #[must_use]
+    pub fn attach(self, id: BrokerId, request: DescribeQuorumRequest) -> DescribeQuorumRequest {
+        let field = [&[self as u8][..], &id.0.to_be_bytes()].concat();
+        request.with_unknown_tagged_field(TURN_TAG, field.into())
+    }
+
+    pub(crate) fn read(request: &DescribeQuorumRequest) -> Option<(Self, BrokerId)> {
+        let mut field = request.unknown_tagged_fields.get(&TURN_TAG)?.clone();
+        let claims = [Self::Look, Self::Take, Self::Keep];
+        let claim = *claims.get(usize::from(field.try_get_u8().ok()?))?;
+        Some((claim, BrokerId(field.try_get_i32().ok()?)))
+    }
+}
+
+/// The controller's response to a [`Claim`].
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct Restarts {
+    /// The node whose turn it is to stop.
+    pub holder: Option<BrokerId>,
+    /// The brokers that their peers have not reached since their start.
+    pub unreached: Vec<BrokerId>,
+}
+
+impl Restarts {
+    pub(crate) fn attach(&self, response: DescribeQuorumResponse) -> DescribeQuorumResponse {
+        let mut field = Vec::new();
+        field.put_i32(self.holder.map_or(-1, |id| id.0));
+        self.unreached.iter().for_each(|id| field.put_i32(id.0));
+        response.with_unknown_tagged_field(TURN_TAG, field.into())
+    }
+
+    /// `None` if the controller grants no turns.
+    #[must_use]
+    pub fn read(response: &DescribeQuorumResponse) -> Option<Self> {
+        let mut field = response.unknown_tagged_fields.get(&TURN_TAG)?.clone();
+        let mut ids = std::iter::from_fn(|| field.try_get_i32().ok().map(BrokerId));
+        Some(Self { holder: Some(ids.next()?).filter(|id| id.0 >= 0), unreached: ids.collect() })
+    }
+}
+
+/// The turn to stop. It is volatile, and its holder claims it again from each new controller.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct StopTurn {
+    holder: Option<BrokerId>,
+    until_ms: u64,
+}
+
+impl StopTurn {
+    /// A new controller grants no turn until an earlier holder has had the time to renew its own.
+    pub(crate) fn new(now_ms: u64) -> Self {
+        Self { holder: None, until_ms: now_ms + TURN_MS }
+    }
+
+    /// Applies a claim, and returns the holder.
+    pub(crate) fn claim(&mut self, claim: Claim, id: BrokerId, now_ms: u64) -> Option<BrokerId> {
+        let is_free = now_ms >= self.until_ms;
+        let is_granted = match claim {
+            Claim::Look => false,
+            Claim::Take => is_free || self.holder == Some(id),
+            Claim::Keep => is_free || self.holder.is_none_or(|holder| holder == id),
+        };
+        if is_granted {
+            *self = Self { holder: Some(id), until_ms: now_ms + TURN_MS };
+        }
+        self.holder.filter(|_| now_ms < self.until_ms)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Claim::{Keep, Look, Take};
+    use super::*;
+
+    #[test]
+    fn one_node_holds_the_turn_until_it_is_silent() {
+        let mut turn = StopTurn::new(0);
+        for (now_ms, claim, id, holder) in [
+            (100, Take, 1, None),
+            (200, Keep, 2, Some(2)),
+            (3_100, Take, 1, Some(2)),
+            (3_100, Keep, 1, Some(2)),
+            (3_150, Keep, 2, Some(2)),
+            (6_149, Look, 1, Some(2)),
+            (6_150, Look, 1, None),
+            (6_150, Take, 1, Some(1)),
+            (6_200, Take, 2, Some(1)),
+        ] {
+            assert_eq!(turn.claim(claim, BrokerId(id), now_ms), holder.map(BrokerId), "{now_ms}");
+        }
+    }
+
+    #[test]
+    fn the_fields_are_read_as_they_were_written() {
+        let request = Keep.attach(BrokerId(7), DescribeQuorumRequest::default());
+        assert_eq!(Claim::read(&request), Some((Keep, BrokerId(7))));
+        for field in [&[][..], &[3, 0, 0, 0, 7], &[1, 0]] {
+            let request = request.clone().with_unknown_tagged_field(TURN_TAG, field.into());
+            assert_eq!(Claim::read(&request), None);
+        }
+        assert_eq!(Restarts::read(&DescribeQuorumResponse::default()), None);
+        let busy = Restarts { holder: Some(BrokerId(0)), unreached: vec![BrokerId(2)] };
+        for state in [Restarts::default(), busy] {
+            let response = state.attach(DescribeQuorumResponse::default());
+            assert_eq!(Restarts::read(&response), Some(state));
+        }
+    }
+}

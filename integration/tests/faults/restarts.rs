@@ -1,0 +1,135 @@
+//! The checks of a rolling restart, and nodes that wait for a safe stop. The simulation checks
+//! that writes go on meanwhile.
+
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+use integration::harness::{Broker, Cluster, build_kelda, free_port_pair, http};
+use integration::wire::router::Router;
+
+use super::support::{until, values, write};
+
+const SETTINGS: &[(&str, &str)] = &[
+    ("min.insync.replicas", "2"),
+    ("kelda.safe.stop.timeout.ms", "600000"),
+    ("broker.session.timeout.ms", "6000"),
+];
+const WAITS: &str = "serving until it is safe to stop";
+
+/// The exit status and the output of `kelda health`.
+fn health(admin: &str, flags: &str) -> Result<(i32, String)> {
+    let mut command = Command::new(build_kelda());
+    let output = command.args(["health", "--admin", admin]).args(flags.split(' ')).output()?;
+    let text = String::from_utf8([output.stdout, output.stderr].concat())?;
+    Ok((output.status.code().unwrap_or(-1), text))
+}
+
+fn expect(admin: &str, flags: &str, code: i32, parts: &[&str]) -> Result<()> {
+    let (actual, text) = health(admin, flags)?;
+    ensure!(
+        actual == code && parts.iter().all(|it| text.contains(it)),
+        "{flags}: {actual}, {text}"
+    );
+    Ok(())
+}
+
+fn start() -> Result<(Cluster, Router)> {
+    let mut cluster = Cluster::start(SETTINGS);
+    let router = Router::new(cluster.addresses());
+    router.create("t", &[&[1, 2, 3]], &[])?;
+    write(&router, "t", 0, "before", 1)?;
+    cluster.await_in_sync("t");
+    for id in 1..=3 {
+        expect(cluster.pages(id), "--rejoined --wait", 0, &["rejoined"])?;
+    }
+    Ok((cluster, router))
+}
+
+fn await_isr(router: &Router, size: usize) -> Result<()> {
+    until("the size of the ISR", || Ok(router.partition("t", 0)?.isr_nodes.len() == size))
+}
+
+#[test]
+fn a_node_waits_with_its_stop_until_another_has_returned() -> Result<()> {
+    let (mut cluster, router) = start()?;
+    expect(cluster.pages(1), "--can-stop --wait", 0, &["safe to stop"])?;
+    cluster.node(3).kill();
+    await_isr(&router, 2)?;
+    let reasons = ["not safe to stop yet", "voters [3] are down", "t-0 would be below its minimum"];
+    expect(cluster.pages(1), "--can-stop --allow-downtime", 6, &reasons)?;
+
+    cluster.node(1).terminate();
+    cluster.node(1).await_logged(WAITS);
+    write(&router, "t", 0, "during", 1)?;
+    cluster.node(3).start_again();
+    assert!(cluster.node(1).wait().success());
+    write(&router, "t", 0, "after", 1)?;
+    assert_eq!(values(&router, "t", 0)?, ["before-0", "during-0", "after-0"]);
+
+    cluster.node(2).terminate();
+    cluster.node(2).await_logged(WAITS);
+    cluster.node(2).stop();
+    Ok(())
+}
+
+#[test]
+fn a_wait_fails_for_a_topic_that_needs_the_node() -> Result<()> {
+    let (cluster, router) = start()?;
+    router.create("single", &[&[1]], &[])?;
+    write(&router, "single", 0, "only", 1)?;
+    let reasons = ["waiting cannot help", "single-0 has too few replicas"];
+    expect(
+        cluster.pages(1),
+        "--can-stop --wait",
+        6,
+        &[&reasons[..], &["--allow-downtime"]].concat(),
+    )?;
+    expect(cluster.pages(1), "--can-stop --wait --allow-downtime", 0, &reasons)?;
+    expect(cluster.pages(2), "--can-stop --wait", 0, &["safe to stop"])
+}
+
+#[test]
+fn a_broker_with_a_wrong_advertised_address_neither_leads_nor_rejoins() -> Result<()> {
+    let (mut cluster, router) = start()?;
+    let wrong = format!("127.0.0.1:{}", free_port_pair());
+    cluster.node(3).stop();
+    cluster.node(3).set("advertised.listeners", &format!("PLAINTEXT://{wrong}"));
+    cluster.node(3).spawn();
+    await_isr(&router, 3)?;
+    expect(cluster.pages(3), "--wait", 0, &["ready", &wrong])?;
+    expect(cluster.pages(3), "--rejoined", 6, &["rejoining", "cannot connect", &wrong])?;
+    router.create("new", &[&[3, 2, 1]], &[])?;
+    until("a leader", || Ok(router.partition("new", 0).is_ok_and(|it| it.leader_id.0 >= 0)))?;
+    assert_eq!(router.partition("new", 0)?.leader_id.0, 2);
+
+    // The restart that repairs the node is not held up.
+    let node = cluster.node(3);
+    node.stop();
+    node.set("advertised.listeners", &format!("PLAINTEXT://{}", node.address()));
+    node.start_again();
+    expect(cluster.pages(3), "--rejoined --wait", 0, &["rejoined"])?;
+    assert_eq!(router.partition("t", 0)?.isr_nodes.len(), 3);
+    Ok(())
+}
+
+#[test]
+fn separate_controllers_that_are_signalled_together_keep_their_majority() -> Result<()> {
+    let (cluster, mut controllers) = Cluster::start_apart(1, 3, SETTINGS);
+    for id in 1..=4 {
+        expect(cluster.pages(id), "--rejoined --wait", 0, &["rejoined"])?;
+    }
+    controllers.iter_mut().for_each(Broker::terminate);
+    let mut stopped = None;
+    until("one controller to stop", || {
+        stopped = controllers.iter_mut().position(|it| !it.is_running());
+        Ok(stopped.is_some())
+    })?;
+    for (id, controller) in (2..).zip(&mut controllers) {
+        if Some(id as usize - 2) != stopped {
+            controller.await_logged("the quorum would lose its majority");
+            assert_eq!(http::get(cluster.pages(id), "/can-stop")?.status, 503);
+        }
+    }
+    Router::new(cluster.addresses()).create("t", &[&[1]], &[])?;
+    Ok(())
+}
