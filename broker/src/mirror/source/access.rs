@@ -116,7 +116,8 @@ fn load(
 }
 
 fn read(fs: &dyn FileSystem, path: &Path) -> Result<(Vec<Property>, Properties), Failure> {
-    let file = fs.open(path, OpenMode::Read).map_err(invalid)?;
+    // The entries of a mounted Secret are symbolic links, which `open` does not follow.
+    let file = fs.open(&fs.resolve(path), OpenMode::Read).map_err(invalid)?;
     let size = file.size().map_err(invalid)?;
     let size = usize::try_from(size).ok().filter(|size| *size <= FILE_BYTES_MAX);
     let mut bytes = vec![0; size.ok_or_else(|| invalid("the file is larger than 1 MiB"))?];
