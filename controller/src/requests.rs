@@ -116,12 +116,14 @@ requests! {
         core.decide(|context, _, _| scram::alter(context.image, r))
     };
     55 DescribeQuorumRequest = |core, asked, r| {
-        let response = quorum::describe(&core.quorum_view(), r, asked.version.unwrap_or(NEWEST));
+        let view = core.quorum_view();
+        let response = quorum::describe(&view, r, asked.version.unwrap_or(NEWEST));
         let Some((claim, id)) = Claim::read(r) else { return Ok(response) };
         core.decide(|context, sessions, now| {
             let holder = sessions.stop_turn.claim(claim, id, now);
+            let is_cluster_stopping = sessions.stop_turn.has_all(view.running());
             let unreached = context.unreached.clone();
-            Decision::answer(Restarts { holder, unreached }.attach(response))
+            Decision::answer(Restarts { holder, is_cluster_stopping, unreached }.attach(response))
         })
     };
     56 AlterPartitionRequest = |core, _asked, r| core.decide(|context, _, _| isr::alter(context, r));

@@ -2,6 +2,8 @@
 //!
 //! The messages are tagged fields, which a Kafka controller and earlier releases ignore.
 
+use std::collections::BTreeMap;
+
 use bytes::{Buf, BufMut, Bytes};
 use kafka_protocol::messages::{
     BrokerHeartbeatRequest, DescribeQuorumRequest, DescribeQuorumResponse,
@@ -12,8 +14,9 @@ use protocol_compat::private_tags;
 const TURN_TAG: i32 = private_tags::STOP_TURN.number;
 const UNREACHED_TAG: i32 = private_tags::UNREACHED.number;
 
-/// A turn ends this long after its holder's last claim.
-pub(crate) const TURN_MS: u64 = 3_000;
+/// A claim expires after this time.
+const TURN_MS: u64 = 3_000;
+const WAITING_MAX: usize = 4_096;
 
 /// Marks the heartbeat of a broker that should not lead, because its peers do not reach it yet.
 pub fn mark_unreached(request: &mut BrokerHeartbeatRequest) {
@@ -34,6 +37,8 @@ pub enum Claim {
     Take = 1,
     /// Renews a turn, which an earlier controller may have granted.
     Keep = 2,
+    /// Says that the node waits to stop.
+    Wait = 3,
 }
 
 impl Claim {
@@ -46,7 +51,7 @@ impl Claim {
 
     pub(crate) fn read(request: &DescribeQuorumRequest) -> Option<(Self, BrokerId)> {
         let mut field = request.unknown_tagged_fields.get(&TURN_TAG)?.clone();
-        let claims = [Self::Look, Self::Take, Self::Keep];
+        let claims = [Self::Look, Self::Take, Self::Keep, Self::Wait];
         let claim = *claims.get(usize::from(field.try_get_u8().ok()?))?;
         Some((claim, BrokerId(field.try_get_i32().ok()?)))
     }
@@ -58,6 +63,8 @@ impl Claim {
 pub struct Restarts {
     /// The node whose turn it is to stop.
     pub holder: Option<BrokerId>,
+    /// Whether every running node waits to stop, so that none can expect another to return.
+    pub is_cluster_stopping: bool,
     /// The brokers that their peers have not reached since their start.
     pub unreached: Vec<BrokerId>,
 }
@@ -66,6 +73,7 @@ impl Restarts {
     pub(crate) fn attach(&self, response: DescribeQuorumResponse) -> DescribeQuorumResponse {
         let mut field = Vec::new();
         field.put_i32(self.holder.map_or(-1, |id| id.0));
+        field.put_u8(self.is_cluster_stopping.into());
         self.unreached.iter().for_each(|id| field.put_i32(id.0));
         response.with_unknown_tagged_field(TURN_TAG, field.into())
     }
@@ -74,42 +82,55 @@ impl Restarts {
     #[must_use]
     pub fn read(response: &DescribeQuorumResponse) -> Option<Self> {
         let mut field = response.unknown_tagged_fields.get(&TURN_TAG)?.clone();
-        let mut ids = std::iter::from_fn(|| field.try_get_i32().ok().map(BrokerId));
-        Some(Self { holder: Some(ids.next()?).filter(|id| id.0 >= 0), unreached: ids.collect() })
+        let holder = Some(BrokerId(field.try_get_i32().ok()?)).filter(|id| id.0 >= 0);
+        let is_cluster_stopping = field.try_get_u8().ok()? != 0;
+        let unreached = std::iter::from_fn(|| field.try_get_i32().ok().map(BrokerId)).collect();
+        Some(Self { holder, is_cluster_stopping, unreached })
     }
 }
 
 /// The turn to stop. It is volatile, and its holder claims it again from each new controller.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct StopTurn {
     holder: Option<BrokerId>,
     until_ms: u64,
+    /// The nodes that want to stop, and when that claim expires.
+    waiting: BTreeMap<BrokerId, u64>,
 }
 
 impl StopTurn {
     /// A new controller grants no turn until an earlier holder has had the time to renew its own.
     pub(crate) fn new(now_ms: u64) -> Self {
-        Self { holder: None, until_ms: now_ms + TURN_MS }
+        Self { until_ms: now_ms + TURN_MS, ..Self::default() }
     }
 
     /// Applies a claim, and returns the holder.
     pub(crate) fn claim(&mut self, claim: Claim, id: BrokerId, now_ms: u64) -> Option<BrokerId> {
+        self.waiting.retain(|_, until_ms| now_ms < *until_ms);
+        if claim != Claim::Look && self.waiting.len() < WAITING_MAX {
+            self.waiting.insert(id, now_ms + TURN_MS);
+        }
         let is_free = now_ms >= self.until_ms;
         let is_granted = match claim {
-            Claim::Look => false,
+            Claim::Look | Claim::Wait => false,
             Claim::Take => is_free || self.holder == Some(id),
             Claim::Keep => is_free || self.holder.is_none_or(|holder| holder == id),
         };
         if is_granted {
-            *self = Self { holder: Some(id), until_ms: now_ms + TURN_MS };
+            (self.holder, self.until_ms) = (Some(id), now_ms + TURN_MS);
         }
         self.holder.filter(|_| now_ms < self.until_ms)
+    }
+
+    /// Whether all of these nodes want to stop, as of the last claim.
+    pub(crate) fn has_all(&self, mut ids: impl Iterator<Item = BrokerId>) -> bool {
+        ids.all(|id| self.waiting.contains_key(&id))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Claim::{Keep, Look, Take};
+    use super::Claim::{Keep, Look, Take, Wait};
     use super::*;
 
     #[test]
@@ -131,15 +152,30 @@ mod tests {
     }
 
     #[test]
+    fn a_node_counts_as_waiting_while_it_says_so() {
+        let mut turn = StopTurn::new(0);
+        for (now_ms, claim, id, expected) in
+            [(0, Wait, 1, false), (1, Look, 2, false), (2, Keep, 2, true), (3_000, Wait, 2, false)]
+        {
+            turn.claim(claim, BrokerId(id), now_ms);
+            assert_eq!(turn.has_all([1, 2].map(BrokerId).into_iter()), expected, "{now_ms}");
+        }
+    }
+
+    #[test]
     fn the_fields_are_read_as_they_were_written() {
         let request = Keep.attach(BrokerId(7), DescribeQuorumRequest::default());
         assert_eq!(Claim::read(&request), Some((Keep, BrokerId(7))));
-        for field in [&[][..], &[3, 0, 0, 0, 7], &[1, 0]] {
+        for field in [&[][..], &[4, 0, 0, 0, 7], &[1, 0]] {
             let request = request.clone().with_unknown_tagged_field(TURN_TAG, field.into());
             assert_eq!(Claim::read(&request), None);
         }
         assert_eq!(Restarts::read(&DescribeQuorumResponse::default()), None);
-        let busy = Restarts { holder: Some(BrokerId(0)), unreached: vec![BrokerId(2)] };
+        let busy = Restarts {
+            holder: Some(BrokerId(0)),
+            is_cluster_stopping: true,
+            unreached: vec![BrokerId(2)],
+        };
         for state in [Restarts::default(), busy] {
             let response = state.attach(DescribeQuorumResponse::default());
             assert_eq!(Restarts::read(&response), Some(state));

@@ -7,6 +7,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use protocol_compat::ids::BrokerId;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -31,6 +32,7 @@ const SETTINGS: &[&str] = &[
 const WRITE_STALL: Duration = Duration::from_secs(4);
 /// For all evictions together, each with its longest absence.
 const EVICTIONS_END: Duration = Duration::from_secs(240);
+const CLUSTER_STOPS: Duration = Duration::from_secs(100);
 const STEP: Duration = Duration::from_millis(100);
 
 /// The partitions of the test's own topics that a node leads, and those whose ISR has it.
@@ -98,6 +100,10 @@ pub(super) async fn uncoordinated_evictions() -> usize {
         assert!(stall <= WRITE_STALL, "writes to {topic} stall for {stall:?}");
     }
     assert!(have_ended, "an eviction does not end");
+    if random::one_in(3) {
+        let all = join_all(cluster.nodes.iter().map(|node| node.evict()));
+        assert!(timeout(CLUSTER_STOPS, all).await.is_ok(), "the cluster does not stop");
+    }
     drop(replicas_stay);
     clients.shutdown().await;
     finish(&cluster, &workload).await

@@ -71,6 +71,12 @@ pub(crate) struct ReplicaView {
 }
 
 impl QuorumView {
+    /// The nodes that have fetched lately, which includes brokers that are still starting.
+    pub(crate) fn running(&self) -> impl Iterator<Item = BrokerId> {
+        let others = self.others.iter().filter(|it| self.now_ms - it.fetched_ms < SILENCE_MS_MAX);
+        others.map(|it| it.id).chain([self.leader])
+    }
+
     fn replica_key(id: i32, directory: Uuid) -> String {
         format!("ReplicaKey(id={id}, directoryId={})", DirectoryId(directory))
     }

@@ -71,7 +71,7 @@ fn a_node_is_ready_when_it_serves_and_reports_its_stop() -> Result<()> {
         node.spawn();
         manager.next("STATUS=serving\n")?;
         assert!(manager.history.contains(READY), "{}", manager.history);
-        assert_eq!(node.connect().broker_count()?, 1);
+        assert_eq!(node.connect().metadata(12, &[], false).brokers.len(), 1);
         node.stop();
         manager.next("STOPPING=1")?;
     }

@@ -109,10 +109,6 @@ impl Costs {
         }
     }
 
-    pub(super) fn lacks_quorum(&self) -> bool {
-        self.avoidable.first.contains(&Cost::NoQuorumLeader)
-    }
-
     /// The reasons for the verdict.
     pub(crate) fn reasons(&self) -> Vec<String> {
         let is_wait = self.verdict() == Verdict::Wait;

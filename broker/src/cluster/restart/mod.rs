@@ -1,8 +1,10 @@
 //! Restarts that stop no write: when a node may stop, and when its peers reach it again
 //! (docs/upgrades.md). Brokers and nodes that are only controllers share this code.
 
+mod assess;
 mod costs;
 mod name;
+mod patience;
 mod peers;
 pub(crate) mod reach;
 pub(crate) mod stop;
@@ -11,6 +13,7 @@ use std::sync::Arc;
 
 use kelda_config::BrokerConfig;
 
+pub(crate) use self::assess::assess;
 pub(crate) use self::costs::Verdict;
 use crate::core::shared::Shared;
 use crate::health::rejoin::Rejoin;

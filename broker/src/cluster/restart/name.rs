@@ -11,16 +11,6 @@ use kelda_config::BrokerConfig;
 use super::Local;
 use crate::net::addresses::is_inter_broker;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Record {
-    /// The node advertises an IP address, or a name without a domain.
-    NotNeeded,
-    Current,
-    /// DNS has another address than this host has for the name.
-    Outdated,
-    Missing,
-}
-
 /// The host name at which other nodes connect to this one.
 fn own_host(config: &BrokerConfig) -> Option<&str> {
     if config.roles.broker {
@@ -33,16 +23,13 @@ fn own_host(config: &BrokerConfig) -> Option<&str> {
     config.controller_listeners.first().map(|it| &*it.host)
 }
 
-pub(super) async fn look_up(local: &Local) -> Record {
+/// Whether DNS has the address that this host has for its name. An IP address, or a name without a
+/// domain, needs no record.
+pub(super) async fn is_published(local: &Local) -> bool {
     let has_domain = |host: &&str| host.contains('.') && host.parse::<IpAddr>().is_err();
-    let Some(host) = own_host(&local.config).filter(has_domain) else { return Record::NotNeeded };
+    let Some(host) = own_host(&local.config).filter(has_domain) else { return true };
     let resolver = &local.security.to_controllers.resolver;
-    // The resolver keeps a name's addresses while name servers fail, until they deny the name.
     let published = resolver.resolve(&format!("{}.", host.trim_end_matches('.')), 0).await;
-    if published.addresses.is_empty() {
-        return Record::Missing;
-    }
     let own = resolver.resolve(host, 0).await.addresses;
-    let is_current = published.addresses.iter().any(|it| own.contains(it));
-    if is_current { Record::Current } else { Record::Outdated }
+    published.addresses.iter().any(|it| own.contains(it))
 }

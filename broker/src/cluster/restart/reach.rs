@@ -8,9 +8,8 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Local;
-use super::name::{self, Record};
 use super::peers::{self, PATIENCE, Report};
+use super::{Local, name};
 use crate::core::shared::Shared;
 use crate::health::rejoin::{self, Reach};
 use crate::net::dial::Destination;
@@ -119,10 +118,8 @@ async fn ask(local: &Local, peer: &Node, to: Destination, is_serving: bool) -> R
     match outcome {
         Outcome::Reached => Report::Reached,
         Outcome::Unreached(reason) => Report::Unreached(reason),
-        Outcome::Unsupported if is_serving => match name::look_up(local).await {
-            Record::NotNeeded | Record::Current => Report::Reached,
-            Record::Outdated | Record::Missing => Report::Awaited,
-        },
+        Outcome::Unsupported if is_serving && name::is_published(local).await => Report::Reached,
+        Outcome::Unsupported if is_serving => Report::Awaited,
         Outcome::Silent if is_broker || is_leader => Report::Awaited,
         Outcome::UnknownNode if is_broker => Report::Awaited,
         // The voters have no address for a controller that is not one of them.

@@ -10,7 +10,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use kelda_client::admin::{Condition, Finding};
 
-use crate::cluster::restart::{Local, Verdict, stop};
+use crate::cluster::restart::{Local, Verdict, assess};
 use crate::health::readiness::{self, Readiness};
 use crate::kraft::ActiveController;
 use crate::server::http_security::WithoutLogin;
@@ -66,7 +66,7 @@ fn rejoined(local: &Local, request: &Request, mut health: Readiness) -> Response
 }
 
 async fn can_stop(local: Local) -> Response {
-    let costs = stop::assess(&local).await;
+    let costs = assess(&local).await;
     let (status, summary) = match costs.verdict() {
         Verdict::Safe => (StatusCode::OK, "safe to stop"),
         Verdict::Wait => (StatusCode::SERVICE_UNAVAILABLE, "not safe to stop yet"),
