@@ -118,6 +118,9 @@ mixed-test: setup-platforms ## Run the packages of both architectures in one clu
 image-test: ## Run the image of `dist-image` with the manual's Compose commands; needs Docker, kcat and free ports [ARCH]
 	integration/packages/image.sh "$(PORTABLE)" "$(ARCH)"
 
+systemd-test: dist ## Run the .deb under systemd in a container; needs root, systemd-container and debootstrap [OLDER_DEB]
+	integration/packages/systemd.sh "$(BUILD_DIR)/dist/$$(grep -o "kelda_.*_$$(dpkg --print-architecture)\.deb$$" "$(BUILD_DIR)/dist/SHA256SUMS")" $(OLDER_DEB)
+
 install-test: setup-packages ## Install and run the last commit with `cargo install --git`
 	CARGO=$(CARGO) integration/packages/install.sh git "file://$(CURDIR)"
 
