@@ -297,7 +297,8 @@ impl Security {
     /// Takes the store settings of `new` for the next reload, unless that would fail. Blocks.
     pub(crate) fn replace_stores(&self, new: &Settings) -> Result<(), String> {
         let replaced = |settings: &Settings| settings.with_values_of(new, is_store_setting);
-        self.validate(replaced(&self.wanted()))?;
+        let checked = self.validate(replaced(&self.wanted()));
+        checked.map_err(|error| error.trim_start_matches(update::FAILED).to_owned())?;
         let (mut wanted, mut fixed) = (lock(&self.wanted), lock(&self.static_settings));
         wanted.1 = Arc::new(replaced(&wanted.1));
         *fixed = Arc::new(replaced(&fixed));

@@ -16,6 +16,9 @@ use crate::runtime::host;
 const LIMITS: [&str; 3] =
     ["max.connections", "max.connection.creation.rate", "num.network.threads"];
 
+/// Kafka's words.
+pub(super) const FAILED: &str = "Validation of dynamic config update failed: ";
+
 impl Security {
     /// Checks that a reload would apply `new`, and changes nothing. Blocks.
     pub(crate) fn validate(&self, new: Settings) -> Result<(), String> {
@@ -23,7 +26,7 @@ impl Security {
         let endpoints = self.endpoints(&new)?;
         let jaas = self.jaas_file(&endpoints)?;
         let sources = Sources::new(&new, jaas.as_ref());
-        let failed = |error| format!("Validation of dynamic config update failed: {error}");
+        let failed = |error| format!("{FAILED}{error}");
         for endpoint in &endpoints {
             let old = self.listener(&endpoint.name);
             if let Some(old) = &old {

@@ -215,7 +215,11 @@ impl Member {
         let ping = tasks::spawn_send(Task::Quorum, async move {
             loop {
                 controller.ping().await;
-                let has_leader = leadership.borrow().leader.is_some();
+                // A follower remembers a leader that has gone, until another one is elected.
+                let (leader, failing) =
+                    (leadership.borrow().leader, dialer.reachability.unreachable());
+                let has_leader =
+                    leader.is_some() && failing.iter().all(|it| it.node.id() != leader);
                 service_manager::waiting_for((!has_leader).then(|| quorum(&missing(&dialer))));
                 tokio::time::sleep(PING_INTERVAL).await;
             }

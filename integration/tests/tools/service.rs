@@ -113,7 +113,6 @@ fn a_controller_and_a_broker_that_waits_for_it_report_and_reload() -> Result<()>
         node
     };
     let mut broker = node("1", "broker", &format!("PLAINTEXT://127.0.0.1:{}", free_port_pair()));
-    broker.unset("kelda.cluster.id");
     let mut of_broker = Manager::of(&mut broker, false)?;
     broker.spawn();
     let ready = of_broker.next(READY)?;
@@ -126,9 +125,9 @@ fn a_controller_and_a_broker_that_waits_for_it_report_and_reload() -> Result<()>
     of_controller.next("STATUS=serving as a controller")?;
     assert!(of_controller.reload(&controller)?.ends_with("STATUS=serving as a controller\n"));
     of_broker.next("STATUS=serving\n")?;
-    broker.stop();
     controller.stop();
-    of_controller.next("STOPPING=1").map(drop)
+    of_controller.next("STOPPING=1")?;
+    of_broker.next("STATUS=waiting for the metadata quorum").map(drop)
 }
 
 #[test]
