@@ -130,7 +130,7 @@ sim-space: ## Simulate three nodes whose small disks fill and stay full [SEEDS]
 	KELDA_SEEDS=$(SEEDS) $(SIM_TESTS) full_disks_heal --nocapture
 
 sim-links: ## Simulate lasting faults of links, ports and single disks [SEEDS]
-	KELDA_SEEDS=$(SEEDS) $(SIM_TESTS) partitions_make_progress_during acknowledged_records_span --nocapture
+	KELDA_SEEDS=$(SEEDS) $(SIM_TESTS) partitions_make_progress_during acknowledged_records_span evictions_stop_no_write --nocapture
 
 sim-replay: ## Run each seed twice; both runs must have the same trace [SEEDS]
 	KELDA_SEEDS=$(SEEDS) $(SIM_TESTS) the_same_seed

@@ -122,8 +122,8 @@ requests! {
         core.decide(|context, sessions, now| {
             let holder = sessions.stop_turn.claim(claim, id, now);
             let is_cluster_stopping = sessions.stop_turn.has_all(view.running());
-            let unreached = context.unreached.clone();
-            Decision::answer(Restarts { holder, is_cluster_stopping, unreached }.attach(response))
+            let returning = sessions.returning(context.image);
+            Decision::answer(Restarts { holder, is_cluster_stopping, returning }.attach(response))
         })
     };
     56 AlterPartitionRequest = |core, _asked, r| core.decide(|context, _, _| isr::alter(context, r));

@@ -12,19 +12,37 @@ use protocol_compat::ids::BrokerId;
 use protocol_compat::private_tags;
 
 const TURN_TAG: i32 = private_tags::STOP_TURN.number;
-const UNREACHED_TAG: i32 = private_tags::UNREACHED.number;
+const RETURN_TAG: i32 = private_tags::RETURN.number;
 
 /// A claim expires after this time.
 const TURN_MS: u64 = 3_000;
 const WAITING_MAX: usize = 4_096;
 
-/// Marks the heartbeat of a broker that should not lead, because its peers do not reach it yet.
-pub fn mark_unreached(request: &mut BrokerHeartbeatRequest) {
-    request.unknown_tagged_fields.insert(UNREACHED_TAG, Bytes::new());
+/// Why a broker that has just started should not lead yet. Its heartbeats carry this, so that a
+/// new controller knows it too.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Return {
+    /// Its peers cannot connect to it.
+    Unreached,
+    /// Clients may need this many more milliseconds to connect again.
+    Reconnecting(u16),
 }
 
-pub(crate) fn is_unreached(request: &BrokerHeartbeatRequest) -> bool {
-    request.unknown_tagged_fields.contains_key(&UNREACHED_TAG)
+impl Return {
+    /// Adds this state to a heartbeat.
+    pub fn attach(self, request: &mut BrokerHeartbeatRequest) {
+        let field = match self {
+            Self::Unreached => Bytes::new(),
+            Self::Reconnecting(left_ms) => Bytes::copy_from_slice(&left_ms.to_be_bytes()),
+        };
+        request.unknown_tagged_fields.insert(RETURN_TAG, field);
+    }
+
+    pub(crate) fn read(request: &BrokerHeartbeatRequest) -> Option<Self> {
+        let mut field = request.unknown_tagged_fields.get(&RETURN_TAG)?.clone();
+        Some(field.try_get_u16().map_or(Self::Unreached, Self::Reconnecting))
+    }
 }
 
 /// What a node wants of the turn to stop, which one node holds at a time.
@@ -65,8 +83,8 @@ pub struct Restarts {
     pub holder: Option<BrokerId>,
     /// Whether every running node waits to stop, so that none can expect another to return.
     pub is_cluster_stopping: bool,
-    /// The brokers that their peers have not reached since their start.
-    pub unreached: Vec<BrokerId>,
+    /// The brokers with a [`Return`] that has not ended.
+    pub returning: Vec<BrokerId>,
 }
 
 impl Restarts {
@@ -74,7 +92,7 @@ impl Restarts {
         let mut field = Vec::new();
         field.put_i32(self.holder.map_or(-1, |id| id.0));
         field.put_u8(self.is_cluster_stopping.into());
-        self.unreached.iter().for_each(|id| field.put_i32(id.0));
+        self.returning.iter().for_each(|id| field.put_i32(id.0));
         response.with_unknown_tagged_field(TURN_TAG, field.into())
     }
 
@@ -84,8 +102,8 @@ impl Restarts {
         let mut field = response.unknown_tagged_fields.get(&TURN_TAG)?.clone();
         let holder = Some(BrokerId(field.try_get_i32().ok()?)).filter(|id| id.0 >= 0);
         let is_cluster_stopping = field.try_get_u8().ok()? != 0;
-        let unreached = std::iter::from_fn(|| field.try_get_i32().ok().map(BrokerId)).collect();
-        Some(Self { holder, is_cluster_stopping, unreached })
+        let returning = std::iter::from_fn(|| field.try_get_i32().ok().map(BrokerId)).collect();
+        Some(Self { holder, is_cluster_stopping, returning })
     }
 }
 
@@ -170,11 +188,17 @@ mod tests {
             let request = request.clone().with_unknown_tagged_field(TURN_TAG, field.into());
             assert_eq!(Claim::read(&request), None);
         }
+        for state in [Return::Unreached, Return::Reconnecting(32_000)] {
+            let mut heartbeat = BrokerHeartbeatRequest::default();
+            assert_eq!(Return::read(&heartbeat), None);
+            state.attach(&mut heartbeat);
+            assert_eq!(Return::read(&heartbeat), Some(state));
+        }
         assert_eq!(Restarts::read(&DescribeQuorumResponse::default()), None);
         let busy = Restarts {
             holder: Some(BrokerId(0)),
             is_cluster_stopping: true,
-            unreached: vec![BrokerId(2)],
+            returning: vec![BrokerId(2)],
         };
         for state in [Restarts::default(), busy] {
             let response = state.attach(DescribeQuorumResponse::default());

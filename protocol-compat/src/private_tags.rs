@@ -100,7 +100,7 @@ rows! {
         DESCRIBE_CLUSTER;
     STOP_TURN = 19_269, [DescribeQuorum], [Request, Response], UNRELEASED,
         "A node's claim to be the next that stops; the holder of that turn, and the brokers that \
-         their peers do not reach yet",
+         clients may not reach yet",
         NODE;
     LINEAGE = 19_269, [Vote, BeginQuorumEpoch, EndQuorumEpoch, Fetch, FetchSnapshot],
         [Request, Response], "0.3.0",
@@ -147,8 +147,9 @@ rows! {
     ACCUSATIONS = 19_272, [BrokerHeartbeat], [Request], UNRELEASED,
         "The brokers that the sender finds unreachable or slow",
         CLUSTER_ACTION;
-    UNREACHED = 19_273, [BrokerHeartbeat], [Request], UNRELEASED,
-        "Empty. The sender's peers have not reached it since its start",
+    RETURN = 19_273, [BrokerHeartbeat], [Request], UNRELEASED,
+        "The time that clients may still need to reconnect to the restarted sender, or that its \
+         peers have not reached it",
         CLUSTER_ACTION;
 }
 

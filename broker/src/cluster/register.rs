@@ -46,6 +46,7 @@ async fn enter(shared: &Shared) -> Result<bool, String> {
     let patience = shared.config.initial_broker_registration_timeout;
     let deadline = tokio::time::Instant::now() + patience;
     let mut is_told = false;
+    let is_restart = shared.controller.image().broker(shared.node_id()).is_some();
     let response = loop {
         let response = shared.controller.ask(registration(shared)).await;
         let code = ErrorCode::from_code(response.error_code);
@@ -89,7 +90,7 @@ async fn enter(shared: &Shared) -> Result<bool, String> {
     shared.set_broker_epoch(response.broker_epoch);
     shared.wait_applied(response.broker_epoch).await;
     if !shared.state.has_recovered() {
-        Box::pin(reach::check_before_unfencing(&Local::of(shared))).await;
+        Box::pin(reach::check_before_unfencing(&Local::of(shared), is_restart)).await;
     }
     // One that stops meanwhile has been let go, and is not to lead again.
     while !shared.is_stopping() {
@@ -213,8 +214,9 @@ async fn heartbeat(shared: &Shared, offset: i64, want_shut_down: bool) -> Broker
     log_report::attach_full_directories(&mut request, &shared.directories.full());
     let image = shared.controller.image();
     controller::accusations::attach(&mut request, &shared.laggards.accusations(&image));
-    if shared.rejoin.is_unreached_by_brokers() && !Protection::ReachedFirst.is_disabled() {
-        controller::restarts::mark_unreached(&mut request);
+    if let Some(state) = shared.rejoin.report().filter(|_| !Protection::ReachedFirst.is_disabled())
+    {
+        state.attach(&mut request);
     }
     if let Some(cordoned) = shared.directories.unreported_cordon(&image, shared.node_id()) {
         protocol_compat::codec::set_cordoned_log_dirs(&mut request, &cordoned);

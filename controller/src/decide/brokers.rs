@@ -19,6 +19,7 @@ use crate::image::BrokerRegistration;
 use crate::image::features::METADATA_VERSION;
 use crate::image::topics::is_directory;
 use crate::log_report;
+use crate::restarts::Return;
 
 /// First metadata.version whose registrations name their directories.
 const DIRECTORIES_SINCE: i16 = 17;
@@ -282,7 +283,7 @@ pub(crate) fn heartbeat(
     sessions.demotions.replace(context.image, broker.id, crate::accusations::read(request));
     let lowest = sessions.lowest_active_offset(context);
     let session = sessions.hear(broker, now_ms);
-    session.is_unreached = crate::restarts::is_unreached(request);
+    session.returning = Return::read(request);
     let next = next_state(context, broker, session, lowest, request);
     let mut records = Vec::new();
     if next != state_of(broker) {

@@ -18,7 +18,7 @@ use super::succession::{Cause, Succession};
 use crate::image::{BrokerRegistration, MetadataImage};
 use crate::log_report::sends_reports;
 use crate::mixed::{KAFKA_SESSION_MS, KELDA_FEATURE};
-use crate::restarts::StopTurn;
+use crate::restarts::{Return, StopTurn};
 
 /// `reconnect.backoff.max.ms` of librdkafka.
 const RECONNECT_MS: u64 = 10_000;
@@ -67,8 +67,8 @@ pub(crate) struct Session {
     held_until: Option<Offset>,
     /// When the controller learned that the process has ended.
     gone_ms: Option<u64>,
-    /// Its last heartbeat said that its peers have not reached it since its start.
-    pub(super) is_unreached: bool,
+    /// What its last heartbeat said.
+    pub(super) returning: Option<Return>,
 }
 
 impl Session {
@@ -85,8 +85,17 @@ impl Session {
             is_heard: false,
             held_until: None,
             gone_ms: None,
-            is_unreached: false,
+            returning: None,
         }
+    }
+
+    /// When clients have connected again, by the broker's report or by its unfencing.
+    fn reconnected_ms(&self) -> Option<u64> {
+        let reported = match self.returning {
+            Some(Return::Reconnecting(left_ms)) => Some(self.heard_ms + u64::from(left_ms)),
+            Some(Return::Unreached) | None => None,
+        };
+        reported.max(self.in_service_ms.map(|since| since + RECONNECT_MS))
     }
 
     fn deadline_ms(&self) -> u64 {
@@ -188,16 +197,22 @@ impl Sessions {
     /// Brokers that are in service again since a moment ago. Clients that could not connect to one meanwhile wait for up to ten seconds
     /// before they try again: it had best lead nothing yet that others can. The first of these has been back for longest.
     pub(crate) fn just_back(&self, now_ms: u64) -> Vec<BrokerId> {
-        let since = |(&id, session): (&BrokerId, &Session)| Some((session.in_service_ms?, id));
-        let mut back: Vec<_> = self.sessions.iter().filter_map(since).collect();
-        back.retain(|(since, _)| now_ms < since + RECONNECT_MS);
+        let until = |(&id, session): (&BrokerId, &Session)| Some((session.reconnected_ms()?, id));
+        let mut back: Vec<_> = self.sessions.iter().filter_map(until).collect();
+        back.retain(|(until, _)| now_ms < *until);
         back.sort_unstable();
         back.into_iter().map(|(_, id)| id).collect()
     }
 
     /// The brokers that their peers have not reached since their start.
     pub(crate) fn unreached(&self, image: &MetadataImage) -> Vec<BrokerId> {
-        let all = self.sessions.iter().filter(|(_, session)| session.is_unreached);
+        let is_unreached = |id: &BrokerId| self.sessions[id].returning == Some(Return::Unreached);
+        self.returning(image).into_iter().filter(is_unreached).collect()
+    }
+
+    /// Those, and the brokers to which clients may not have connected again.
+    pub(crate) fn returning(&self, image: &MetadataImage) -> Vec<BrokerId> {
+        let all = self.sessions.iter().filter(|(_, session)| session.returning.is_some());
         all.map(|(id, _)| *id).filter(|id| image.broker(*id).is_some()).collect()
     }
 

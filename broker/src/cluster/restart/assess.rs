@@ -49,7 +49,7 @@ pub(crate) async fn assess(local: &Local) -> Costs {
     let Some(Quorum { state, restarts }) = ask(local, Claim::Look).await else {
         return Costs::from_iter([Cost::NoQuorumLeader]);
     };
-    let Restarts { holder, unreached, .. } = restarts.unwrap_or_default();
+    let Restarts { holder, returning, .. } = restarts.unwrap_or_default();
     let holder = holder.filter(|id| *id != own && !Protection::StopTurns.is_disabled());
     let is_behind = !catches_up(local, state.high_watermark).await;
     let of_cluster = [
@@ -58,7 +58,7 @@ pub(crate) async fn assess(local: &Local) -> Costs {
         costs::of_quorum(&voters, own, &fit),
     ];
     let image = local.controller.image();
-    let of_partitions = costs::of_partitions(&local.config, &image, &unreached);
+    let of_partitions = costs::of_partitions(&local.config, &image, &returning);
     of_cluster.into_iter().flatten().chain(of_partitions).collect()
 }
 

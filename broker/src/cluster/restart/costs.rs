@@ -53,7 +53,7 @@ impl fmt::Display for Cost {
             Self::Partition(topic, index, loss) => {
                 let effect = match loss {
                     Loss::MinIsr => "would be below its minimum ISR",
-                    Loss::Leader => "would have no reachable leader",
+                    Loss::Leader => "has no other replica that clients can reach yet",
                     Loss::TooFewReplicas => "has too few replicas to take writes without this one",
                 };
                 write!(f, "partition {topic}-{index} {effect}")
@@ -135,7 +135,7 @@ pub(super) fn of_quorum(voters: &[BrokerId], own: BrokerId, fit: &[BrokerId]) ->
 pub(super) fn of_partitions<'a>(
     config: &'a BrokerConfig,
     image: &'a MetadataImage,
-    unreached: &'a [BrokerId],
+    returning: &'a [BrokerId],
 ) -> impl Iterator<Item = Cost> {
     let (own, mut configs) = (config.node_id, EffectiveConfigs::new(config, image.configs()));
     let topics = image.topics().iter();
@@ -146,7 +146,7 @@ pub(super) fn of_partitions<'a>(
         topic.partitions().filter_map(move |(index, it)| {
             let min_racks = MinRacks::of(image, racks, (&it.replicas, &it.adding_replicas));
             let (replicas, isr, leader) = (&it.replicas[..], &it.isr[..], it.leader);
-            let loss = Partition { replicas, isr, leader, min_isr, min_racks }.loss(own, unreached);
+            let loss = Partition { replicas, isr, leader, min_isr, min_racks }.loss(own, returning);
             Some(Cost::Partition(Arc::clone(topic.name()), index, loss?))
         })
     })
@@ -161,7 +161,7 @@ struct Partition<'a> {
 }
 
 impl Partition<'_> {
-    fn loss(&self, own: BrokerId, unreached: &[BrokerId]) -> Option<Loss> {
+    fn loss(&self, own: BrokerId, returning: &[BrokerId]) -> Option<Loss> {
         if !self.isr.contains(&own) || self.leader.is_none() {
             return None;
         }
@@ -170,7 +170,7 @@ impl Partition<'_> {
             others.clone().count() >= self.min_isr.min(self.replicas.len()).max(1)
                 && self.min_racks.is_met_by(others)
         };
-        let has_successor = self.isr.iter().any(|id| *id != own && !unreached.contains(id));
+        let has_successor = self.isr.iter().any(|id| *id != own && !returning.contains(id));
         if !suffices(self.isr) && suffices(self.replicas) {
             Some(Loss::MinIsr)
         } else if self.leader == Some(own) && !has_successor && self.replicas.len() > 1 {
@@ -195,7 +195,7 @@ mod tests {
     #[test]
     fn the_stop_of_broker_1_costs_what_the_remaining_isr_lacks() {
         // The first member of the ISR leads. Brokers 2 and 3 share a rack.
-        for (replicas, isr, min_isr, racks, unreached, expected) in [
+        for (replicas, isr, min_isr, racks, returning, expected) in [
             ("123", "123", 2, 1, "", None),
             ("123", "23", 2, 1, "", None),
             ("123", "2", 2, 1, "", None),
@@ -215,8 +215,8 @@ mod tests {
             let zone = |id: BrokerId| Some(Zone::new(id, matches!(id.0, 2 | 3).then_some("a")));
             let (leader, min_racks) = (Some(isr[0]), MinRacks::new(racks, (replicas, &[]), zone));
             let partition = Partition { replicas, isr, leader, min_isr, min_racks };
-            let loss = partition.loss(BrokerId(1), &ids(unreached));
-            assert_eq!(loss, expected, "{replicas:?}, {isr:?}, {min_isr}, {racks}, {unreached}");
+            let loss = partition.loss(BrokerId(1), &ids(returning));
+            assert_eq!(loss, expected, "{replicas:?}, {isr:?}, {min_isr}, {racks}, {returning}");
         }
     }
 

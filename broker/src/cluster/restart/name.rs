@@ -23,11 +23,15 @@ fn own_host(config: &BrokerConfig) -> Option<&str> {
     config.controller_listeners.first().map(|it| &*it.host)
 }
 
-/// Whether DNS has the address that this host has for its name. An IP address, or a name without a
-/// domain, needs no record.
+/// The node's name, if DNS provides its address. An IP address, or a name without a domain, is
+/// taken to outlast a restart.
+pub(super) fn in_dns(config: &BrokerConfig) -> Option<&str> {
+    own_host(config).filter(|host| host.contains('.') && host.parse::<IpAddr>().is_err())
+}
+
+/// Whether DNS has the address that this host has for its name.
 pub(super) async fn is_published(local: &Local) -> bool {
-    let has_domain = |host: &&str| host.contains('.') && host.parse::<IpAddr>().is_err();
-    let Some(host) = own_host(&local.config).filter(has_domain) else { return true };
+    let Some(host) = in_dns(&local.config) else { return true };
     let resolver = &local.security.to_controllers.resolver;
     let published = resolver.resolve(&format!("{}.", host.trim_end_matches('.')), 0).await;
     let own = resolver.resolve(host, 0).await.addresses;

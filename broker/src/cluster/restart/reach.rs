@@ -23,6 +23,12 @@ const BEFORE_UNFENCING: Duration = Duration::from_secs(1);
 const METADATA_TIMEOUT: Duration = Duration::from_millis(300);
 /// Between two rounds, before and after [`PATIENCE`].
 const PAUSES: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(5)];
+/// No broker can observe a client that waits to reconnect. librdkafka does so for up to
+/// `reconnect.backoff.max.ms`.
+const CLIENT_BACKOFF: Duration = Duration::from_secs(10);
+/// A client that connects to a broker's old address waits for `socket.connection.setup.timeout.ms`,
+/// which is 30 s in librdkafka.
+const CLIENT_CONNECT: Duration = Duration::from_secs(32);
 
 type Reports = BTreeMap<Node, Report>;
 
@@ -36,7 +42,15 @@ pub(crate) async fn respond(shared: &Shared, probe: Request) -> Bytes {
 }
 
 /// Lets the heartbeat that unfences a broker say that the broker should not lead yet.
-pub(crate) async fn check_before_unfencing(local: &Local) {
+pub(crate) async fn check_before_unfencing(local: &Local, is_restart: bool) {
+    if is_restart {
+        let may_have_moved = name::in_dns(&local.config).is_some();
+        local.rejoin.set_reconnect_time(if may_have_moved {
+            CLIENT_CONNECT
+        } else {
+            CLIENT_BACKOFF
+        });
+    }
     let mut reports = Reports::new();
     let _ = timeout(BEFORE_UNFENCING, round(local, brokers(local), false, &mut reports)).await;
     // A connection without a login may have reached another node, so only a failure counts.
@@ -115,6 +129,9 @@ async fn ask(local: &Local, peer: &Node, to: Destination, is_serving: bool) -> R
     let dialer = if is_broker { &security.to_brokers } else { &security.to_controllers };
     let outcome = Request { target, metadata_offset, is_serving }.send(dialer, to).await;
     let is_leader = local.controller.leadership().borrow().leader == peer.id();
+    if outcome == Outcome::Unsupported {
+        local.rejoin.note_older_peer();
+    }
     match outcome {
         Outcome::Reached => Report::Reached,
         Outcome::Unreached(reason) => Report::Unreached(reason),
