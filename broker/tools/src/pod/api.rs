@@ -271,14 +271,16 @@ impl Api {
         match self.client.send(method, &url, &headers, body) {
             Ok((200..300, body)) => Ok(body),
             Ok((status, body)) => Err(refusal(action, status, &body)),
-            Err(error) => Err(match explain_io(&error, Side::Client) {
-                Some(cause) => Failure::Lasting(CliError::Failed(format!(
-                    "{action}: TLS with the API server at {address} failed: {cause}"
-                ))),
-                None => Failure::Passing(format!(
-                    "{action}: the API server at {address} does not respond: {error}"
-                )),
-            }),
+            // The explanation is not shown, because its advice is about Kafka's `ssl.*` settings.
+            Err(error) if explain_io(&error, Side::Client).is_some() => {
+                Err(Failure::Lasting(CliError::Failed(format!(
+                    "{action}: TLS with the API server at {address} failed: {error}; its certificate \
+                     must name KUBERNETES_SERVICE_HOST, and be signed by the ServiceAccount's ca.crt"
+                ))))
+            }
+            Err(error) => Err(Failure::Passing(format!(
+                "{action}: the API server at {address} does not respond: {error}"
+            ))),
         }
     }
 }
