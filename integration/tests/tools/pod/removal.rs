@@ -6,6 +6,11 @@ use anyhow::{Result, ensure};
 use integration::harness::{Broker, Cluster, Kind, build_kelda, eventually, free_port_pair};
 use integration::load::commit;
 use integration::wire::create_named;
+use integration::wire::requests::topic_name;
+use kafka_protocol::messages::AlterPartitionReassignmentsRequest;
+use kafka_protocol::messages::alter_partition_reassignments_request::{
+    ReassignablePartition, ReassignableTopic,
+};
 
 use super::api_server::error;
 use super::{run, stateful_set};
@@ -52,10 +57,13 @@ fn a_replica_that_is_being_added_counts_and_a_controller_does_not() -> Result<()
 
     // The reassignment cannot complete while its target is down.
     cluster.node(2).stop();
-    let plan = tempfile::NamedTempFile::new()?;
-    std::fs::write(&plan, r#"{"partitions":[{"topic":"t","partition":0,"replicas":[2]}]}"#)?;
-    let words = format!("--execute --reassignment-json-file {}", plan.path().display());
-    input::run(&format!("kafka-reassign-partitions {words} --bootstrap-server {address}"), b"")?;
+    let partition = ReassignablePartition::default().with_replicas(Some(vec![2.into()]));
+    let topic = ReassignableTopic::default().with_name(topic_name("t"));
+    let request = AlterPartitionReassignmentsRequest::default()
+        .with_timeout_ms(30_000)
+        .with_topics(vec![topic.with_partitions(vec![partition])]);
+    let response = cluster.node(1).connect().call(0, &request);
+    assert_eq!(response.responses[0].partitions[0].error_code, 0, "{response:?}");
     expect(&address, 2, 6, "kelda broker decommission 2 --execute")?;
     expect(&address, 3, 0, "No broker with an id of 3 or more")
 }
