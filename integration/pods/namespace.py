@@ -114,9 +114,11 @@ def temporary_namespace(kubeconfig: Path, context: str) -> Iterator[Namespace]:
         yield namespace
     finally:
         try:
+            # With their own grace period, the brokers would wait for a safe stop.
+            namespace.kubectl("delete", "statefulset", "--all", "--cascade=orphan")
+            namespace.kubectl("delete", "pod", "--all", "--grace-period=1", "--wait=false")
             # A release can own objects outside its namespace, such as a ClusterRole.
             for release in namespace.helm("list", "--short", "--deployed", "--failed", "--pending").split():
                 namespace.helm("uninstall", release)
-            namespace.kubectl("delete", "pod", "--all", "--grace-period=1", "--wait=false")
         finally:
             namespace.kubectl("delete", "namespace", namespace.name, f"--timeout={PATIENCE_SECONDS}s")
