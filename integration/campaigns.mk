@@ -129,7 +129,7 @@ sim-isolation: ## Simulate slow and stalled parties beside a bystander [SEEDS]
 sim-space: ## Simulate three nodes whose small disks fill and stay full [SEEDS]
 	KELDA_SEEDS=$(SEEDS) $(SIM_TESTS) full_disks_heal --nocapture
 
-sim-links: ## Simulate lasting faults of links, ports and single disks [SEEDS]
+sim-links: ## Simulate lasting faults of links, ports and single disks, and evictions [SEEDS]
 	KELDA_SEEDS=$(SEEDS) $(SIM_TESTS) partitions_make_progress_during acknowledged_records_span evictions_stop_no_write --nocapture
 
 sim-replay: ## Run each seed twice; both runs must have the same trace [SEEDS]

@@ -165,6 +165,24 @@ fn who_is_back_for_longest_leads_first() {
 }
 
 #[test]
+fn a_returning_broker_leads_only_as_a_last_resort() {
+    for state in [Return::Unreached, Return::Reconnecting(30_000)] {
+        let mut bed = Bed::new();
+        (1..=3).for_each(|id| bed.join(id, 1));
+        bed.assigned("t", &[&[1, 2, 3]]);
+        bed.now_ms += 20_000;
+        bed.beat(2, |mut request| {
+            state.attach(&mut request);
+            request
+        });
+        for (stopped, leader) in [(1, 3), (3, 2)] {
+            bed.beat(stopped, |request| request.with_want_shut_down(true));
+            assert_eq!(bed.partition("t", 0).leader, Some(BrokerId(leader)), "{state:?}");
+        }
+    }
+}
+
+#[test]
 fn a_slow_disk_of_the_controller_fences_nobody() {
     let mut bed = Bed::new();
     bed.join(1, 1);

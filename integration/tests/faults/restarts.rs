@@ -4,8 +4,11 @@
 use std::process::Command;
 
 use anyhow::{Result, ensure};
-use integration::harness::{Broker, Cluster, build_kelda, free_port_pair, http};
+use controller::restarts::{Claim, Restarts};
+use integration::harness::{Broker, Cluster, Kind, build_kelda, free_port_pair, http};
 use integration::wire::router::Router;
+use kafka_protocol::messages::DescribeClusterRequest;
+use protocol_compat::ids::BrokerId;
 
 use super::support::{until, values, write};
 
@@ -132,4 +135,23 @@ fn separate_controllers_that_are_signalled_together_keep_their_majority() -> Res
     }
     Router::new(cluster.addresses()).create("t", &[&[1]], &[])?;
     Ok(())
+}
+
+#[test]
+fn only_a_node_may_claim_a_turn_or_ask_for_a_probe() {
+    let authorizer = [
+        ("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer"),
+        ("super.users", "User:ANONYMOUS"),
+    ];
+    for (settings, is_served) in [(&[][..], true), (&authorizer, false)] {
+        let broker = Broker::start_kind(Kind::Kelda, settings);
+        let mut client = broker.connect();
+        let claim = Claim::Keep.attach(BrokerId(9), kelda_client::membership::describe());
+        let response = client.call(2, &claim);
+        assert_eq!(response.error_code, 0);
+        assert_eq!(Restarts::read(&response).is_some(), is_served);
+        let tag = protocol_compat::private_tags::PROBE.number;
+        let probe = DescribeClusterRequest::default().with_unknown_tagged_field(tag, vec![0; 13].into());
+        assert_eq!(client.call(1, &probe).unknown_tagged_fields.contains_key(&tag), is_served);
+    }
 }

@@ -58,7 +58,11 @@ fn a_wrong_address_password_or_acl_is_named_and_the_mirror_recovers() {
     let said = mirror.fail("mirror check old", 1);
     assert!(said.contains("did you mean security.protocol?"), "{said}");
     assert!(said.contains("ignored sasl.username"), "{said}");
-    mirror.point_at(&secured, &login(PASSWORD));
+    // Kubernetes mounts the entries of a Secret as symbolic links.
+    mirror.link("target", &secured, &login(PASSWORD));
+    let entry = mirror.files.path().join("old.properties");
+    std::fs::remove_file(&entry).expect("removed");
+    std::os::unix::fs::symlink("target.properties", entry).expect("a link");
     assert!(mirror.fail("mirror check old", 1).contains("needs READ on the topic"));
 
     at_source("acl allow mirror -o read -o describe-configs -t orders");
