@@ -9,6 +9,8 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes};
 use kafka_protocol::messages::{DescribeClusterRequest, DescribeClusterResponse};
 use kafka_protocol::protocol::Request as _;
+use kelda_client::admin::{Finding, NodeHealth};
+use kelda_client::report::HEALTH_TAG;
 use protocol_compat::ids::BrokerId;
 use protocol_compat::private_tags;
 use tokio::time::timeout;
@@ -86,14 +88,31 @@ impl Request {
         if matches!(peer.node, Node::Controller(_)) {
             request.endpoint_type = CONTROLLERS;
         }
-        let locate = Box::new(move || Some(peer.clone()));
-        let link = Link::start_with(Arc::clone(dialer), locate, RESPONSE_TIMEOUT);
-        match link.call((DescribeClusterRequest::KEY, 1), &request).await {
+        match call(dialer, peer, &request).await {
             Ok(response) => Outcome::of(&response),
             Err(PeerError::UnsupportedVersion) => Outcome::Unsupported,
             Err(_) => Outcome::Silent,
         }
     }
+}
+
+async fn call(
+    dialer: &Arc<Dialer>,
+    peer: Destination,
+    request: &DescribeClusterRequest,
+) -> Result<DescribeClusterResponse, PeerError> {
+    let locate = Box::new(move || Some(peer.clone()));
+    let link = Link::start_with(Arc::clone(dialer), locate, RESPONSE_TIMEOUT);
+    link.call((DescribeClusterRequest::KEY, 1), request).await
+}
+
+/// The findings of a broker, or `None` if it does not respond. Kafka has none.
+pub(crate) async fn health(dialer: &Arc<Dialer>, broker: Destination) -> Option<Vec<Finding>> {
+    let request =
+        DescribeClusterRequest::default().with_unknown_tagged_field(HEALTH_TAG, Bytes::new());
+    let response = call(dialer, broker, &request).await.ok()?;
+    let report = response.unknown_tagged_fields.get(&HEALTH_TAG);
+    Some(report.and_then(|it| NodeHealth::decode(it)).map(|it| it.findings).unwrap_or_default())
 }
 
 impl Outcome {

@@ -151,7 +151,23 @@ fn only_a_node_may_claim_a_turn_or_ask_for_a_probe() {
         assert_eq!(response.error_code, 0);
         assert_eq!(Restarts::read(&response).is_some(), is_served);
         let tag = protocol_compat::private_tags::PROBE.number;
-        let probe = DescribeClusterRequest::default().with_unknown_tagged_field(tag, vec![0; 13].into());
+        let probe =
+            DescribeClusterRequest::default().with_unknown_tagged_field(tag, vec![0; 13].into());
         assert_eq!(client.call(1, &probe).unknown_tagged_fields.contains_key(&tag), is_served);
     }
+}
+
+#[test]
+fn a_frozen_member_of_an_idle_isr_makes_a_stop_unsafe() -> Result<()> {
+    let settings = [("min.insync.replicas", "2"), ("broker.session.timeout.ms", "600000")];
+    let (mut cluster, _controllers) = Cluster::start_apart(3, 1, &settings);
+    let router = Router::new(cluster.addresses());
+    router.create("t", &[&[1, 2, 3]], &[])?;
+    write(&router, "t", 0, "before", 1)?;
+    await_isr(&router, 3)?;
+    expect(cluster.pages(1), "--can-stop --wait", 0, &["safe to stop"])?;
+    cluster.node(3).freeze();
+    expect(cluster.pages(1), "--can-stop", 6, &["minimum ISR: broker 3"])?;
+    cluster.node(3).thaw();
+    expect(cluster.pages(1), "--can-stop --wait", 0, &["safe to stop"])
 }

@@ -11,8 +11,8 @@ use protocol_compat::ids::BrokerId;
 use storage::mutation::Protection;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Local;
 use super::costs::{self, Cost, Costs};
+use super::{Local, replicas};
 use crate::net::probe::{self, Outcome};
 
 const POLL: Duration = Duration::from_millis(100);
@@ -41,10 +41,13 @@ pub(crate) async fn assess(local: &Local) -> Costs {
         return Costs::from_iter([Cost::NoQuorumLeader]);
     };
     let voters = Vec::from_iter(first.state.current_voters.iter().map(id_of));
-    let fit = match costs::voters_needed(&voters, own) {
-        Some(_) => reached(local, &following(local, &first.state).await).await,
-        None => Vec::new(),
+    let fit = async {
+        match costs::voters_needed(&voters, own) {
+            Some(_) => reached(local, &following(local, &first.state).await).await,
+            None => Vec::new(),
+        }
     };
+    let (fit, faults) = tokio::join!(fit, replicas::faults(local));
     // The ISRs are read last, because the probes can take seconds.
     let Some(Quorum { state, restarts }) = ask(local, Claim::Look).await else {
         return Costs::from_iter([Cost::NoQuorumLeader]);
@@ -58,7 +61,8 @@ pub(crate) async fn assess(local: &Local) -> Costs {
         costs::of_quorum(&voters, own, &fit),
     ];
     let image = local.controller.image();
-    let of_partitions = costs::of_partitions(&local.config, &image, &returning);
+    let faults = faults.with_restarts(returning, &image);
+    let of_partitions = costs::of_partitions(&local.config, &image, &faults);
     of_cluster.into_iter().flatten().chain(of_partitions).collect()
 }
 

@@ -1,9 +1,11 @@
 //! What the stop of a node would cost now, and whether waiting can avoid that.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
 use controller::MetadataImage;
+use controller::decide::maintenance::is_avoided;
 use controller::racks::MinRacks;
 use kelda_config::BrokerConfig;
 use kelda_config::topic::{EffectiveConfigs, min_insync_racks};
@@ -25,7 +27,8 @@ pub(super) enum Cost {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Loss {
-    MinIsr,
+    /// With the first replica that is out of sync or has a fault.
+    MinIsr(BrokerId),
     /// The partition has no other replica that could lead now.
     Leader,
     /// The partition needs this replica even with a full ISR.
@@ -51,12 +54,17 @@ impl fmt::Display for Cost {
             ),
             Self::TooFewVoters => f.write_str("the quorum needs each of its voters"),
             Self::Partition(topic, index, loss) => {
-                let effect = match loss {
-                    Loss::MinIsr => "would be below its minimum ISR",
-                    Loss::Leader => "has no other replica that clients can reach yet",
-                    Loss::TooFewReplicas => "has too few replicas to take writes without this one",
-                };
-                write!(f, "partition {topic}-{index} {effect}")
+                write!(f, "partition {topic}-{index} ")?;
+                match loss {
+                    Loss::MinIsr(id) => write!(
+                        f,
+                        "would be below its minimum ISR: broker {id} is out of sync, unreachable or full"
+                    ),
+                    Loss::Leader => f.write_str("has no other replica that clients can reach yet"),
+                    Loss::TooFewReplicas => {
+                        f.write_str("has too few replicas to take writes without this one")
+                    }
+                }
             }
         }
     }
@@ -132,10 +140,48 @@ pub(super) fn of_quorum(voters: &[BrokerId], own: BrokerId, fit: &[BrokerId]) ->
     (fit.len() < needed).then(|| Cost::Quorum(unfit.collect()))
 }
 
+/// What is known of the other brokers besides their places in ISRs.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Faults {
+    /// These could not acknowledge a write.
+    pub(super) unfit: BTreeSet<BrokerId>,
+    /// The pairs that cannot replicate from each other, in both orders.
+    pub(super) dead_links: BTreeSet<(BrokerId, BrokerId)>,
+    /// Clients may not reach these yet.
+    pub(super) returning: Vec<BrokerId>,
+    /// The controller would elect these only after the returning ones.
+    pub(super) avoided: Vec<BrokerId>,
+}
+
+impl Faults {
+    pub(super) fn with_restarts(self, returning: Vec<BrokerId>, image: &MetadataImage) -> Self {
+        let avoided = image.brokers().map(|it| it.id).filter(|id| is_avoided(image, *id)).collect();
+        Self { returning, avoided, ..self }
+    }
+
+    /// Those of `ids` that could replicate from each other.
+    fn usable(&self, ids: &[BrokerId]) -> Vec<BrokerId> {
+        let mut usable = Vec::new();
+        for id in ids.iter().copied().filter(|id| !self.unfit.contains(id)) {
+            if usable.iter().all(|other| !self.dead_links.contains(&(id, *other))) {
+                usable.push(id);
+            }
+        }
+        usable
+    }
+
+    /// Whether the controller would elect one of `ids` that clients reach.
+    fn has_successor(&self, ids: &[BrokerId]) -> bool {
+        let is_any_returning = ids.iter().any(|id| self.returning.contains(id));
+        let is_chosen = |id| !(is_any_returning && self.avoided.contains(id));
+        ids.iter().any(|id| !self.returning.contains(id) && is_chosen(id))
+    }
+}
+
 pub(super) fn of_partitions<'a>(
     config: &'a BrokerConfig,
     image: &'a MetadataImage,
-    returning: &'a [BrokerId],
+    faults: &'a Faults,
 ) -> impl Iterator<Item = Cost> {
     let (own, mut configs) = (config.node_id, EffectiveConfigs::new(config, image.configs()));
     let topics = image.topics().iter();
@@ -146,7 +192,7 @@ pub(super) fn of_partitions<'a>(
         topic.partitions().filter_map(move |(index, it)| {
             let min_racks = MinRacks::of(image, racks, (&it.replicas, &it.adding_replicas));
             let (replicas, isr, leader) = (&it.replicas[..], &it.isr[..], it.leader);
-            let loss = Partition { replicas, isr, leader, min_isr, min_racks }.loss(own, returning);
+            let loss = Partition { replicas, isr, leader, min_isr, min_racks }.loss(own, faults);
             Some(Cost::Partition(Arc::clone(topic.name()), index, loss?))
         })
     })
@@ -161,22 +207,25 @@ struct Partition<'a> {
 }
 
 impl Partition<'_> {
-    fn loss(&self, own: BrokerId, returning: &[BrokerId]) -> Option<Loss> {
+    fn loss(&self, own: BrokerId, faults: &Faults) -> Option<Loss> {
         if !self.isr.contains(&own) || self.leader.is_none() {
             return None;
         }
+        let others = |ids: &[BrokerId]| Vec::from_iter(ids.iter().copied().filter(|id| *id != own));
+        let (possible, remaining) = (others(self.replicas), faults.usable(&others(self.isr)));
         let suffices = |ids: &[BrokerId]| {
-            let others = ids.iter().copied().filter(|id| *id != own);
-            others.clone().count() >= self.min_isr.min(self.replicas.len()).max(1)
-                && self.min_racks.is_met_by(others)
+            ids.len() >= self.min_isr.min(self.replicas.len()).max(1)
+                && self.min_racks.is_met_by(ids.iter().copied())
         };
-        let has_successor = self.isr.iter().any(|id| *id != own && !returning.contains(id));
-        if !suffices(self.isr) && suffices(self.replicas) {
-            Some(Loss::MinIsr)
-        } else if self.leader == Some(own) && !has_successor && self.replicas.len() > 1 {
+        if !suffices(&remaining) && suffices(&possible) {
+            possible.into_iter().find(|id| !remaining.contains(id)).map(Loss::MinIsr)
+        } else if self.leader == Some(own)
+            && !possible.is_empty()
+            && !faults.has_successor(&remaining)
+        {
             Some(Loss::Leader)
         } else {
-            (!suffices(self.isr)).then_some(Loss::TooFewReplicas)
+            (!suffices(&remaining)).then_some(Loss::TooFewReplicas)
         }
     }
 }
@@ -199,15 +248,15 @@ mod tests {
             ("123", "123", 2, 1, "", None),
             ("123", "23", 2, 1, "", None),
             ("123", "2", 2, 1, "", None),
-            ("123", "21", 2, 1, "", Some(MinIsr)),
-            ("123", "1", 1, 1, "", Some(MinIsr)),
+            ("123", "21", 2, 1, "", Some(MinIsr(BrokerId(3)))),
+            ("123", "1", 1, 1, "", Some(MinIsr(BrokerId(2)))),
             ("123", "123", 2, 1, "2", None),
             ("123", "123", 2, 1, "23", Some(Leader)),
             ("123", "213", 2, 1, "23", None),
             ("1", "1", 2, 1, "", Some(TooFewReplicas)),
             ("12", "12", 2, 1, "", Some(TooFewReplicas)),
             ("12", "1", 2, 1, "", Some(Leader)),
-            ("1234", "123", 2, 2, "", Some(MinIsr)),
+            ("1234", "123", 2, 2, "", Some(MinIsr(BrokerId(4)))),
             ("1234", "124", 2, 2, "", None),
             ("123", "123", 1, 2, "", Some(TooFewReplicas)),
         ] {
@@ -215,8 +264,28 @@ mod tests {
             let zone = |id: BrokerId| Some(Zone::new(id, matches!(id.0, 2 | 3).then_some("a")));
             let (leader, min_racks) = (Some(isr[0]), MinRacks::new(racks, (replicas, &[]), zone));
             let partition = Partition { replicas, isr, leader, min_isr, min_racks };
-            let loss = partition.loss(BrokerId(1), &ids(returning));
+            let faults = Faults { returning: ids(returning), ..Faults::default() };
+            let loss = partition.loss(BrokerId(1), &faults);
             assert_eq!(loss, expected, "{replicas:?}, {isr:?}, {min_isr}, {racks}, {returning}");
+        }
+    }
+
+    #[test]
+    fn a_member_of_the_isr_with_a_fault_does_not_count() {
+        let (all, [two, three]) = (&ids("123")[..], [2, 3].map(BrokerId));
+        let (leader, min_racks) = (Some(all[0]), MinRacks::default());
+        let partition = Partition { replicas: all, isr: all, leader, min_isr: 2, min_racks };
+        let none = Faults::default;
+        for (faults, expected) in [
+            (Faults { unfit: [two].into(), ..none() }, Some(MinIsr(two))),
+            (
+                Faults { dead_links: [(two, three), (three, two)].into(), ..none() },
+                Some(MinIsr(three)),
+            ),
+            (Faults { avoided: ids("23"), ..none() }, None),
+            (Faults { returning: ids("2"), avoided: ids("3"), ..none() }, Some(Leader)),
+        ] {
+            assert_eq!(partition.loss(all[0], &faults), expected, "{faults:?}");
         }
     }
 

@@ -7,6 +7,7 @@ mod name;
 mod patience;
 mod peers;
 pub(crate) mod reach;
+mod replicas;
 pub(crate) mod stop;
 
 use std::sync::Arc;

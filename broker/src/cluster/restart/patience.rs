@@ -6,6 +6,9 @@ use std::time::Duration;
 const USELESS_FOR: Duration = Duration::from_secs(10);
 /// A supervisor that restarts the nodes has brought one back by then.
 const ALL_STOPPING_FOR: Duration = Duration::from_secs(60);
+/// A broker serves without a quorum, and could not start again. The controllers may, however, have
+/// been stopped for good.
+const BROKER_WITHOUT_QUORUM: Duration = Duration::from_secs(300);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub(super) enum Futility {
@@ -40,12 +43,12 @@ impl Patience {
     pub(super) fn observe(&mut self, seen: Observation, now: Duration) -> Option<Futility> {
         // The controllers of a cluster that stops may be gone before its last brokers.
         self.was_cluster_stopping = seen.is_cluster_stopping.unwrap_or(self.was_cluster_stopping);
-        // A broker serves without a quorum, and could not start again. A controller's restart
-        // may be what repairs the quorum.
-        let lacks_quorum = seen.is_controller && seen.is_cluster_stopping.is_none();
+        let lacks_quorum = seen.is_cluster_stopping.is_none();
+        // A controller's restart may be what repairs the quorum.
+        let without_quorum = if seen.is_controller { USELESS_FOR } else { BROKER_WITHOUT_QUORUM };
         let reasons = [
             (!seen.is_ready, &mut self.ready, USELESS_FOR, Futility::NotReady),
-            (lacks_quorum, &mut self.quorum, USELESS_FOR, Futility::NoQuorum),
+            (lacks_quorum, &mut self.quorum, without_quorum, Futility::NoQuorum),
             (
                 self.was_cluster_stopping,
                 &mut self.others_stay,
@@ -84,7 +87,8 @@ mod tests {
             (true, ".r.r.q.q.", None),
             (true, ".rr", Some(NotReady)),
             (true, ".qq", Some(NoQuorum)),
-            (false, ".qqqqqqqqqqqqqqqqqqq", None),
+            (false, &"q".repeat(59), None),
+            (false, &"q".repeat(60), Some(NoQuorum)),
             (false, "sssssssssss.sssssssssss", None),
             (false, ".ssssssssssss", Some(ClusterStops)),
             (false, ".sssqqqqqqqqq", Some(ClusterStops)),

@@ -3,7 +3,7 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
-use controller::restarts::Claim;
+use controller::restarts::{Claim, Restarts};
 use storage::mutation::Protection;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -17,6 +17,8 @@ use crate::runtime::{lock, service_manager};
 /// Between two checks, and between two renewals of a claim.
 const PAUSE: Duration = Duration::from_millis(500);
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
+/// What systemd must leave for the shutdown after the longest wait, as in the unit.
+const SHUTDOWN_TIME: Duration = Duration::from_secs(300);
 
 /// Delays the stop of a node that serves, and holds the node's turn until it is dropped.
 #[derive(Default)]
@@ -41,7 +43,7 @@ impl SafeStop {
             return;
         }
         let limit = Duration::from_millis(limit_ms);
-        service_manager::extend_timeout(limit.saturating_add(LOG_INTERVAL));
+        service_manager::extend_timeout(limit.saturating_add(SHUTDOWN_TIME));
         let decide = async {
             tokio::select! {
                 biased;
@@ -98,11 +100,12 @@ impl Guard {
         let (start, mut patience) = (Instant::now(), Patience::default());
         loop {
             let quorum = ask(&self.local, Claim::Wait).await;
+            // The holder of the turn may only be slow to close its logs.
+            let is_stuck = |it: Restarts| it.is_cluster_stopping && it.holder.is_none();
             let observation = Observation {
                 is_ready: (self.is_ready)(),
                 is_controller: self.local.config.roles.controller,
-                is_cluster_stopping: quorum
-                    .map(|it| it.restarts.is_some_and(|it| it.is_cluster_stopping)),
+                is_cluster_stopping: quorum.map(|it| it.restarts.is_some_and(is_stuck)),
             };
             if let Some(futility) = patience.observe(observation, start.elapsed()) {
                 return futility;
