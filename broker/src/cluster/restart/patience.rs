@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-/// Elections and brief stalls are shorter.
-const USELESS_FOR: Duration = Duration::from_secs(10);
+/// An overloaded quorum can miss responses for some tens of seconds, and needs its voters then.
+const USELESS_FOR: Duration = Duration::from_secs(60);
 /// A supervisor that restarts the nodes has brought one back by then.
 const ALL_STOPPING_FOR: Duration = Duration::from_secs(60);
 /// A broker serves without a quorum, and could not start again. The controllers may, however, have
@@ -84,9 +84,9 @@ mod tests {
     fn only_a_lasting_reason_ends_the_wait() {
         for (is_controller, history, expected) in [
             (true, "....................", None),
-            (true, ".r.r.q.q.", None),
-            (true, ".rr", Some(NotReady)),
-            (true, ".qq", Some(NoQuorum)),
+            (true, "rrrrrrrrrrr.qqqqqqqqqqq.", None),
+            (true, ".rrrrrrrrrrrr", Some(NotReady)),
+            (true, ".qqqqqqqqqqqq", Some(NoQuorum)),
             (false, &"q".repeat(59), None),
             (false, &"q".repeat(60), Some(NoQuorum)),
             (false, "sssssssssss.sssssssssss", None),
