@@ -92,6 +92,9 @@ def main() -> int:
             run_scenario(name, arguments)
             print(f"{name}: passed in {time.monotonic() - began:.0f} s")
         except Failure as error:
+            # A failed cleanup must not hide the scenario's own failure.
+            if isinstance(error.__context__, Failure):
+                print(f"{name}: FAILED: {error.__context__}")
             print(f"{name}: FAILED: {error}")
             failed = True
     return int(failed)
