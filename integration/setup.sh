@@ -200,6 +200,7 @@ find_missing() {
   if wants packages platforms clickhouse debezium quix; then need ip iproute2; fi
   if wants platforms; then
     need qemu-aarch64 qemu-user
+    [ "$(uname -m)" = aarch64 ] || [ -e /usr/aarch64-linux-gnu/lib/libc.so.6 ] || missing+=(libc6-arm64-cross)
     need debootstrap debootstrap
     [ -e /usr/share/keyrings/debian-archive-keyring.gpg ] || missing+=(debian-archive-keyring)
   fi

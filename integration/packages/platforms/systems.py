@@ -19,7 +19,7 @@ def old_glibc(architecture):
 
 @dataclass(frozen=True)
 class System:
-    """glibc 2.17 on this machine's CPU, or else under qemu-user."""
+    """A glibc on this machine's CPU, or else under qemu-user."""
 
     architecture: str
     page_bytes: int | None = None
@@ -29,10 +29,13 @@ class System:
 
     def launcher(self):
         root = old_glibc(self.architecture)
-        if self.architecture == platform.machine() and not self.page_bytes:
+        qemu = [f"qemu-{self.architecture}", "-cpu", CPUS[self.architecture]]
+        if self.page_bytes:
+            # With emulated large pages, even the programs of glibc 2.17 crash. This is the distribution's glibc.
+            return [*qemu, "-L", f"/usr/{self.architecture}-linux-gnu", "-p", str(self.page_bytes)]
+        if self.architecture == platform.machine():
             return [root / "lib64/ld-2.17.so", "--library-path", root / "lib64"]
-        pages = ["-p", str(self.page_bytes)] if self.page_bytes else []
-        return [f"qemu-{self.architecture}", "-cpu", CPUS[self.architecture], "-L", root, *pages]
+        return [*qemu, "-L", root]
 
 
 X86, ARM, ARM_64K = System("x86_64"), System("aarch64"), System("aarch64", 65536)

@@ -32,12 +32,13 @@ def write_properties(path, properties):
 
 @on_each_system
 def test_the_system_is_as_described(kelda, serve, system):
-    node = serve(kelda(system)).ready()
-    assert "/libc-2.17.so" in Path(f"/proc/{node.process.pid}/maps").read_text()
     if system.page_bytes:
         *launcher, binary = kelda(system)
         facts = output(*launcher, "-E", "LD_SHOW_AUXV=1", binary, "version").split()
         assert facts[facts.index("AT_PAGESZ:") + 1] == str(system.page_bytes)
+    else:
+        node = serve(kelda(system)).ready()
+        assert "/libc-2.17.so" in Path(f"/proc/{node.process.pid}/maps").read_text()
 
 
 @on_each_system

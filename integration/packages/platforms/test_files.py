@@ -53,10 +53,14 @@ def test_the_link_options(binary):
     for part in ["GNU_RELRO", "BIND_NOW", "PIE", "(PREINIT_ARRAY)"]:
         assert part in elf
     assert re.search(r"GNU_STACK .* RW ", elf)
-    # The few functions that the compiler itself marks as hot would not fill this.
-    assert int(re.search(r"\.text\.hot +PROGBITS +\w+ \w+ (\w+)", elf)[1], 16) > 100_000
     largest_page = {"x86_64": 4096, "aarch64": 65536}[ARCHITECTURE]
     assert {int(it, 16) for it in re.findall(r"(?m)^ +LOAD .* (\w+)$", elf)} == {largest_page}
+
+
+def test_the_hot_functions_are_together(binary):
+    size = re.search(r"\.text\.hot +PROGBITS +\w+ \w+ (\w+)", output("readelf", "--wide", "--sections", binary))
+    # The few functions that the compiler itself marks as hot would not fill this.
+    assert size and int(size[1], 16) > 100_000
 
 
 def test_a_binary_that_needs_a_newer_glibc_is_refused(binary, tmp_path):
