@@ -21,6 +21,8 @@ fi
 
 # The DNS record also reveals a pod that Helm does not know of. Only a removal needs the cluster to be up.
 if [ "${CURRENT_REPLICAS:-0}" -gt "$CHART_REPLICAS" ] || getent hosts "$CHART_FIRST_REMOVED_HOST." > /dev/null; then
+  kelda pod --help > /dev/null 2>&1 ||
+    refuse "This revision removes brokers, and its image is too old to check them. Decommission them, then pass --no-hooks."
   kelda pod check-removal --keep "$CHART_REPLICAS" ||
     refuse "This revision has $CHART_REPLICAS brokers, and the others may still hold replicas. Nothing was changed."
 fi
