@@ -27,12 +27,12 @@ fi
 
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
-cp -a "$system" "$work/root"
-echo "127.0.0.1 localhost" > "$work/root/etc/hosts"
-install -Dm644 "$1" "$work/root/test/kelda.deb"
-install -m644 "${2:-$1}" "$work/root/test/older.deb"
-install "$here/systemd-cases.sh" "$work/root/test"
-cat > "$work/root/etc/systemd/system/test.service" << 'END'
+cp -a "$system" "$work/system"
+echo "127.0.0.1 localhost" > "$work/system/etc/hosts"
+install -Dm644 "$1" "$work/system/test/kelda.deb"
+install -m644 "${2:-$1}" "$work/system/test/older.deb"
+install "$here/systemd-cases.sh" "$work/system/test"
+cat > "$work/system/etc/systemd/system/test.service" << 'END'
 [Unit]
 Wants=dbus.service
 After=dbus.service
@@ -47,9 +47,9 @@ StandardOutput=file:/test/output
 END
 
 # Without a service manager on the host, the container stays in the caller's cgroups.
-options=(--quiet --directory "$work/root" --private-network --register=no --link-journal=no --console=pipe)
+options=(--quiet --directory "$work/system" --private-network --register=no --link-journal=no --console=pipe)
 [ -d /run/systemd/system ] || options+=(--keep-unit)
 timeout --kill-after=30 1800 systemd-nspawn "${options[@]}" --boot -- --unit=test.service \
   < /dev/null &> "$work/console" || true
-cat "$work/root/test/output" || cat "$work/console"
-[ -e "$work/root/test/passed" ]
+cat "$work/system/test/output" || cat "$work/console"
+[ -e "$work/system/test/passed" ]
