@@ -86,7 +86,8 @@ deb() {
   has_files "$(realpath root/usr)"
   [ -z "$(inside dpkg --verify kelda)" ]
   [ "$(inside stat -c '%U:%G %a' /etc/kelda /var/lib/kelda | xargs)" = 'root:kelda 750 kelda:kelda 750' ]
-  [ -z "$(inside systemd-analyze verify kelda.service 2>&1 | sed -n /kelda/p)" ]
+  # Debian 11's systemd-analyze does not start without control groups.
+  if [ "$2" = / ]; then [ -z "$(inside systemd-analyze verify kelda.service 2>&1 | sed -n /kelda/p)" ]; fi
   user=$(sed -n 's/^User=//p' "$unit")
   read -ra command < <(sed -n 's/^ExecStart=//p' "$unit")
   run_unit() { inside /run/smoke.sh setpriv --reuid "$user" --regid "$user" --init-groups "${command[@]}"; }

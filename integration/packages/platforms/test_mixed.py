@@ -1,6 +1,7 @@
 """The two architectures replicate with each other, and open each other's data."""
 
 import random
+import time
 
 import pytest
 from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
@@ -18,9 +19,8 @@ class Topic:
     def __init__(self, servers, replicas):
         self.client, self.records = {"bootstrap.servers": servers, "log_level": 3}, [[], []]
         self.random = random.Random(1)
-        config = {"min.insync.replicas": len(replicas[0]), "segment.bytes": 1 << 20}
         admin = AdminClient(self.client)
-        topic = NewTopic("t", 2, replica_assignment=replicas, config=config)
+        topic = NewTopic("t", 2, replica_assignment=replicas, config={"segment.bytes": 1 << 20})
         admin.create_topics([topic], request_timeout=LIMIT_S)["t"].result()
 
     def send(self, producer, records):
@@ -74,6 +74,17 @@ class Topic:
         assert [it.offset for it in committed] == [it.offset for it in self.ends()]
         consumer.close()
 
+    def await_full_isrs(self):
+        """Also those of the coordinators' topics."""
+        admin, deadline = AdminClient(self.client), time.monotonic() + LIMIT_S
+        while True:
+            topics = admin.list_topics(timeout=LIMIT_S).topics
+            partitions = [it for topic in topics.values() for it in topic.partitions.values()]
+            if "t" in topics and all(len(it.isrs) == len(it.replicas) for it in partitions):
+                return
+            assert time.monotonic() < deadline
+            admin.poll(0.2)
+
     def leaders(self):
         partitions = AdminClient(self.client).list_topics("t", LIMIT_S).topics["t"].partitions
         return [partitions[it].leader for it in (0, 1)]
@@ -107,19 +118,22 @@ def test_each_architecture_follows_the_other_and_takes_over(kelda, serve, contro
             "controller.quorum.voters": "3@127.0.0.1:9193",
             "offsets.topic.replication.factor": 2,
             "transaction.state.log.replication.factor": 2,
-            "transaction.state.log.min.isr": 2,
-            "min.insync.replicas": 2,
+            # Below the minimum, a new leader could not advance its high watermark.
+            "transaction.state.log.min.isr": 1,
+            "min.insync.replicas": 1,
         })
 
     nodes = {it: start(it) for it in systems}
     for node in nodes.values():
         node.ready()
-    # A write needs both replicas, so it also waits until a restarted broker has caught up.
     topic = Topic("127.0.0.1:9191,127.0.0.1:9192", [[1, 2], [2, 1]])
     for stopped, survivor in [(1, 2), (2, 1)]:
+        topic.await_full_isrs()
+        assert stopped in topic.leaders()
         topic.write()
+        topic.await_full_isrs()
         nodes[stopped].stop()
         topic.check()
         assert topic.leaders() == [survivor, survivor]
         nodes[stopped] = start(stopped).ready()
-    topic.write()
+    topic.await_full_isrs()
