@@ -73,7 +73,10 @@ impl Health {
         match status {
             404 if self.can_stop => Err(too_old("--can-stop")),
             200 if self.rejoined && body.trim() != "rejoined" => Err(too_old("--rejoined")),
-            409 if self.allow_downtime => say(200, &body),
+            409 if self.allow_downtime => {
+                let costs = body.split_once('\n').map_or("", |(_, costs)| costs);
+                say(200, &format!("may stop, with this downtime:\n{costs}"))
+            }
             409 => say(status, &format!("{body}to stop it nevertheless, pass --allow-downtime")),
             _ if self.can_stop || self.rejoined => say(status, &body),
             _ => {

@@ -87,7 +87,7 @@ fn a_wait_fails_for_a_topic_that_needs_the_node() -> Result<()> {
         6,
         &[&reasons[..], &["--allow-downtime"]].concat(),
     )?;
-    expect(cluster.pages(1), "--can-stop --wait --allow-downtime", 0, &reasons)?;
+    expect(cluster.pages(1), "--can-stop --wait --allow-downtime", 0, &["may stop", reasons[1]])?;
     expect(cluster.pages(2), "--can-stop --wait", 0, &["safe to stop"])
 }
 
