@@ -88,7 +88,11 @@ class Load:
         self.slow_steps: list[str] = []
         client.start(pod, "produce", TOPIC, *self.producers)
         until("the start of the load", lambda: client.phase(pod) == "Running")
-        # Each producer's last transaction that belongs to an earlier step, or to the start.
+        # Each producer's last transaction that belongs to an earlier step.
+        self.measured = dict.fromkeys(self.producers, 0)
+        self.await_progress()
+
+    def ignore_earlier_waits(self) -> None:
         self.measured = self.await_progress()
 
     def transactions(self, *options: str) -> list[Transaction]:

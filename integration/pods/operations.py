@@ -101,6 +101,8 @@ def operations(scenario: Scenario) -> None:
     require_image(release, scenario.old_image)
     create_topic(release)
     load = Load(scenario.client(release))
+    # The old chart's pods are ready before their names resolve, which can delay the first write.
+    load.ignore_earlier_waits()
 
     with load.step(f"upgrade from {OLD_COMMIT}"):
         with release.replacing_all_pods():
