@@ -16,6 +16,8 @@ use crate::runtime::{lock, service_manager};
 
 /// Between two checks, and between two renewals of a claim.
 const PAUSE: Duration = Duration::from_millis(500);
+/// A check opens up to five connections for each broker, so this allows 50 in a second.
+const PAUSE_PER_BROKER: Duration = Duration::from_millis(100);
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// What systemd must leave for the shutdown after the longest wait, as in the unit.
 const SHUTDOWN_TIME: Duration = Duration::from_secs(300);
@@ -91,7 +93,8 @@ impl Guard {
                     "serving until it is safe to stop, or until a second signal: {reasons}"
                 );
             }
-            sleep(PAUSE).await;
+            let brokers = u32::try_from(local.controller.image().brokers().count()).unwrap_or(0);
+            sleep(PAUSE.max(PAUSE_PER_BROKER * brokers)).await;
         }
     }
 
