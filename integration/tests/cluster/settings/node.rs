@@ -15,7 +15,7 @@ pub(super) fn cases() -> Vec<Case> {
         case("kelda.stall.timeout.ms=500", reports_a_blocked_core).unstarted(),
         case("kelda.safe.stop.timeout.ms=6000", |rig| {
             rig.cluster.node(3).kill();
-            let node = rig.cluster.node(1);
+            let node = rig.cluster.node(2);
             node.terminate();
             stays(5000, || node.is_running())?;
             equal(node.wait().code(), Some(0))
