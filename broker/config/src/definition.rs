@@ -245,7 +245,7 @@ mod tests {
 
     #[test]
     fn tables_are_whole() {
-        assert_eq!(all().count(), 384 + 60);
+        assert_eq!(all().count(), 384 + 61);
         // 38 of Kafka, four of Kelda, and two for schema id validation.
         assert_eq!(topic().len(), 44);
         assert_eq!(group().len(), 27);
