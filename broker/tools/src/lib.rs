@@ -15,6 +15,7 @@ pub mod bench;
 mod bucket;
 mod cluster;
 mod config;
+mod consent;
 mod consume;
 mod diagnosis;
 mod doctor;

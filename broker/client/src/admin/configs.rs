@@ -258,6 +258,25 @@ impl Cluster {
         })
     }
 
+    /// Every value that a broker has for a config, strongest first, with its source. Values of
+    /// synonyms are converted to the unit of `name`.
+    pub(super) fn broker_values(
+        &mut self,
+        id: i32,
+        name: &str,
+    ) -> Result<Vec<(i8, String)>, Refusal> {
+        let owner = ConfigOwner::Broker(id);
+        let request =
+            DescribeConfigsRequest::default().with_resources(vec![owner.describe(Some(&[name]))]);
+        let address = self.owner(owner)?;
+        let response = self.call(&address, &request.with_include_synonyms(true))?;
+        let configs = response.results.iter().flat_map(|it| &it.configs);
+        let values = configs.flat_map(|it| &it.synonyms).filter_map(|it| {
+            Some((it.source, units::converted(&it.name, name, it.value.as_deref()?)))
+        });
+        Ok(values.collect())
+    }
+
     /// Some configs of a broker whose address is known.
     pub(crate) fn broker_configs(
         &mut self,

@@ -10,15 +10,20 @@ use super::super::say;
 
 /// Prints rows with their columns aligned; nothing for no rows.
 pub(crate) fn table(head: &[&str], rows: &[Vec<String>]) {
+    table_lines(head, rows).iter().for_each(|line| say!("{line}"));
+}
+
+/// The lines of [`table`], with control characters escaped.
+pub(crate) fn table_lines(head: &[&str], rows: &[Vec<String>]) -> Vec<String> {
     if rows.is_empty() {
-        return;
+        return Vec::new();
     }
     let cell = |text: &String| escape::line(text).replace('\t', r"\t");
     let mut table = comfy_table::Table::new();
     table.load_style(comfy_table::presets::NOTHING).set_header(head);
     table.add_rows(rows.iter().map(|row| row.iter().map(cell)));
     table.column_iter_mut().for_each(|column| _ = column.set_padding((0, 2)));
-    table.lines().for_each(|line| say!("{}", line.trim_end()));
+    table.lines().map(|line| line.trim_end().to_owned()).collect()
 }
 
 fn or_dash(value: Option<i64>) -> String {

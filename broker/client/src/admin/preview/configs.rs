@@ -1,0 +1,131 @@
+//! The preview of config changes.
+
+use std::collections::BTreeMap;
+
+use kelda_config::definition;
+use kelda_config::valid::ConfigType;
+
+use super::{Preview, Weight, config_rules, retention};
+use crate::admin::{Cluster, ConfigEntry, ConfigOwner};
+use crate::error::CliError;
+use crate::units;
+
+/// Kafka's `ConfigSource`s of a broker's values. The lowest one that has a value applies.
+const SOURCE_BROKER: i8 = 2;
+const SOURCE_CLUSTER: i8 = 3;
+const SOURCE_FILE: i8 = 4;
+
+/// The topic config for which a broker's config is the default, or else the name itself.
+fn topic_name<'a>(owner: ConfigOwner<'_>, name: &'a str) -> &'a str {
+    let is_default = matches!(owner, ConfigOwner::Broker(_) | ConfigOwner::Cluster);
+    let mut all = definition::topic().iter().filter(|_| is_default);
+    all.find(|it| it.synonyms.first().is_some_and(|it| it.name == name)).map_or(name, |it| it.name)
+}
+
+/// A name that neither side knows may be a secret too.
+fn is_secret(name: &str, entry: Option<&ConfigEntry>) -> bool {
+    let is_password =
+        || definition::find_prefixed(name).is_none_or(|it| it.kind == ConfigType::Password);
+    entry.map_or_else(is_password, |it| it.config.is_sensitive)
+}
+
+fn shown(name: &str, value: Option<&str>) -> String {
+    match value.map(|it| (it, units::readable(name, it))) {
+        None => "its default".to_owned(),
+        Some(("", _)) => "an empty value".to_owned(),
+        Some((value, Some(readable))) => format!("`{value}` ({readable})"),
+        Some((value, None)) => format!("`{value}`"),
+    }
+}
+
+impl Cluster {
+    /// The preview of setting configs, and of deleting those whose value is `None`. It contains no
+    /// sensitive value.
+    pub fn preview_configs(
+        &mut self,
+        owner: ConfigOwner<'_>,
+        changes: &[(&str, Option<&str>)],
+    ) -> Result<Preview, CliError> {
+        let (mut preview, topic) = match owner {
+            ConfigOwner::Topic(topic) => (self.begin_preview(topic)?.0, Some(topic)),
+            ConfigOwner::Group(name) | ConfigOwner::ClientMetrics(name) => {
+                (Preview::new(name), None)
+            }
+            ConfigOwner::Broker(id) | ConfigOwner::Loggers(id) => {
+                (Preview::new(&id.to_string()), None)
+            }
+            ConfigOwner::Cluster => (Preview::new("cluster"), None),
+        };
+        // A broker that is down cannot describe its configs, but the controller can change them.
+        let entries = self.config_entries(owner).unwrap_or_default();
+        let mut limits = BTreeMap::new();
+        for &(name, value) in changes {
+            let entry = entries.get(name);
+            if is_secret(name, entry) {
+                let text = format!("For {owner}, `{name}` changes. Its value is hidden.");
+                preview = preview.depends_on((owner, name)).say(Weight::Plain, text);
+                continue;
+            }
+            let (old, inherited) = self.old_and_inherited(owner, name, entry);
+            let new = value.map(str::to_owned).or(inherited);
+            let (from, to) = (shown(name, old.as_deref()), shown(name, new.as_deref()));
+            preview = preview
+                .depends_on((owner, name, &old, &new, value.is_some()))
+                .say(Weight::Plain, format!("For {owner}, `{name}` changes from {from} to {to}."));
+            let name = topic_name(owner, name);
+            if let Some(text) = config_rules::caution(name, old.as_deref(), new.as_deref()) {
+                preview = preview.say(Weight::Caution, text);
+            }
+            if retention::KEYS.contains(&name) {
+                limits.insert(name, new);
+            }
+        }
+        if owner == ConfigOwner::Cluster {
+            preview = preview
+                .say(Weight::Plain, "A broker or topic with a value of its own keeps that value.");
+        }
+        if limits.is_empty() {
+            return Ok(preview);
+        }
+        let limits = limits.into_iter().map(|(name, value)| Some((name, value?)));
+        let counted = match limits.collect::<Option<BTreeMap<_, _>>>() {
+            Some(limits) => self.add_retention(preview.clone(), topic, &limits),
+            None => Err(CliError::Failed("the broker did not report its default".to_owned())),
+        };
+        Ok(counted.unwrap_or_else(|error| {
+            let text =
+                format!("The change may delete records, which could not be counted: {error}");
+            preview.depends_on("uncounted").say(Weight::Loss, text)
+        }))
+    }
+
+    /// The value that applies now, and the one that applies without the owner's own.
+    fn old_and_inherited(
+        &mut self,
+        owner: ConfigOwner<'_>,
+        name: &str,
+        entry: Option<&ConfigEntry>,
+    ) -> (Option<String>, Option<String>) {
+        let own = entry.and_then(|it| it.config.value.clone());
+        let inherited = entry.and_then(|it| it.inherited.clone());
+        let any_broker = |cluster: &mut Self| {
+            Some(cluster.brokers().ok()?.into_iter().find(|it| !it.is_fenced)?.id)
+        };
+        let (broker, level, below) = match owner {
+            ConfigOwner::Broker(id) => (Some(id), SOURCE_BROKER, SOURCE_CLUSTER),
+            ConfigOwner::Cluster => (any_broker(self), SOURCE_CLUSTER, SOURCE_FILE),
+            _ if entry.is_some_and(|it| !it.is_own) => return (own.clone(), own),
+            ConfigOwner::Topic(_) if inherited.is_none() => {
+                let default = any_broker(self).and_then(|id| self.topic_default(id, name));
+                let known = definition::topic().iter().find(|it| it.name == name);
+                let fixed = known.filter(|it| it.synonyms.is_empty()).and_then(|it| it.default);
+                return (own, default.or_else(|| fixed.map(str::to_owned)));
+            }
+            _ => return (own, inherited),
+        };
+        let values = broker.and_then(|id| self.broker_values(id, name).ok()).unwrap_or_default();
+        let from =
+            |level| values.iter().find(|(source, _)| *source >= level).map(|it| it.1.clone());
+        (from(level).or(own), from(below))
+    }
+}

@@ -1,0 +1,159 @@
+//! Previews of new partitions, a trim and the deletion of a topic.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use protocol_compat::system_topics;
+
+use super::retention::Extent;
+use super::{Preview, Weight, counted};
+use crate::admin::topics::topic_ids;
+use crate::admin::{Cluster, Partition, Place, examples};
+use crate::connect::not_found;
+use crate::error::CliError;
+
+/// How long a preview looks for a topic's groups. No API lists them.
+const READERS_BUDGET: Duration = Duration::from_secs(3);
+const READERS_SHOWN: usize = 10;
+
+impl Cluster {
+    /// The preview of raising a topic's partition count to `count`.
+    pub fn preview_partitions(&mut self, topic: &str, count: i32) -> Result<Preview, CliError> {
+        let (preview, partitions) = self.begin_preview(topic)?;
+        let now = partitions.len();
+        Ok(preview
+            .depends_on((now, count))
+            .say(Weight::Plain, format!("Topic `{topic}` grows from {now} to {count} partitions."))
+            .say(
+                Weight::Caution,
+                "Partitions cannot be removed again. Most keys move to another partition, so their \
+                 new records are not ordered after their old ones, and compaction keeps both.",
+            ))
+    }
+
+    /// The preview of deleting a topic.
+    pub fn preview_topic_deletion(&mut self, topic: &str) -> Result<Preview, CliError> {
+        let (preview, partitions) = self.begin_preview(topic)?;
+        let places = BTreeSet::from_iter(partitions.into_keys());
+        let extents = self.extents(&places);
+        let records: i64 = extents.values().map(Extent::records).sum();
+        let unknown = places.len() - extents.len();
+        let amount = match unknown {
+            0 => counted(records, "record"),
+            _ => format!("at least {}", counted(records, "record")),
+        };
+        let partitions = counted(places.len(), "partition");
+        let mut preview = preview.depends_on((places.len(), unknown)).loses(records).say(
+            Weight::Loss,
+            format!("Deleting topic `{topic}` loses {amount} in {partitions}, and its configs."),
+        );
+        if unknown > 0 {
+            preview = preview.say(Weight::Loss, uncounted(unknown));
+        }
+        if let rules = system_topics::rules(topic)
+            && rules.owner.is_some()
+        {
+            let text = format!(
+                "`{topic}` is an internal topic: deleting it loses {}.",
+                rules.deletion_loses
+            );
+            preview = preview.say(Weight::Loss, text);
+        }
+        let lost = extents.iter().map(|(place, it)| (place.clone(), (it.start, it.end)));
+        Ok(self.add_readers(preview, &lost.collect()))
+    }
+
+    /// The preview of moving the log start offsets of a topic to `offsets`.
+    pub fn preview_trim(
+        &mut self,
+        topic: &str,
+        offsets: &BTreeMap<Place, i64>,
+    ) -> Result<Preview, CliError> {
+        let (preview, _) = self.begin_preview(topic)?;
+        let extents = self.extents(&offsets.keys().cloned().collect());
+        let trimmed = Vec::from_iter(offsets.iter().filter_map(|(place, to)| {
+            Some((place, *extents.get(place).filter(|it| it.start < *to)?, *to))
+        }));
+        let records: i64 = trimmed.iter().map(|(_, it, to)| to.saturating_sub(it.start)).sum();
+        let rows = trimmed.iter().map(|((_, index), it, to)| {
+            let numbers = [i64::from(*index), it.start, *to, it.end, to.saturating_sub(it.start)];
+            numbers.map(|it| it.to_string()).into()
+        });
+        let text = format!(
+            "This deletes {} in {} of topic `{topic}` for good. Records that arrive from now on stay.",
+            counted(records, "record"),
+            counted(trimmed.len(), "partition")
+        );
+        let unknown = offsets.len() - extents.len();
+        let mut preview = preview
+            .depends_on(offsets)
+            .loses(records)
+            .say(if records > 0 { Weight::Loss } else { Weight::Plain }, text)
+            .with_table(&["Partition", "Start offset", "New start", "End offset", "Deleted"], rows);
+        if unknown > 0 {
+            preview = preview.say(Weight::Loss, uncounted(unknown));
+        }
+        let lost = trimmed.iter().map(|(place, it, to)| ((*place).clone(), (it.start, *to)));
+        Ok(self.add_readers(preview, &lost.collect()))
+    }
+
+    /// A preview that is void once the topic is recreated, and the topic's partitions.
+    pub(super) fn begin_preview(
+        &mut self,
+        topic: &str,
+    ) -> Result<(Preview, BTreeMap<Place, Partition>), CliError> {
+        let id = topic_ids(self.bootstrap()?, [topic])?;
+        let partitions = self.partitions(&[topic.to_owned()])?;
+        if partitions.is_empty() {
+            return Err(not_found(self.bootstrap()?, topic));
+        }
+        Ok((Preview::new(topic).depends_on(id), partitions))
+    }
+
+    /// Names the groups that have not consumed the records between two offsets of each partition.
+    pub(super) fn add_readers(
+        &mut self,
+        mut preview: Preview,
+        lost: &BTreeMap<Place, (i64, i64)>,
+    ) -> Preview {
+        if lost.values().all(|(from, to)| from >= to) {
+            return preview;
+        }
+        let (began, mut unchecked) = (Instant::now(), 0);
+        let (readers, outcome) =
+            self.readers(&|place| lost.contains_key(place), &mut |done, all| {
+                unchecked = all - done;
+                began.elapsed() < READERS_BUDGET
+            });
+        let mut behind = readers.iter().filter_map(|(group, positions)| {
+            let unread = positions.iter().filter_map(|(place, at)| {
+                lost.get(place).map(|(from, to)| to.saturating_sub(*from.max(at)).max(0))
+            });
+            Some((group, unread.sum::<i64>())).filter(|(_, unread)| *unread > 0)
+        });
+        for (group, unread) in behind.by_ref().take(READERS_SHOWN) {
+            let text = format!(
+                "The group {group} has not consumed {} of these.",
+                counted(unread, "record")
+            );
+            preview = preview.say(Weight::Loss, text);
+        }
+        let others = examples(behind.map(|(group, _)| group.clone()));
+        if !others.is_empty() {
+            preview = preview.say(Weight::Loss, format!("Further groups are behind: {others}."));
+        }
+        let gap = match outcome {
+            Err(error) => format!("Some groups could not be checked: {error}"),
+            Ok(()) if unchecked > 0 => {
+                format!("The preview had no time to check {}.", counted(unchecked, "group"))
+            }
+            Ok(()) => return preview,
+        };
+        preview.say(Weight::Caution, gap)
+    }
+}
+
+pub(super) fn uncounted(partitions: usize) -> String {
+    let partitions = counted(partitions, "partition");
+    format!("The count omits {partitions} whose leader did not report the offsets.")
+}
