@@ -27,6 +27,7 @@ pub mod s3;
 pub mod s3_proxy;
 mod skip;
 mod spawn;
+mod terminal;
 mod volatile_disk;
 mod volume;
 
@@ -48,5 +49,6 @@ pub(crate) use retry::is_retriable;
 pub use retry::{eventually, retry_write, wait_for};
 pub use skip::skip;
 pub use spawn::{run, spawn_bound};
+pub use terminal::Terminal;
 pub use volatile_disk::{DiskRequest, VolatileDisk};
 pub use volume::Volume;
