@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 from confluent_kafka import Producer
+from confluent_kafka.admin import AdminClient
 from confluent_kafka.schema_registry import Schema, SchemaRegistryClient
 from kelda_testing import EXECUTABLE, Broker
 
@@ -133,6 +134,22 @@ def test_a_misspelled_setting_is_reported_and_the_environment_is_not_read(start)
     process = start(settings=settings, KAFKA_NUM_PARTITIONS="many")
     output, errors = process.communicate("stop\n", LIMIT_S)
     assert process.returncode == 0 and output and "num.partition" in errors
+
+
+def test_settings_arrive_unchanged_and_are_in_no_command_line(start, tmp_path):
+    rack = "a b=c:\\u0041 #'\"$(x)\u00e9\U0001f600\nnum.partitions=many"
+    process = start(settings={"broker.rack": rack, "ssl.key.password": "hunter2"})
+    [[server, _]] = json.loads(process.stdout.readline())
+    [supervisor] = children(process.pid)
+    shown = b"".join(
+        Path(f"/proc/{pid}/{name}").read_bytes()
+        for pid in [supervisor, *children(supervisor)] for name in ("cmdline", "environ")
+    )
+    assert b"serve" in shown and b"hunter2" not in shown
+    [file] = tmp_path.glob("*/server.properties")
+    assert file.stat().st_mode & 0o777 == 0o600
+    admin = AdminClient({"bootstrap.servers": server})
+    assert [it.rack for it in admin.describe_cluster().result(LIMIT_S).nodes] == [rack]
 
 
 def test_stop_does_not_wait_for_a_forked_child():

@@ -1,20 +1,22 @@
 #!/bin/sh
-# Runs a temporary broker for the Python and npm packages: supervise.sh KELDA [NAME=VALUE...]
+# Runs a temporary broker for the test packages: supervise.sh KELDA
 #
+# Standard input has the settings, because every user can read a command line: one NAME=VALUE on
+# each line, and then an empty line. Both parts have \uXXXX for characters outside [A-Za-z0-9._-].
 # Standard output gets `ready`, the bootstrap server, the registry's URL, the console's URL and the
 # log's path, one on each line, and is then closed. Anything else is the reason for a failed start.
-# A line on standard input, or its end, kills the broker and deletes its data. The kernel closes
-# that pipe however the test process dies.
+# A further line on standard input, or its end, kills the broker and deletes its data. The kernel
+# closes that pipe however the test process dies.
 set -u
 kelda=$1
-shift
-for setting; do
-  shift
-  case $setting in
-    kelda.log.format=*) echo "kelda.log.format cannot be set for a test broker"; exit 2 ;;
-  esac
-  set -- "$@" --override "$setting"
+newline='
+'
+settings=$newline
+while IFS= read -r setting || exit 1; [ -n "$setting" ]; do
+  settings=$settings$setting$newline
 done
+is_set() { case $settings in *"$newline$1="*) return 0 ;; *) return 1 ;; esac; }
+if is_set kelda.log.format; then echo "kelda.log.format cannot be set for a test broker"; exit 2; fi
 
 directory=$(mktemp -d -t kelda-test.XXXXXX 2>&1) || { echo "$directory"; exit 1; }
 broker=''
@@ -57,19 +59,24 @@ follow() {
 }
 
 # The data never outlives the process, so records need not wait for the disk.
-"$kelda" serve \
-  --override listeners=PLAINTEXT://127.0.0.1:0 \
-  --override kelda.admin.listener=127.0.0.1:0 \
-  --override kelda.schema.registry.listener=127.0.0.1:0 \
-  --override "log.dirs=$directory/data" \
-  --override kelda.durability=page-cache \
-  --override kelda.low.space.bytes=0 \
-  --override kelda.cores=1 \
-  --override group.initial.rebalance.delay.ms=0 \
-  --override offsets.topic.num.partitions=1 \
-  --override transaction.state.log.num.partitions=1 \
-  --override share.coordinator.state.topic.num.partitions=1 \
-  "$@" --override "kelda.addresses.file=$directory/addresses" > "$directory/output" 2>&1 &
+for default in \
+  listeners=PLAINTEXT://127.0.0.1:0 \
+  kelda.admin.listener=127.0.0.1:0 \
+  kelda.schema.registry.listener=127.0.0.1:0 \
+  "log.dirs=$directory/data" \
+  kelda.durability=page-cache \
+  kelda.low.space.bytes=0 \
+  kelda.cores=1 \
+  group.initial.rebalance.delay.ms=0 \
+  offsets.topic.num.partitions=1 \
+  transaction.state.log.num.partitions=1 \
+  share.coordinator.state.topic.num.partitions=1; do
+  is_set "${default%%=*}" || set -- "$@" --override "$default"
+done
+shift
+(umask 077 && printf '%s' "${settings#"$newline"}" > "$directory/server.properties") 2>&1 || exit 1
+"$kelda" serve "$directory/server.properties" "$@" \
+  --override "kelda.addresses.file=$directory/addresses" > "$directory/output" 2>&1 &
 broker=$!
 follow < "$directory/output" &
 exec > /dev/null 2>&1

@@ -9,9 +9,13 @@ const { text } = require("node:stream/consumers");
 
 const executable = join(__dirname, "kelda");
 
+// Escapes text for a properties file.
+const escapeText = (value) =>
+  `${value}`.replace(/[^\w.-]/g, (unit) => `\\u${unit.charCodeAt(0).toString(16).padStart(4, "0")}`);
+
 async function startBroker(settings = {}) {
-  const overrides = Object.entries(settings).map(([name, value]) => `${name}=${value}`);
-  const child = spawn("/bin/sh", [join(__dirname, "supervise.sh"), executable, ...overrides], {
+  const lines = Object.entries(settings).map((pair) => `${pair.map(escapeText).join("=")}\n`);
+  const child = spawn("/bin/sh", [join(__dirname, "supervise.sh"), executable], {
     stdio: ["pipe", "pipe", "inherit"],
     // An application's KAFKA_* variables would configure the broker.
     env: { PATH: process.env.PATH, TMPDIR: process.env.TMPDIR },
@@ -20,6 +24,9 @@ async function startBroker(settings = {}) {
   });
   await once(child, "spawn");
   const exited = once(child, "exit");
+  // If the script has ended, its output has the reason.
+  child.stdin.on("error", () => {});
+  child.stdin.write(`${lines.join("")}\n`);
   const stop = async () => {
     child.ref();
     child.stdin.destroy();

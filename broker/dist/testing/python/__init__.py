@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 import subprocess
 from collections.abc import Mapping
 from pathlib import Path
@@ -29,9 +30,10 @@ class Broker:
     console_url: str
 
     def __init__(self, settings: Mapping[str, str | int | bool] | None = None) -> None:
-        overrides = [f"{name}={_format(value)}" for name, value in (settings or {}).items()]
+        items = (settings or {}).items()
+        lines = "".join(f"{_escape(name)}={_escape(_format(value))}\n" for name, value in items)
         self._process = subprocess.Popen(
-            ["/bin/sh", EXECUTABLE.with_name("supervise.sh"), EXECUTABLE, *overrides],
+            ["/bin/sh", EXECUTABLE.with_name("supervise.sh"), EXECUTABLE],
             bufsize=0,
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
@@ -41,7 +43,12 @@ class Broker:
             start_new_session=True,
         )
         try:
-            assert self._process.stdout is not None
+            assert self._process.stdin is not None and self._process.stdout is not None
+            unwritten = f"{lines}\n".encode()
+            # If the script has ended, its output has the reason.
+            with contextlib.suppress(BrokenPipeError):
+                while unwritten:
+                    unwritten = unwritten[self._process.stdin.write(unwritten) :]
             with self._process.stdout as stdout:
                 output = os.fsdecode(stdout.read())
             if not output.startswith("ready\n"):
@@ -74,3 +81,13 @@ class Broker:
 
 def _format(value: str | int | bool) -> str:
     return str(value).lower() if isinstance(value, bool) else str(value)
+
+
+def _escape(text: str) -> str:
+    """Escapes text for a properties file."""
+
+    def units(match: re.Match[str]) -> str:
+        digits = match[0].encode("utf-16-be", "surrogatepass").hex()
+        return "".join(f"\\u{digits[at : at + 4]}" for at in range(0, len(digits), 4))
+
+    return re.sub(r"[^A-Za-z0-9._-]", units, text)
