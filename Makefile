@@ -115,8 +115,11 @@ portable-test: setup-platforms ## Run the packages in target/portable/ARCH on ol
 mixed-test: setup-platforms ## Run the packages of both architectures in one cluster, and on each other's data
 	integration/packages/platforms.sh mixed "$(PORTABLE)"
 
-image-test: ## Run the image of `dist-image` with the manual's Compose commands; needs Docker, kcat and free ports [ARCH]
+image-test: ## Run the image of `dist-image` with the manual's Compose commands and Testcontainers; needs Docker, kcat and free ports [ARCH]
 	integration/packages/image.sh "$(PORTABLE)" "$(ARCH)"
+
+testcontainers-test: ## Run the Testcontainers example with a local image, by default `kelda`; needs Docker [IMAGE]
+	integration/packages/testcontainers.sh "$(or $(IMAGE),kelda)"
 
 systemd-test: dist ## Run the .deb under systemd in a container; needs root, systemd-container and debootstrap [OLDER_DEB]
 	integration/packages/systemd.sh "$(BUILD_DIR)/dist/$$(grep -o "kelda_.*_$$(dpkg --print-architecture)\.deb$$" "$(BUILD_DIR)/dist/SHA256SUMS")" $(OLDER_DEB)

@@ -25,6 +25,10 @@ javac -Xlint:all,-path -Werror -proc:none -cp "$(kafka/kafka.sh fetch)/*" -d "$w
 javac -Xlint:all -Werror -XDignore.symbol.file --add-exports java.base/sun.security.util=ALL-UNNAMED \
   -d "$work" tests/security/tls/Chains.java
 ./java.sh avro com.sun.tools.javac.Main -Xlint:all,-path -Werror -proc:none -d "$work" apps/avro/Reference.java
+packages/examples.sh lint
+./java.sh checkstyle com.puppycrawl.tools.checkstyle.Main -c apps/checkstyle/checks.xml -x '/target$' \
+  ../docs/examples ../broker/dist/testing/java/src packages tests/security/tls/{Chains,Reference}.java \
+  apps/{avro/Reference,probe/Probe,streams/EndToEnd}.java
 
 "$tools/ruff" check --quiet --no-cache apps/*.py apps/*/*.py
 (cd .. && git ls-files -z '*.md' | xargs -0 python3 integration/packages/links.py)

@@ -21,6 +21,7 @@
 #   kdc        MIT Kerberos
 #   oidc       the OpenID Connect provider
 #   kfake      franz-go's implementation of a broker, and Go
+#   examples   java, Go, and the dependencies of the manual's example projects
 #   samples    the programs that load the shipped samples, such as Prometheus
 #   clients    the system packages of the groups from java to samples
 #   downloads  the downloads of those groups
@@ -85,6 +86,7 @@ download_jars() {
   fi
   if wants javaclient stock downloads platforms; then compat/compat.sh --installed java; fi
   if wants stock downloads; then compat/compat.sh --installed tools; fi
+  if wants examples downloads; then packages/examples.sh install; fi
   if wants apps downloads; then
     # `make test-all` does not run the applications that have a check.py.
     for folder in apps/*/; do
@@ -175,7 +177,7 @@ find_missing() {
       need iptables iptables
     fi
   fi
-  if wants java javaclient kafka releases apps stock clients platforms debezium; then
+  if wants java javaclient examples kafka releases apps stock clients platforms debezium; then
     need javac default-jdk-headless
     need mvn maven
   fi
@@ -183,7 +185,7 @@ find_missing() {
     need node nodejs
     need npm npm
   fi
-  if wants kfake stock clients; then need go golang-go; fi
+  if wants kfake examples stock clients; then need go golang-go; fi
   if wants stock clients; then
     pkg-config --exists openssl 2> /dev/null || missing+=(pkg-config libssl-dev)
   fi
@@ -257,7 +259,7 @@ remedy() {
     package_remedy
   elif [ -n "${conda_programs[$1]:-}" ]; then
     conda_remedy "$1"
-  elif wants stock kfake; then
+  elif wants stock kfake examples; then
     # From 1.21 on, go downloads the version that go.mod names. Debian 12 has 1.19.
     version=$(GOTOOLCHAIN=local go version | cut -d ' ' -f 3)
     printf '%s\n' go1.21 "$version" | sort -CV || echo "needs Go 1.21 or later on PATH, instead of $version"
@@ -286,7 +288,7 @@ only=
 case ${1:-} in --system | --downloads | --missing) only=$1; shift ;; esac
 wanted=" $* "
 known=" lint advisories runner faults java kafka releases apps stock kcat openssl protoc kdc oidc kfake samples clients"
-known+=" librdkafka javaclient ss downloads gssapi packages platforms kubernetes minio azurite seaweedfs browser clickhouse debezium quix "
+known+=" librdkafka javaclient examples ss downloads gssapi packages platforms kubernetes minio azurite seaweedfs browser clickhouse debezium quix "
 for group in "$@"; do
   [[ $known = *" $group "* ]] || { echo "setup.sh: unknown group $group" >&2; exit 2; }
 done

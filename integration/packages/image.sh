@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Tests the image of `make dist-image` with the commands of "macOS and Windows" in docs/containers.md:
+# Tests the image of `make dist-image` with the commands of "macOS and Windows" in docs/containers.md, and with Testcontainers:
 # image.sh DIRECTORY ARCH
 # It uses the ports of docker-compose.yml, and a project and a volume of its own. The commands run in
 # each shell of IMAGE_TEST_SHELLS, such as "zsh pwsh".
@@ -46,4 +46,5 @@ for shell in ${IMAGE_TEST_SHELLS:-sh}; do
   [ "$(timeout 60 kcat -b localhost:9092 -Cqe -t greetings)" = $'hello\nagain' ]
   docker compose down --volumes
 done
+"$root/integration/packages/testcontainers.sh" "$image"
 echo "image.sh: $image passed"

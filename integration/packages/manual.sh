@@ -4,8 +4,9 @@
 #   manual.sh readme                 the README, with `make run` on a finished build
 #   manual.sh quick-starts           the first steps of security, tiered storage and the registry
 #   manual.sh tutorial               the tutorial
-#   manual.sh guides                 the guides for application developers
-#   manual.sh test-broker DIRECTORY  the wheel and the npm package that `make dist` wrote to DIRECTORY
+#   manual.sh guides                 the guides for application developers, with those for Java and Go
+#   manual.sh java|go                one of these two, with its example project
+#   manual.sh test-broker DIRECTORY  the wheel and the npm package that `make dist` wrote to DIRECTORY, and the JUnit extension
 set -euo pipefail
 shopt -s inherit_errexit
 here=$(dirname "$(realpath "$0")")
@@ -18,20 +19,30 @@ trap 'rm -rf "$work"' EXIT
 cd "$work"
 mkdir bin libs node_modules
 export PATH=$work/bin:$python/bin:$PATH PYTHONDONTWRITEBYTECODE=1
+export JAVA_TOOL_OPTIONS='-XX:TieredStopAtLevel=1 -XX:+UseSerialGC'
 
 # follow PAGE...
 follow() { "$here/isolated.sh" python3 "$here/manual.py" "$@"; }
 
 link_node_clients() { ln -s "$node"/node_modules/{kafkajs,@confluentinc} node_modules; }
 
+link_kelda() { ln -s "$KELDA_BIN" bin/kelda; }
+
 # What the tutorial tells a reader to install.
 link_programs() {
   local jars
-  jars=$("$here/../kafka/kafka.sh" fetch)
-  ln -s "$jars"/{kafka-clients,slf4j-api}-[0-9]*.jar libs
-  ln -s "$KELDA_BIN" bin/kelda
-  export JAVA_TOOL_OPTIONS='-XX:TieredStopAtLevel=1 -XX:+UseSerialGC'
+  jars=$("$here/examples.sh" jars)
+  ln -s "$jars"/*.jar libs
+  link_kelda
 }
+
+# Follows a page that copies an example project, in a directory of its own: example PAGE maven|go
+example() (
+  "$here/examples.sh" "$2" "$work"
+  mkdir "$1" && cd "$1"
+  "$here/examples.sh" copy .
+  follow "$docs/$1.md"
+)
 
 # section PAGE HEADING: from that heading up to the next one
 section() { awk -v start="$2" '/^#+ / && !in_block { is_wanted = $0 == start } /^```/ { in_block = !in_block } is_wanted' "$docs/$1"; }
@@ -45,7 +56,7 @@ readme() {
 }
 
 quick_starts() {
-  link_programs
+  link_kelda
   mkdir security tiered schemas
   section security.md '## Quick start' > security/page.md
   section tiered-storage.md '## First steps' > tiered/page.md
@@ -63,6 +74,8 @@ guides() {
   link_node_clients
   sed -n '/^## 1\. /,/^## 2\. /p' "$docs/tutorial.md" > start.md
   follow start.md "$docs"/{clients,transactions,share-groups}.md
+  example java maven
+  example go go
 }
 
 test_broker() {
@@ -74,7 +87,15 @@ test_broker() {
   link_node_clients
   ln -s "$tools/bin/pytest" bin
   export PYTHONPATH=$work/site:${clients[0]}
+  KELDA_BIN=$work/site/kelda_testing/kelda link_programs
+  "$here/examples.sh" copy .
+  "$here/examples.sh" maven .
   follow "$docs/test-broker.md"
+  # Maven also succeeds if it finds no test.
+  grep -q 'Tests run: [1-9]' path/to/kelda/broker/dist/testing/java/target/surefire-reports/*.txt
+  grep -q 'Tests run: [1-9]' greetings/target/surefire-reports/*.txt
+  ln -s "$work"/path/to/kelda/broker/dist/testing/java/target/*.jar libs
+  javac -Xlint:all,-path -Werror -cp 'libs/*' -d libs "$here/StartBrokers.java"
   cp "$here/test_broker.py" .
   "$here/isolated.sh" pytest -q test_broker.py
 }
@@ -84,7 +105,9 @@ case ${1:-} in
   readme) readme ;;
   quick-starts) quick_starts ;;
   guides) guides ;;
+  java) link_kelda; example java maven ;;
+  go) link_kelda; example go go ;;
   test-broker) test_broker "$2" ;;
-  *) echo "usage: manual.sh readme|quick-starts|tutorial|guides, or manual.sh test-broker DIRECTORY" >&2; exit 2 ;;
+  *) echo "usage: manual.sh readme|quick-starts|tutorial|guides|java|go, or manual.sh test-broker DIRECTORY" >&2; exit 2 ;;
 esac
 echo "manual.sh: $1 passed"

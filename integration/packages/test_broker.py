@@ -1,4 +1,4 @@
-"""Tests of the installed wheel and npm package. manual.sh runs them outside the checkout."""
+"""Tests of the installed wheel, npm package and jar. manual.sh runs them outside the checkout."""
 
 import json
 import os
@@ -45,6 +45,7 @@ Promise.all(Array.from({ length }, () => startBroker(settings))).then((brokers) 
   });
 });
 """],
+    "java": ["java", "-cp", f"{Path('libs').absolute()}:{Path('libs').absolute()}/*", "StartBrokers"],
 }
 
 
