@@ -29,7 +29,7 @@ compat-secure: ## Run every stock client over TLS and with each SASL mechanism [
 	integration/setup.sh clients gssapi
 	KELDA_TEST_CELLS='$(CELLS)' $(LIVE_TESTS) --nocapture --test-threads 2 security::clients::matrix::
 
-clickhouse-test debezium-test quix-test: $(if $(KELDA_BIN),,build) ## Install that application and check its results [KELDA_BIN]
+clickhouse-test debezium-test iceberg-test quix-test: $(if $(KELDA_BIN),,build) ## Install that application and check its results [KELDA_BIN]
 	integration/setup.sh $(@:-test=)
 	integration/apps/run.sh $(@:-test=) "$(RELEASE_BIN)"
 

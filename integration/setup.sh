@@ -33,7 +33,7 @@
 #   azurite    the emulator of Azure Blob Storage, from npm
 #   seaweedfs  a second S3 server, in the same way
 #   browser    Chromium and its driver, for the tests of the web console
-#   clickhouse, debezium, quix
+#   clickhouse, debezium, iceberg, quix
 #              system packages for apps/run.sh with that application
 set -euo pipefail
 cd "$(dirname "$0")"
@@ -177,7 +177,7 @@ find_missing() {
       need iptables iptables
     fi
   fi
-  if wants java javaclient examples kafka releases apps stock clients platforms debezium; then
+  if wants java javaclient examples kafka releases apps stock clients platforms debezium iceberg; then
     need javac default-jdk-headless
     need mvn maven
   fi
@@ -189,7 +189,7 @@ find_missing() {
   if wants stock clients; then
     pkg-config --exists openssl 2> /dev/null || missing+=(pkg-config libssl-dev)
   fi
-  if wants stock clients platforms clickhouse debezium quix; then
+  if wants stock clients platforms clickhouse debezium iceberg quix; then
     python3 -c 'import ensurepip' 2> /dev/null || missing+=(python3-venv)
   fi
   if wants kcat stock clients packages platforms clickhouse debezium quix; then need kcat kcat; fi
@@ -199,7 +199,8 @@ find_missing() {
     protoc -o /dev/null google/protobuf/descriptor.proto &> /dev/null || missing+=(libprotobuf-dev)
   fi
   if wants openssl clients packages platforms; then need openssl openssl; fi
-  if wants packages platforms clickhouse debezium quix; then need ip iproute2; fi
+  if wants packages platforms clickhouse debezium iceberg quix; then need ip iproute2; fi
+  if wants iceberg; then need curl curl; fi
   if wants platforms; then
     need qemu-aarch64 qemu-user
     [ "$(uname -m)" = aarch64 ] || [ -e /usr/aarch64-linux-gnu/lib/libc.so.6 ] || missing+=(libc6-arm64-cross)
@@ -288,7 +289,7 @@ only=
 case ${1:-} in --system | --downloads | --missing) only=$1; shift ;; esac
 wanted=" $* "
 known=" lint advisories runner faults java kafka releases apps stock kcat openssl protoc kdc oidc kfake samples clients"
-known+=" librdkafka javaclient examples ss downloads gssapi packages platforms kubernetes minio azurite seaweedfs browser clickhouse debezium quix "
+known+=" librdkafka javaclient examples ss downloads gssapi packages platforms kubernetes minio azurite seaweedfs browser clickhouse debezium iceberg quix "
 for group in "$@"; do
   [[ $known = *" $group "* ]] || { echo "setup.sh: unknown group $group" >&2; exit 2; }
 done

@@ -4,14 +4,16 @@
 set -euo pipefail
 here=$(dirname "$(realpath "$0")")
 if [ $# -ne 2 ] || [ ! -f "$here/$1/check.py" ] || [ ! -x "$2" ]; then
-  echo "usage: run.sh clickhouse|debezium|quix BINARY, where BINARY is an executable kelda" >&2
+  echo "usage: run.sh clickhouse|debezium|iceberg|quix BINARY, where BINARY is an executable kelda" >&2
   exit 2
 fi
 binary=$(realpath "$2")
 cache=$(realpath -m "${KELDA_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/kelda}")
 
 python=python3
-if [ -f "$here/$1/pom.xml" ]; then
+if [ -x "$here/$1/install.sh" ]; then
+  python=$(KELDA_CACHE=$cache "$here/$1/install.sh")/venv/bin/python
+elif [ -f "$here/$1/pom.xml" ]; then
   KELDA_CACHE=$cache "$here/../java.sh" "$1" --version > /dev/null
 else
   venv=$cache/$1-$(sha256sum < "$here/$1/requirements.txt" | cut -c 1-12)
