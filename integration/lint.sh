@@ -30,7 +30,8 @@ packages/examples.sh lint
   ../docs/examples ../broker/dist/testing/java/src packages tests/security/tls/{Chains,Reference}.java \
   apps/{avro/Reference,probe/Probe,streams/EndToEnd}.java
 
-"$tools/ruff" check --quiet --no-cache apps/*.py apps/*/*.py
+"$tools/ruff" check --quiet --no-cache apps/*.py apps/*/*.py ../docs/examples/iceberg
+"$tools/mypy" --strict --ignore-missing-imports --cache-dir "$work/mypy" apps/support.py apps/iceberg ../docs/examples/iceberg
 (cd .. && git ls-files -z '*.md' | xargs -0 python3 integration/packages/links.py)
 
 (cd kfake && gofmt -d . | diff /dev/null - && go vet -gcflags='all=-N -l -dwarf=false' .)
