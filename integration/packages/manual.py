@@ -16,7 +16,7 @@ from pathlib import Path
 BLOCK = re.compile(r"(?ms)^(<!-- The tests (?:install|skip)[^\n]*\n)?```(\w+)\n(.*?)^```$")
 EXCERPT = re.compile(r"(?ms)^<!-- From (\S+) -->\n```\w+\n(.*?)^```$")
 FILE_NAME = re.compile(r"(?:#|//) ([\w.]+\.\w+)\n")
-FOREGROUND = re.compile(r"(?m)^((?:\w+=\S+ )*(?:make run|kelda serve)[^#&\\\n]*)(?:#.*)?$")
+FOREGROUND = re.compile(r"(?m)^((?:\w+=\S+ )*(?:make run|kelda serve)(?:[^#&\\\n]|\\\n)*)(?:#.*)?$")
 # These take many minutes, and have make targets or a test of their own.
 ELSEWHERE = re.compile(r"(?m)^(?:make dist|make test|docker compose)\b.*$")
 PREAMBLE = """set -eo pipefail
