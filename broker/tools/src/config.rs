@@ -13,6 +13,7 @@ use kelda_config::valid::ConfigType;
 use protocol_compat::ErrorCode;
 use serde_json::{Value, json};
 
+use crate::consent::{Acts, Consent};
 use crate::group::table;
 use crate::say;
 
@@ -93,12 +94,11 @@ struct Owner {
 #[derive(Debug, Args)]
 #[command(next_help_heading = None)]
 struct Mode {
-    /// Let the broker validate the change, without making it.
-    #[arg(long)]
-    dry_run: bool,
     /// Send names that neither the broker nor this command knows.
     #[arg(long)]
     force: bool,
+    #[command(flatten)]
+    acts: Acts,
 }
 
 /// A name with its new value, or `None` to delete it.
@@ -259,9 +259,18 @@ fn change(
         owner.check_name(name, &before).map_err(unknown)?;
     }
     let borrowed = Vec::from_iter(changes.iter().map(|(name, it)| (&**name, it.as_deref())));
-    let result = cluster.change_configs(owner, &borrowed, mode.dry_run);
-    result.map_err(|error| failed(cluster, owner, error))?;
-    let would = if mode.dry_run { "would " } else { "" };
+    let consent = mode.acts.consent();
+    let send = |cluster: &mut Cluster, validate_only| {
+        let result = cluster.change_configs(owner, &borrowed, validate_only);
+        result.map_err(|error| failed(cluster, owner, error))
+    };
+    if consent != Consent::Given {
+        send(cluster, true)?;
+    }
+    if consent.obtain(|| cluster.preview_configs(owner, &borrowed))? {
+        send(cluster, false)?;
+    }
+    let would = consent.verb("", "would ");
     for (name, value) in borrowed {
         let old = before.get(name);
         let was = match old.map(|it| shown(name, it)).as_deref() {

@@ -41,10 +41,6 @@ pub(crate) fn confirm_deletion(
     if internal.is_empty() || !may_ask || !stdin().is_terminal() {
         return Ok(());
     }
-    let _ = std::io::Write::write_all(&mut std::io::stderr(), b"Delete anyway? [y/N] ");
-    let answer = stdin().lines().next().and_then(Result::ok).unwrap_or_default();
-    match &*answer.trim().to_ascii_lowercase() {
-        "y" | "yes" => Ok(()),
-        _ => Err(CliError::Failed("not confirmed: no topic was deleted".to_owned())),
-    }
+    let refusal = || CliError::Failed("not confirmed: no topic was deleted".to_owned());
+    crate::consent::ask("Delete anyway?").then_some(()).ok_or_else(refusal)
 }

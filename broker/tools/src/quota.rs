@@ -2,12 +2,14 @@
 
 use clap::{Args, Subcommand};
 use kelda_client::CliError;
+use kelda_client::admin::Cluster;
 use kelda_client::admin::quotas::{self, DEFAULT_NAME, Entity};
 use kelda_client::client::Client;
 use kelda_client::connect::ConnectArgs;
 use serde_json::{Value, json};
 
 use crate::config::with_unit;
+use crate::consent::{Acts, Consent};
 use crate::group::table;
 use crate::say;
 
@@ -36,9 +38,8 @@ enum Action {
         /// controller_mutation_rate, or for an address connection_creation_rate.
         #[arg(required = true, value_name = "NAME=VALUE")]
         quotas: Vec<String>,
-        /// Let the broker validate the change, without making it.
-        #[arg(long)]
-        dry_run: bool,
+        #[command(flatten)]
+        mode: Acts,
     },
     /// Remove quotas.
     Unset {
@@ -47,6 +48,8 @@ enum Action {
         /// Quota names.
         #[arg(required = true)]
         names: Vec<String>,
+        #[command(flatten)]
+        mode: Acts,
     },
 }
 
@@ -96,7 +99,7 @@ impl Quotas {
         let connect = || self.connect.load()?.client();
         match &self.action {
             Action::List { json } => list(&mut connect()?, *json),
-            Action::Set { who, quotas, dry_run } => {
+            Action::Set { who, quotas, mode } => {
                 let (entity, mut changes) = (who.entity()?, Vec::new());
                 for item in quotas {
                     let (name, value) = item.split_once('=').ok_or_else(|| {
@@ -108,20 +111,26 @@ impl Quotas {
                         Some(entity.parse_quota(name, value).map_err(CliError::Usage)?),
                     ));
                 }
-                quotas::alter(&mut connect()?, &entity, &changes, *dry_run)?;
+                let consent = mode.consent();
+                quotas::alter(&mut connect()?, &entity, &changes, consent.is_dry_run())?;
                 if entity.names().contains(&Some("default")) {
                     errln!(
                         "kelda: `default` is an ordinary name; see --default-user and --default-client"
                     );
                 }
-                let would = if *dry_run { "would " } else { "" };
+                let would = consent.verb("", "would ");
                 for (name, value) in changes {
                     let value = with_unit(name, &value.unwrap_or_default().to_string());
                     say!("{would}set {name}={value} for {entity}");
                 }
                 Ok(())
             }
-            Action::Unset { who, names } => unset(&mut connect()?, &who.entity()?, names),
+            Action::Unset { who, names, mode } => unset(
+                &mut Cluster::connect(&self.connect.load()?)?,
+                &who.entity()?,
+                names,
+                mode.consent(),
+            ),
         }
     }
 }
@@ -148,14 +157,22 @@ fn list(client: &mut Client, json: bool) -> Result<(), CliError> {
     Ok(())
 }
 
-fn unset(client: &mut Client, entity: &Entity, names: &[String]) -> Result<(), CliError> {
+fn unset(
+    cluster: &mut Cluster,
+    entity: &Entity,
+    names: &[String],
+    consent: Consent,
+) -> Result<(), CliError> {
     names.iter().try_for_each(|name| entity.check_quota(name)).map_err(CliError::Usage)?;
-    let current = quotas::describe(client)?.remove(entity).unwrap_or_default();
+    let current = quotas::describe(cluster.bootstrap()?)?.remove(entity).unwrap_or_default();
     if let Some(name) = names.iter().find(|name| !current.contains_key(*name)) {
         return Err(CliError::NotFound(format!("{entity} has no {name}; see `kelda quota list`")));
     }
     let changes = Vec::from_iter(names.iter().map(|name| (&**name, None)));
-    quotas::alter(client, entity, &changes, false)?;
-    names.iter().for_each(|name| say!("unset {name} for {entity}"));
+    let acts = consent.obtain(|| cluster.preview_quotas(entity, &changes))?;
+    quotas::alter(cluster.bootstrap()?, entity, &changes, !acts)?;
+    names
+        .iter()
+        .for_each(|name| say!("{} {name} for {entity}", consent.verb("unset", "would unset")));
     Ok(())
 }

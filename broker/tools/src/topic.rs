@@ -1,5 +1,7 @@
 //! `kelda topic`.
 
+mod alter;
+mod delete;
 mod elect;
 mod trim;
 pub(crate) mod usage;
@@ -12,18 +14,15 @@ use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableT
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::describe_configs_response::DescribeConfigsResult;
 use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
-use kafka_protocol::messages::{BrokerId, DescribeConfigsRequest, TopicName};
+use kafka_protocol::messages::{BrokerId, CreateTopicsRequest, DescribeConfigsRequest, TopicName};
 use kafka_protocol::protocol::StrBytes;
-use kelda_client::admin::topics::{add_partitions, create_topic, delete_topics};
-use kelda_client::admin::{
-    Cluster, Partition, Place, Resource, Sizes, alter_configs_request, partitions_of,
-};
+use kelda_client::admin::topics::create_topic;
+use kelda_client::admin::{Cluster, Partition, Place, Sizes, partitions_of};
 use kelda_client::client::{Client, refusal, text};
 use kelda_client::connect::{Connect, ConnectArgs, empty, name, not_found, topics};
 use kelda_client::error::CliError;
 use kelda_client::escape;
-use kelda_client::refusal::{Refusal, check};
-use kelda_config::nearest::nearest;
+use kelda_client::refusal::check;
 use kelda_config::tiered::TOPIC_ENABLE;
 use kelda_config::valid::boolean;
 use protocol_compat::ErrorCode;
@@ -32,7 +31,8 @@ use serde_json::{Value, json};
 
 use self::usage::Usage;
 use crate::balance::ReplicationFactor;
-use crate::{config, counted, internal_topics, say};
+use crate::consent::{Acts, Consent};
+use crate::{config, internal_topics, say};
 
 /// A topic's `resource_type` in requests about configs.
 const TOPIC: i8 = 2;
@@ -65,6 +65,8 @@ enum Action {
         /// Succeed if the topic already exists.
         #[arg(long)]
         if_not_exists: bool,
+        #[command(flatten)]
+        mode: Acts,
     },
     /// List the names of topics.
     List {
@@ -90,7 +92,7 @@ enum Action {
         json: bool,
     },
     /// Add partitions, or set and delete configs.
-    Alter(Alter),
+    Alter(alter::Alter),
     /// Add or remove replicas of every partition of a topic. Leaders stay in place.
     ReplicationFactor(ReplicationFactor),
     /// Delete the oldest records of a topic. A dry run unless --execute is given.
@@ -98,33 +100,7 @@ enum Action {
     /// Elect the preferred leaders of a topic, or unclean leaders for its offline partitions.
     ElectLeader(elect::ElectLeader),
     /// Delete topics.
-    Delete {
-        /// Topic names.
-        #[arg(required = true)]
-        names: Vec<String>,
-        /// Succeed if a topic does not exist.
-        #[arg(long)]
-        if_exists: bool,
-        /// Do not ask before deleting an internal topic.
-        #[arg(long, short)]
-        yes: bool,
-    },
-}
-
-#[derive(Debug, Args)]
-#[command(group = clap::ArgGroup::new("change").required(true).multiple(true))]
-struct Alter {
-    /// The topic.
-    name: String,
-    /// Increase the partition count to this number. This changes the mapping of keys to partitions.
-    #[arg(long, short, group = "change")]
-    partitions: Option<i32>,
-    /// A topic config, such as retention.ms=7d or retention.bytes=10GiB. Repeatable.
-    #[arg(long, short, group = "change", value_name = "NAME=VALUE")]
-    config: Vec<String>,
-    /// Restore the default of a config. Repeatable.
-    #[arg(long, group = "change", value_name = "NAME")]
-    delete_config: Vec<String>,
+    Delete(delete::Delete),
 }
 
 impl Topic {
@@ -132,13 +108,20 @@ impl Topic {
         let connect = self.connect.load()?;
         let (mut client, timeout_ms) = (connect.client()?, connect.timeout_ms());
         match self.action {
-            Action::Create { name, partitions, replication_factor, config, if_not_exists } => {
+            Action::Create {
+                name,
+                partitions,
+                replication_factor,
+                config,
+                if_not_exists,
+                mode,
+            } => {
                 let topic = CreatableTopic::default()
                     .with_name(TopicName(text(&name)))
                     .with_num_partitions(partitions.unwrap_or(-1))
                     .with_replication_factor(replication_factor.unwrap_or(-1))
                     .with_configs(configs(&config)?);
-                create(&mut client, topic, timeout_ms, if_not_exists)
+                create(&mut client, topic, timeout_ms, if_not_exists, mode.consent())
             }
             Action::List { exclude_internal, long, json } => {
                 list(&mut client, long.then_some(&connect), exclude_internal, json)
@@ -148,12 +131,9 @@ impl Topic {
             }
             Action::Trim(trim) => trim.run(&mut Cluster::connect(&connect)?),
             Action::ElectLeader(elect) => elect.run(&mut Cluster::connect(&connect)?),
-            Action::Alter(alter) => alter.run(&mut client, timeout_ms),
+            Action::Alter(alter) => alter.run(&mut Cluster::connect(&connect)?, timeout_ms),
             Action::ReplicationFactor(change) => change.run(&self.connect),
-            Action::Delete { names, if_exists, yes } => {
-                internal_topics::confirm_deletion(&mut client, &names, !yes)?;
-                delete(&mut client, &names, timeout_ms, if_exists)
-            }
+            Action::Delete(delete) => delete.run(&mut Cluster::connect(&connect)?, timeout_ms),
         }
     }
 }
@@ -215,74 +195,30 @@ fn done(
     }
 }
 
-impl Alter {
-    /// A broker takes any name, and says that it is done.
-    fn check_deleted(&self, client: &mut Client) -> Result<(), CliError> {
-        if self.delete_config.is_empty() {
-            return Ok(());
-        }
-        let topic = MetadataResponseTopic::default().with_name(Some(TopicName(text(&self.name))));
-        let described = describe_configs(client, &[topic])?.into_iter().next().ok_or_else(empty)?;
-        done(client, &self.name, described.error_code, described.error_message.as_ref())?;
-        let known = || described.configs.iter().map(|config| config.name.as_str());
-        let unknown = self.delete_config.iter().find(|wanted| known().all(|name| name != *wanted));
-        unknown.map_or(Ok(()), |wanted| {
-            let near = nearest(wanted, known()).map(|near| format!("; nearest: {near}"));
-            let near = near.unwrap_or_default();
-            Err(CliError::Usage(format!("unknown topic config {wanted}{near}")))
-        })
-    }
-
-    fn widen(
-        &self,
-        client: &mut Client,
-        timeout_ms: i32,
-        validate_only: bool,
-    ) -> Result<(), CliError> {
-        let Some(count) = self.partitions else { return Ok(()) };
-        match add_partitions(client, (&self.name, count), timeout_ms, validate_only) {
-            Err(Refusal::Broker(code, reason)) => {
-                done(client, &self.name, code, reason.as_deref().map(text).as_ref())
-            }
-            result => Ok(result?),
-        }
-    }
-
-    /// Sets the configs first, because that can be undone.
-    fn run(self, client: &mut Client, timeout_ms: i32) -> Result<(), CliError> {
-        let (name, set) = (&*self.name, config::pairs(&self.config)?);
-        self.check_deleted(client)?;
-        let set = set.iter().map(|(config, value)| (&**config, Some(&**value)));
-        let changes = Vec::from_iter(set.chain(self.delete_config.iter().map(|it| (&**it, None))));
-        if let count @ 1.. = changes.len() {
-            self.widen(client, timeout_ms, true)?;
-            let response =
-                client.call(&alter_configs_request([(Resource::Topic(name), changes)]))?;
-            let result = response.responses.first().ok_or_else(empty)?;
-            done(client, name, result.error_code, result.error_message.as_ref())?;
-            say!("altered {} of topic {name}", counted(count, "config"));
-        }
-        self.widen(client, timeout_ms, false)?;
-        if let Some(count) = self.partitions {
-            say!("topic {name} has {} now", counted(count, "partition"));
-        }
-        Ok(())
-    }
-}
-
 fn create(
     client: &mut Client,
     topic: CreatableTopic,
     timeout_ms: i32,
     if_not_exists: bool,
+    consent: Consent,
 ) -> Result<(), CliError> {
-    let name = topic.name.to_string();
-    let result = create_topic(client, topic, timeout_ms)?;
+    let (name, configs) = (topic.name.to_string(), topic.configs.clone());
+    let result = if consent.is_dry_run() {
+        let request =
+            CreateTopicsRequest::default().with_topics(vec![topic]).with_validate_only(true);
+        client.call(&request.with_timeout_ms(timeout_ms))?.topics.pop().ok_or_else(empty)?
+    } else {
+        create_topic(client, topic, timeout_ms)?
+    };
     if if_not_exists && result.error_code == ErrorCode::TopicAlreadyExists.code() {
         return Ok(());
     }
     done(client, &name, result.error_code, result.error_message.as_ref())?;
-    say!("created topic {name}");
+    say!("{} topic {name}", consent.verb("created", "would create"));
+    for it in configs.iter().filter(|_| consent.is_dry_run()) {
+        let value = config::with_unit(&it.name, it.value.as_deref().unwrap_or_default());
+        say!("would set {}={value} for topic {name}", it.name.as_str());
+    }
     Ok(())
 }
 
@@ -479,24 +415,4 @@ fn overrides(
         errln!("kelda: the configs of topic {name} are hidden: no ACL allows DESCRIBE_CONFIGS");
     }
     Ok(results.iter().map(|result| (result.resource_name.to_string(), own(result))).collect())
-}
-
-fn delete(
-    client: &mut Client,
-    names: &[String],
-    timeout_ms: i32,
-    if_exists: bool,
-) -> Result<(), CliError> {
-    let mut outcome = Ok(());
-    for result in &delete_topics(client, names, timeout_ms)? {
-        let name = result.name.as_ref().map_or("", |name| name.as_str());
-        if if_exists && result.error_code == ErrorCode::UnknownTopicOrPartition.code() {
-            continue;
-        }
-        match done(client, name, result.error_code, result.error_message.as_ref()) {
-            Ok(()) => say!("deleted topic {name}"),
-            failed => outcome = failed,
-        }
-    }
-    outcome
 }

@@ -3,6 +3,7 @@
 mod cli;
 #[cfg(feature = "kafka")]
 mod conditions;
+mod consent;
 mod daily;
 mod escaping;
 mod guards;

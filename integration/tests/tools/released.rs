@@ -52,7 +52,7 @@ fn includes_released(list: &str, current: impl IntoIterator<Item = String>) -> R
 }
 
 /// A command, its flags and their aliases, and the same for its subcommands, from `--help`.
-fn command_tree(words: &[&str]) -> Result<Vec<String>> {
+pub(super) fn command_tree(words: &[&str]) -> Result<Vec<String>> {
     let output =
         Command::new(build_kelda()).arg0(words[0]).args(&words[1..]).arg("--help").output()?;
     let help = String::from_utf8([output.stdout, output.stderr].concat())?;

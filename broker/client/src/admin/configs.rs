@@ -345,7 +345,14 @@ impl Cluster {
         let address = self.owner(owner)?;
         let request = request_for([(owner, changes.iter().copied())]);
         let results = self.call(&address, &request.with_validate_only(validate_only))?.responses;
-        results.iter().try_for_each(|it| check(it.error_code, it.error_message.as_deref()))
+        let result =
+            results.iter().try_for_each(|it| check(it.error_code, it.error_message.as_deref()));
+        match (result, changes.iter().find_map(|(name, value)| dynamic_synonym(name, *value))) {
+            (Err(Refusal::Broker(code, Some(reason))), Some(hint)) => {
+                Err(Refusal::Broker(code, Some(format!("{reason}; {hint}"))))
+            }
+            (result, _) => result,
+        }
     }
 
     /// The address for config requests. A broker rejects those for other brokers.
@@ -363,6 +370,13 @@ impl Cluster {
             _ => Ok(self.connect.bootstrap_server.clone()),
         }
     }
+}
+
+/// Names the dynamic config that replaces a static one in another unit, such as `log.retention.hours`.
+fn dynamic_synonym(name: &str, value: Option<&str>) -> Option<String> {
+    let dynamic = definition::broker_synonyms(name).first().filter(|it| **it != name)?;
+    let value = value.map(|it| format!("={}", units::converted(name, dynamic, it)));
+    Some(format!("a running broker takes {dynamic}{} instead", value.unwrap_or_default()))
 }
 
 fn config_of(it: &DescribeConfigsResourceResult) -> Config {

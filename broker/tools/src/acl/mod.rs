@@ -11,16 +11,18 @@ use controller::acl::{
     AccessControlEntry, AclFilter, AclOperation, PatternType, Permission, ResourceType, WILDCARD,
     WILDCARD_PRINCIPAL, host_text,
 };
-use kelda_client::admin::acl_lint as lint;
 pub(crate) use kelda_client::admin::acls as requests;
 use kelda_client::admin::acls::parse_principal as principal;
+use kelda_client::admin::preview::Preview;
+use kelda_client::admin::{Cluster, acl_lint as lint};
 use kelda_client::client::Client;
 use kelda_client::connect::ConnectArgs;
 use kelda_client::error::CliError;
 use kelda_client::escape;
 use serde_json::{Value, json};
 
-use self::rules::{Resource, of_roles};
+use self::rules::{Resource, filter_of, of_roles};
+use crate::consent::{Acts, Consent};
 use crate::group::table;
 use crate::say;
 
@@ -57,9 +59,6 @@ enum Action {
         /// Match the principal's ACLs on every resource.
         #[arg(long, conflicts_with_all = ["Resources", "Operations", "prefixed"])]
         all: bool,
-        /// Show the ACLs without removing them.
-        #[arg(long)]
-        dry_run: bool,
         #[command(flatten)]
         rule: Rule,
     },
@@ -119,6 +118,8 @@ struct Rule {
     resources: Resources,
     #[command(flatten)]
     operations: Operations,
+    #[command(flatten)]
+    mode: Acts,
 }
 
 /// Prints each doubt about these ACLs once, to standard error.
@@ -278,15 +279,16 @@ impl Rule {
 impl Acl {
     pub(super) fn run(self) -> Result<(), CliError> {
         let client = || self.connect.load()?.client();
-        let create = |acls: Vec<AccessControlEntry>| {
-            requests::create(&mut client()?, &acls)?;
-            warn(&acls);
-            Ok::<_, CliError>(BTreeSet::from_iter(acls))
+        let cluster = || Cluster::connect(&self.connect.load()?);
+        let create = |rule: &Rule, permission| {
+            let (acls, consent) = (rule.acls(permission)?, rule.mode.consent());
+            add(&mut cluster()?, &acls, consent)?;
+            Ok::<_, CliError>((consent.verb("added", "would add"), BTreeSet::from_iter(acls)))
         };
         let (verb, acls) = match &self.action {
             Action::Explain(explain) => return explain.run(client, self.json),
-            Action::Allow(rule) => ("added", create(rule.acls(Permission::Allow)?)?),
-            Action::Deny(rule) => ("added", create(rule.acls(Permission::Deny)?)?),
+            Action::Allow(rule) => create(rule, Permission::Allow)?,
+            Action::Deny(rule) => create(rule, Permission::Deny)?,
             Action::List { principal, resources } => {
                 let resources = resources.list(PatternType::Match);
                 warn_of_names(&resources);
@@ -298,25 +300,22 @@ impl Acl {
                 }
                 ("", acls)
             }
-            Action::Remove { rule, deny, all, dry_run } => {
+            Action::Remove { rule, deny, all } => {
                 let permission = if *deny { Permission::Deny } else { Permission::Allow };
                 let resources =
                     if *all { Vec::new() } else { rule.resources.required(rule.pattern())? };
                 // An ACL with an impossible name may exist, and must be removable.
                 warn_of_names(&resources);
                 let filters = rule.filters(&resources, permission)?;
-                let acls = if *dry_run {
-                    matching(&mut client()?, &filters)?
-                } else {
-                    requests::delete(&mut client()?, &filters)?.into_iter().collect()
-                };
+                let consent = rule.mode.consent();
+                let acls = remove(&mut cluster()?, &filters, consent)?;
                 if acls.is_empty() {
                     return Err(CliError::NotFound(format!(
                         "no {permission} ACL matches; see `kelda acl list {}`",
                         rule.principal
                     )));
                 }
-                (if *dry_run { "would remove" } else { "removed" }, acls)
+                (consent.verb("removed", "would remove"), acls)
             }
         };
         if self.json {
@@ -329,6 +328,45 @@ impl Acl {
         }
         Ok(())
     }
+}
+
+fn add(
+    cluster: &mut Cluster,
+    acls: &[AccessControlEntry],
+    consent: Consent,
+) -> Result<(), CliError> {
+    // CreateAcls cannot only validate. This request fails too if the cluster has no authorizer.
+    if let Some(first) = acls.first().filter(|_| consent != Consent::Given) {
+        requests::describe(cluster.bootstrap()?, &filter_of(first))?;
+    }
+    if consent.obtain(|| cluster.preview_acl_creation(acls))? {
+        requests::create(cluster.bootstrap()?, acls)?;
+    }
+    if consent == Consent::Given {
+        warn(acls);
+    }
+    Ok(())
+}
+
+/// Returns the ACLs that were removed, or that would be.
+fn remove(
+    cluster: &mut Cluster,
+    filters: &[AclFilter<'_>],
+    consent: Consent,
+) -> Result<BTreeSet<AccessControlEntry>, CliError> {
+    let mut found = BTreeSet::new();
+    let acts = consent.obtain(|| {
+        found = matching(cluster.bootstrap()?, filters)?;
+        match found.is_empty() {
+            true => Ok(Preview::new("")),
+            false => cluster.preview_acl_deletion(&Vec::from_iter(found.iter().cloned())),
+        }
+    })?;
+    Ok(if acts {
+        requests::delete(cluster.bootstrap()?, filters)?.into_iter().collect()
+    } else {
+        found
+    })
 }
 
 fn warn_of_names(resources: &[Resource]) {

@@ -1,5 +1,6 @@
 //! `kelda group`: groups of any Kafka cluster, and the timeline that Kelda keeps of each.
 
+mod delete;
 mod member;
 pub(crate) mod print;
 mod reset;
@@ -8,12 +9,10 @@ mod timeline;
 use std::collections::{BTreeMap, BTreeSet};
 
 use clap::{Args, Subcommand};
-use kelda_client::admin::{Cluster, Group, SHARE, failed};
-use kelda_client::client::name_of;
+use kelda_client::admin::{Cluster, Group};
 use kelda_client::connect::ConnectArgs;
 use kelda_client::error::CliError;
 use kelda_client::escape;
-use protocol_compat::ErrorCode;
 
 use crate::progress::Progress;
 use crate::{counted, say};
@@ -69,14 +68,7 @@ enum Action {
     /// Reset the offsets of an empty group. A dry run unless --execute is given.
     Reset(reset::Reset),
     /// Delete empty groups, or their offsets for some topics.
-    Delete {
-        /// Group ids.
-        #[arg(required = true)]
-        groups: Vec<String>,
-        /// Delete only the offsets of this topic, to which no member may subscribe. Repeatable.
-        #[arg(long, short)]
-        topic: Vec<String>,
-    },
+    Delete(delete::Delete),
 }
 
 impl Command {
@@ -86,7 +78,7 @@ impl Command {
             Action::List { json, .. }
             | Action::Describe { json, .. }
             | Action::Lag { json, .. } => *json,
-            Action::Reset(_) | Action::Delete { .. } => false,
+            Action::Reset(_) | Action::Delete(_) => false,
         };
         let mut cluster = Cluster::connect(&self.connect.load()?)?;
         match self.action {
@@ -121,8 +113,7 @@ impl Command {
                 Ok(())
             }
             Action::Reset(reset) => reset.run(&mut cluster),
-            Action::Delete { groups, topic } if topic.is_empty() => delete(&mut cluster, &groups),
-            Action::Delete { groups, topic } => delete_offsets(&mut cluster, &groups, &topic),
+            Action::Delete(delete) => delete.run(&mut cluster),
         }
     }
 }
@@ -161,63 +152,4 @@ fn is_live(group: &Group, what: &str) -> CliError {
         counted(group.members.len(), "member"),
         escape::line(&who.join(", "))
     ))
-}
-
-fn delete(cluster: &mut Cluster, groups: &[String]) -> Result<(), CliError> {
-    for id in groups {
-        let code = cluster.delete(id)?;
-        match ErrorCode::from_code(code) {
-            Some(ErrorCode::None) => say!("deleted group {id}"),
-            Some(ErrorCode::GroupIdNotFound) => return Err(cluster.not_found(id)),
-            Some(ErrorCode::NonEmptyGroup) => {
-                let group = described_group(cluster, id)?;
-                return Err(is_live(&group, "deleting the group"));
-            }
-            _ => return Err(failed(id, code, None)),
-        }
-    }
-    Ok(())
-}
-
-fn delete_offsets(
-    cluster: &mut Cluster,
-    groups: &[String],
-    topics: &[String],
-) -> Result<(), CliError> {
-    for id in groups {
-        if described_group(cluster, id)?.kind == SHARE {
-            let deleted = |topic: &str| say!("deleted the offsets of {topic} from group {id}");
-            cluster.forget_share(id, topics, deleted)?;
-            continue;
-        }
-        let committed = cluster.offsets(id)?.into_keys();
-        let own = committed.filter(|(topic, _)| topics.contains(topic));
-        let (code, codes) = cluster.forget(id, own)?;
-        match ErrorCode::from_code(code) {
-            Some(ErrorCode::None) => {}
-            Some(ErrorCode::GroupIdNotFound) => return Err(cluster.not_found(id)),
-            _ => return Err(failed(id, code, None)),
-        }
-        for topic in topics {
-            let own = codes.iter().filter(|((name, _), _)| name == topic);
-            let refused = own.clone().map(|(_, code)| *code).find(|code| *code != 0);
-            match refused.map(|code| (ErrorCode::from_code(code), code)) {
-                None => {
-                    say!("deleted {} of {topic} from group {id}", counted(own.count(), "offset"))
-                }
-                Some((Some(ErrorCode::GroupSubscribedToTopic), _)) => {
-                    return Err(CliError::Failed(format!(
-                        "group {id} is subscribed to topic {topic}: stop its members first"
-                    )));
-                }
-                Some((_, code)) => {
-                    return Err(CliError::Failed(format!(
-                        "topic {topic} of group {id}: {}",
-                        name_of(code)
-                    )));
-                }
-            }
-        }
-    }
-    Ok(())
 }

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use super::print::table;
 use super::{described_group, is_live};
+use crate::consent::{Consent, Plans};
 use crate::{counted, say, time};
 
 #[derive(Debug, Args)]
@@ -45,9 +46,8 @@ pub(super) struct Reset {
     /// Reset to this long ago, such as PT30M, P1DT2H or 90s.
     #[arg(long, group = "way", value_name = "DURATION", value_parser = time::parse_duration)]
     by_duration: Option<Duration>,
-    /// Commit the new offsets.
-    #[arg(long)]
-    execute: bool,
+    #[command(flatten)]
+    mode: Plans,
     /// Print a JSON object.
     #[arg(long)]
     json: bool,
@@ -66,7 +66,8 @@ impl Reset {
         let is_share = group.as_ref().is_some_and(|group| group.kind == SHARE);
         let committed = cluster.positions(&self.group, is_share)?;
         let needs_group = self.all_topics || (self.shift_by.is_some() && committed.is_empty());
-        if group.is_none() && needs_group {
+        let is_new = group.is_none();
+        if is_new && needs_group {
             return Err(cluster.not_found(&self.group));
         }
         if let Some(group) = group.filter(|group| group.is_live()) {
@@ -80,12 +81,20 @@ impl Reset {
                 "{topic}-{index} has no committed offset to shift; use an option such as --to-earliest"
             )));
         }
-        self.print(&moves);
-        if !self.execute {
+        let offsets =
+            BTreeMap::from_iter(moves.iter().map(|(place, step)| (place.clone(), step.to)));
+        let (consent, preview) =
+            (self.mode.consent(), || cluster.preview_reset(&self.group, is_share, &offsets));
+        // A script must learn that it has misspelled the group.
+        let acts =
+            if is_new { consent.obtain_with_warnings(preview) } else { consent.obtain(preview) }?;
+        // A question comes with its own table.
+        if self.json || consent != Consent::Ask {
+            self.print(&moves, acts);
+        }
+        if !acts {
             return Ok(());
         }
-        let offsets: BTreeMap<_, _> =
-            moves.into_iter().map(|(place, step)| (place, step.to)).collect();
         let refused = cluster.set_positions(&self.group, is_share, &offsets)?;
         if let Some(((topic, index), why)) = refused.first() {
             let now = described_group(cluster, &self.group)?;
@@ -150,16 +159,13 @@ impl Reset {
         }
     }
 
-    fn print(&self, moves: &BTreeMap<Place, Move>) {
+    fn print(&self, moves: &BTreeMap<Place, Move>, acts: bool) {
         if self.json {
             let partitions = moves.iter().map(|((topic, partition), step)| {
                 json!({"topic": topic, "partition": partition, "committed": step.from, "new": step.to})
             });
             let partitions = partitions.collect::<Value>();
-            say!(
-                "{}",
-                json!({"group": self.group, "executed": self.execute, "partitions": partitions})
-            );
+            say!("{}", json!({"group": self.group, "executed": acts, "partitions": partitions}));
             return;
         }
         let rows = moves.iter().map(|((topic, partition), step)| {
@@ -167,7 +173,7 @@ impl Reset {
             vec![topic.clone(), partition.to_string(), from, step.to.to_string()]
         });
         table(&["TOPIC", "PARTITION", "COMMITTED", "NEW"], &rows.collect::<Vec<_>>());
-        if !self.execute {
+        if !acts {
             say!("dry run: add --execute to commit the new offsets");
         }
     }

@@ -5,6 +5,7 @@ mod source;
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand, value_parser};
+use kelda_client::admin::preview::{Preview, schema_deletion, schema_registration};
 use kelda_client::connect::ConnectArgs;
 use kelda_client::registry::{Error, Registry, RegistryArgs, Verdict, Version};
 use kelda_client::{CliError, escape};
@@ -14,6 +15,7 @@ use serde_json::{Value, json};
 
 use self::setting::{COMPATIBILITY, Change, MODE};
 use self::source::Source;
+use crate::consent::{Acts, Consent};
 use crate::group::print::table;
 use crate::output::{payload, print_raw};
 use crate::{counted, say};
@@ -62,6 +64,8 @@ enum Action {
         /// Give the schema this id. The subject must be in IMPORT mode.
         #[arg(long, value_parser = value_parser!(i32).range(1..))]
         id: Option<i32>,
+        #[command(flatten)]
+        mode: Acts,
     },
     /// Check a schema against a subject without registering it. Exits with 1 if it is incompatible.
     #[command(disable_version_flag = true)]
@@ -127,6 +131,8 @@ struct Delete {
     /// Succeed if there is nothing to delete.
     #[arg(long)]
     if_exists: bool,
+    #[command(flatten)]
+    mode: Acts,
 }
 
 impl Schemas {
@@ -142,8 +148,11 @@ impl Schemas {
                 versions(registry, &name, deleted, json)
             }
             Action::Show(show) => show.run(registry, json),
-            Action::Register { source, normalize, id } => {
-                register(registry, &source, normalize, id, json)
+            Action::Register { source, normalize, mode, .. } if mode.consent().is_dry_run() => {
+                check(registry, &source, None, normalize, json)
+            }
+            Action::Register { source, normalize, id, mode } => {
+                register(registry, &source, (normalize, id), mode.consent(), json)
             }
             Action::Check { source, version, normalize } => {
                 check(registry, &source, version, normalize, json)
@@ -265,12 +274,14 @@ impl Show {
 fn register(
     registry: &Registry<'_>,
     source: &Source,
-    normalize: bool,
-    id: Option<i32>,
+    (normalize, id): (bool, Option<i32>),
+    consent: Consent,
     json: bool,
 ) -> Result<(), CliError> {
-    let registered =
-        registry.register(&source.subject, &source.read(registry)?.with_id(id), normalize)?;
+    let definition = source.read(registry)?.with_id(id);
+    consent
+        .obtain(|| Ok(schema_registration(registry, &source.subject, &definition, normalize)))?;
+    let registered = registry.register(&source.subject, &definition, normalize)?;
     if let Ok(latest) = registry.version(&source.subject, None, false)
         && latest.version > registered.version
     {
@@ -330,27 +341,74 @@ fn check(
 
 impl Delete {
     fn run(&self, registry: &Registry<'_>, json: bool) -> Result<(), CliError> {
-        let Self { subject, version, permanent, .. } = self;
-        let versions =
-            registry.delete(subject, *version, *permanent).or_else(|error| match error.code() {
-                Some(
-                    SUBJECT_NOT_FOUND | VERSION_NOT_FOUND | SUBJECT_SOFT_DELETED
-                    | VERSION_SOFT_DELETED,
-                ) if self.if_exists => Ok(Vec::new()),
-                Some(SUBJECT_SOFT_DELETED | VERSION_SOFT_DELETED) => Err(CliError::NotFound(
-                    "the schema is already soft-deleted; --permanent erases it".to_owned(),
-                )),
-                Some(SUBJECT_NOT_SOFT_DELETED | VERSION_NOT_SOFT_DELETED) => Err(CliError::Failed(
-                    "the schema is still live; delete it without --permanent first".to_owned(),
-                )),
-                _ => Err(explain(registry, subject, error)),
+        let (Self { subject, version, permanent, .. }, consent) = (self, self.mode.consent());
+        let mut versions = Vec::new();
+        let acts = consent.obtain(|| {
+            versions = self.planned(registry)?;
+            match versions.is_empty() {
+                true => Ok(Preview::new(subject)),
+                false => schema_deletion(registry, subject, *version, *permanent),
+            }
+        })?;
+        if acts {
+            versions = registry.delete(subject, *version, *permanent).or_else(|error| {
+                self.refused(error.code(), || explain(registry, subject, error))
             })?;
+        }
         if json {
             say!("{}", json!({"subject": subject, "versions": versions, "permanent": permanent}));
         } else {
-            let verb = if *permanent { "permanently deleted" } else { "soft-deleted" };
+            let verb = match permanent {
+                true => consent.verb("permanently deleted", "would permanently delete"),
+                false => consent.verb("soft-deleted", "would soft-delete"),
+            };
             say!("{verb} {} of {subject}", counted(versions.len(), "version"));
         }
         Ok(())
+    }
+
+    /// The versions that the registry would delete, or the error that it would return.
+    fn planned(&self, registry: &Registry<'_>) -> Result<Vec<i32>, CliError> {
+        let subject = &self.subject;
+        let mut all = match registry.versions(subject, true) {
+            Ok(all) => all,
+            Err(error) => return self.refused(error.code(), || explain(registry, subject, error)),
+        };
+        let mut live = match registry.versions(subject, false) {
+            Err(error) if error.status() == Some(404) => Vec::new(),
+            live => live?,
+        };
+        for versions in [&mut all, &mut live] {
+            versions.retain(|it| self.version.is_none_or(|wanted| *it == wanted));
+        }
+        let code = match (self.permanent, live.is_empty()) {
+            _ if all.is_empty() => VERSION_NOT_FOUND,
+            (true, true) => return Ok(all),
+            (false, false) => return Ok(live),
+            (true, false) => SUBJECT_NOT_SOFT_DELETED,
+            (false, true) => SUBJECT_SOFT_DELETED,
+        };
+        self.refused(Some(code), || {
+            CliError::NotFound(format!("subject {subject} has no such version"))
+        })
+    }
+
+    fn refused(
+        &self,
+        code: Option<i64>,
+        other: impl FnOnce() -> CliError,
+    ) -> Result<Vec<i32>, CliError> {
+        match code {
+            Some(
+                SUBJECT_NOT_FOUND | VERSION_NOT_FOUND | SUBJECT_SOFT_DELETED | VERSION_SOFT_DELETED,
+            ) if self.if_exists => Ok(Vec::new()),
+            Some(SUBJECT_SOFT_DELETED | VERSION_SOFT_DELETED) => Err(CliError::NotFound(
+                "the schema is already soft-deleted; --permanent erases it".to_owned(),
+            )),
+            Some(SUBJECT_NOT_SOFT_DELETED | VERSION_NOT_SOFT_DELETED) => Err(CliError::Failed(
+                "the schema is still live; delete it without --permanent first".to_owned(),
+            )),
+            _ => Err(other()),
+        }
     }
 }

@@ -2,10 +2,12 @@
 
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
+use kelda_client::admin::preview::{Preview, Weight};
 use kelda_client::registry::{Registry, segment};
 use kelda_client::{CliError, escape};
 use serde_json::{Map, Value, json};
 
+use crate::consent::Acts;
 use crate::say;
 
 /// A setting of the registry that a subject can override.
@@ -46,9 +48,40 @@ pub(super) struct Change {
     /// Remove the subject's own value, so that the default applies.
     #[arg(long, requires = "subject", conflicts_with_all = ["set", "global"])]
     reset: bool,
+    #[command(flatten)]
+    mode: Acts,
+}
+
+fn caution(value: &str) -> Option<&'static str> {
+    match value {
+        "NONE" => Some("The registry then accepts schemas that consumers cannot read."),
+        "READONLY" | "READONLY_OVERRIDE" | "IMPORT" => {
+            Some("Producers can then register no new schema.")
+        }
+        _ => None,
+    }
 }
 
 impl Change {
+    fn preview(
+        &self,
+        registry: &Registry<'_>,
+        setting: &Setting,
+        path: &str,
+        wanted: Option<&str>,
+    ) -> Result<Preview, CliError> {
+        let response: Value = registry.get(&format!("{path}?defaultToGlobal=true"))?;
+        let (owner, old) =
+            (self.subject.as_deref().unwrap_or("all subjects"), response[setting.stored].as_str());
+        let (from, to) = (old.unwrap_or("-"), wanted.unwrap_or("its default"));
+        let text = format!("The {} of {owner} changes from {from} to {to}.", setting.name);
+        let preview = Preview::new(owner).depends_on(old).say(Weight::Plain, text);
+        Ok(match wanted.filter(|_| wanted != old).and_then(caution) {
+            Some(text) => preview.say(Weight::Caution, text),
+            None => preview,
+        })
+    }
+
     pub(super) fn run(
         &self,
         registry: &Registry<'_>,
@@ -64,10 +97,21 @@ impl Change {
         let wanted = self.set.as_ref().map(|it| it.to_ascii_uppercase().replace('-', "_"));
         let config = subject.and_then(|it| registry.get(&format!("/config/{}", segment(it))).ok());
         let config: Map<String, Value> = config.unwrap_or_default();
-        if let Some(value) = &wanted {
-            if !is_value(value) {
-                return Err(CliError::Usage(format!("--set {value}: expected one of {values}")));
+        if let Some(value) = wanted.as_ref().filter(|it| !is_value(it)) {
+            return Err(CliError::Usage(format!("--set {value}: expected one of {values}")));
+        }
+        let preview = || self.preview(registry, setting, &path, wanted.as_deref());
+        if (wanted.is_some() || self.reset) && !self.mode.consent().obtain(preview)? {
+            if json {
+                say!("{}", json!({"subject": subject, name: wanted, "executed": false}));
+            } else {
+                let (owner, value) =
+                    (subject.unwrap_or("all subjects"), wanted.as_deref().unwrap_or("its default"));
+                say!("would set the {name} of {owner} to {value}");
             }
+            return Ok(());
+        }
+        if let Some(value) = &wanted {
             let path = format!("{path}{}", if force { "?force=true" } else { "" });
             registry.call::<Value>("PUT", &path, Some(&json!({name: value})))?;
         } else if self.reset && route == COMPATIBILITY.route && config.keys().any(|it| it != stored)

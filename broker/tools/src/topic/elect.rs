@@ -4,11 +4,13 @@ use std::collections::BTreeSet;
 
 use clap::Args;
 use kelda_client::CliError;
-use kelda_client::admin::{Cluster, partition_name};
+use kelda_client::admin::preview::{Preview, Weight};
+use kelda_client::admin::{Cluster, Place, examples, partition_name};
 use kelda_client::client::refusal;
 use protocol_compat::ErrorCode;
 
 use super::selected;
+use crate::consent::Plans;
 use crate::say;
 
 #[derive(Debug, Args)]
@@ -21,9 +23,8 @@ pub(super) struct ElectLeader {
     /// Give offline partitions a leader from outside their ISR, which may lose committed records.
     #[arg(long)]
     unclean: bool,
-    /// Hold the elections. Without this flag, the command only lists the partitions.
-    #[arg(long)]
-    execute: bool,
+    #[command(flatten)]
+    mode: Plans,
 }
 
 impl ElectLeader {
@@ -38,7 +39,8 @@ impl ElectLeader {
             say!("every selected partition has {leader}");
             return Ok(());
         }
-        if !self.execute {
+        let consent = self.mode.consent();
+        if consent.is_dry_run() {
             for (place, it) in &partitions {
                 let leader = it.leader.map_or_else(|| "none".to_owned(), |id| id.to_string());
                 let is_ready =
@@ -55,6 +57,9 @@ impl ElectLeader {
             return Ok(());
         }
         let places = BTreeSet::from_iter(partitions.into_keys());
+        if self.unclean {
+            consent.obtain(|| self.preview_unclean(cluster, &places))?;
+        }
         let mut result = Ok(());
         for (place, (code, reason)) in cluster.elect(self.unclean, Some(&places))? {
             let name = partition_name(&place);
@@ -66,5 +71,19 @@ impl ElectLeader {
             }
         }
         result
+    }
+
+    fn preview_unclean(
+        &self,
+        cluster: &mut Cluster,
+        places: &BTreeSet<Place>,
+    ) -> Result<Preview, CliError> {
+        let mut partitions = selected(cluster, &self.name, &self.partition)?;
+        partitions.retain(|place, it| places.contains(place) && it.leader.is_none());
+        let text = format!(
+            "A replica outside the ISR becomes the leader of {}. The committed records that it lacks are lost for good.",
+            examples(partitions.keys().map(partition_name))
+        );
+        Ok(Preview::new(&self.name).depends_on(partitions).say(Weight::Loss, text))
     }
 }

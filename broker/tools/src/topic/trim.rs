@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use clap::Args;
 use kelda_client::admin::topics::topic_ids;
 use kelda_client::admin::{Cluster, Way};
-use kelda_client::{CliError, escape, time};
+use kelda_client::{CliError, time};
 use serde_json::{Value, json};
 
 use super::selected;
-use super::usage::readers;
+use crate::consent::{Consent, Plans};
 use crate::group::table;
 use crate::{counted, say};
 
@@ -31,9 +31,8 @@ pub(super) struct Trim {
     /// Delete all records.
     #[arg(long, group = "way")]
     all: bool,
-    /// Delete the records. Without this flag, the command only prints what it would delete.
-    #[arg(long)]
-    execute: bool,
+    #[command(flatten)]
+    mode: Plans,
     /// Print a JSON object.
     #[arg(long)]
     json: bool,
@@ -49,23 +48,17 @@ impl Trim {
         let moved = moves.iter().filter(|(_, it)| it.to > 0);
         let offsets: BTreeMap<_, _> = moved.map(|(place, it)| (place.clone(), it.to)).collect();
         let deleted: i64 = moves.values().map(|it| it.to - it.start).sum();
-        if !self.json {
+        let consent = self.mode.consent();
+        // A question comes with its own table.
+        if !self.json && consent != Consent::Ask {
             let rows = moves.iter().map(|((_, index), it)| {
                 let numbers = [i64::from(*index), it.start, it.to, it.end, it.to - it.start];
                 numbers.map(|it| it.to_string()).into()
             });
             table(&["PARTITION", "START", "NEW START", "END", "DELETED"], &Vec::from_iter(rows));
         }
-        for (group, positions) in readers(cluster, |topic| topic == self.name) {
-            let unread = positions.iter().filter_map(|(place, at)| {
-                Some((offsets.get(place)? - moves.get(place)?.start.max(*at)).max(0))
-            });
-            if let count @ 1.. = unread.sum::<i64>() {
-                let (group, records) = (escape::line(&group), counted(count, "record"));
-                errln!("warning: group {group} has not consumed {records} of these");
-            }
-        }
-        if self.execute {
+        let acts = consent.obtain_with_warnings(|| cluster.preview_trim(&self.name, &offsets))?;
+        if acts {
             if topic_ids(cluster.bootstrap()?, [&*self.name])? != id {
                 let text = format!("topic {} was recreated; nothing was deleted", self.name);
                 return Err(CliError::Failed(text));
@@ -77,11 +70,8 @@ impl Trim {
                 json!({"partition": index, "start": it.start, "new_start": it.to, "end": it.end})
             });
             let partitions = partitions.collect::<Value>();
-            say!(
-                "{}",
-                json!({"topic": self.name, "executed": self.execute, "partitions": partitions})
-            );
-        } else if self.execute {
+            say!("{}", json!({"topic": self.name, "executed": acts, "partitions": partitions}));
+        } else if acts {
             say!("deleted {} of topic {}", counted(deleted, "record"), self.name);
         } else {
             say!("dry run: add --execute to delete {}", counted(deleted, "record"));

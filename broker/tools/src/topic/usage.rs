@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use indicatif::HumanBytes;
 use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
-use kelda_client::admin::{Cluster, Place, SHARE, Sizes, examples, partitions_of};
+use kelda_client::admin::{Cluster, Place, Sizes, examples, partitions_of};
 use kelda_client::connect::{Connect, name};
 use kelda_client::consumer::{EARLIEST, LATEST};
 use kelda_client::{CliError, escape};
@@ -17,8 +17,6 @@ use crate::say;
 
 /// The timestamp in ListOffsets for the first offset on the broker's disk.
 pub(crate) const EARLIEST_LOCAL: i64 = -4;
-
-const GROUPS_PER_REQUEST: usize = 100;
 
 type Offsets = BTreeMap<Place, i64>;
 
@@ -39,36 +37,16 @@ fn or_warn<T: Default>(what: &str, result: Result<T, CliError>) -> T {
     })
 }
 
-/// The positions of each group in the wanted topics. No API lists the groups of a topic.
-pub(super) fn readers(
-    cluster: &mut Cluster,
-    is_wanted: impl Fn(&str) -> bool,
-) -> BTreeMap<String, Offsets> {
-    let (groups, mut found, mut failure) =
-        (or_warn("groups", cluster.list()), BTreeMap::new(), Ok(()));
-    let progress = Progress::start("Reading", "groups", groups.len().try_into().ok());
-    'all: for batch in groups.chunks(GROUPS_PER_REQUEST) {
-        let ids = batch.iter().filter(|it| it.kind != SHARE).map(|it| it.id.as_str());
-        let mut known = cluster.offsets_of_groups(&Vec::from_iter(ids)).unwrap_or_default();
-        for group in batch {
-            let one = || cluster.positions(&group.id, group.kind == SHARE);
-            match known.remove(&group.id).map_or_else(one, Ok) {
-                Ok(mut positions) => {
-                    positions.retain(|(topic, _), _| is_wanted(topic));
-                    found.extend((!positions.is_empty()).then(|| (group.id.clone(), positions)));
-                }
-                // The groups after it would each wait as long.
-                Err(error @ CliError::TimedOut(_)) => {
-                    failure = Err(error);
-                    break 'all;
-                }
-                Err(error) => failure = Err(error),
-            }
-            progress.advance();
-        }
-    }
+/// The positions of each group in the wanted topics.
+fn readers(cluster: &mut Cluster, topics: &BTreeSet<String>) -> BTreeMap<String, Offsets> {
+    let mut progress = None;
+    let (found, outcome) = cluster.readers(&|(topic, _)| topics.contains(topic), &mut |_, all| {
+        let start = || Progress::start("Reading", "groups", all.try_into().ok());
+        progress.get_or_insert_with(start).advance();
+        true
+    });
     drop(progress);
-    or_warn("groups", failure);
+    or_warn("groups", outcome);
     found
 }
 
@@ -94,7 +72,7 @@ impl Usage {
         leaders.retain(|place, _| sizes.get(place).is_some_and(|it| it.remote.is_some()));
         let local_starts = or_warn("offsets", cluster.offsets_at(&leaders, EARLIEST_LOCAL));
         let (mut groups, known) = (BTreeMap::<_, BTreeMap<_, _>>::new(), partitions_of(topics));
-        for (group, positions) in readers(&mut cluster, |topic| names.contains(topic)) {
+        for (group, positions) in readers(&mut cluster, &names) {
             for (place, at) in positions.into_iter().filter(|(place, _)| known.contains_key(place))
             {
                 let bounds = starts.get(&place).zip(ends.get(&place));

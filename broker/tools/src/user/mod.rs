@@ -7,6 +7,8 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use controller::acl::{AclFilter, AclOperation, Permission, ResourceType};
+use kelda_client::admin::Cluster;
+use kelda_client::admin::preview::{Preview, password_change};
 use kelda_client::client::Client;
 use kelda_client::connect::{ConnectArgs, missing};
 use kelda_client::error::CliError;
@@ -15,6 +17,7 @@ use kelda_client::lines::Lines;
 use kelda_sasl::Mechanism;
 use serde_json::{Value, json};
 
+use crate::consent::{Acts, Consent};
 use crate::group::table;
 use crate::{acl, counted, say};
 use kelda_client::admin::users::{
@@ -62,6 +65,8 @@ enum Action {
         /// Succeed if a user does not exist.
         #[arg(long)]
         if_exists: bool,
+        #[command(flatten)]
+        mode: Acts,
     },
 }
 
@@ -78,6 +83,8 @@ struct Credential {
     /// Hash iterations. Default: 4096 for a new user, otherwise unchanged.
     #[arg(long, value_parser = clap::value_parser!(i32).range(ITERATIONS))]
     iterations: Option<i32>,
+    #[command(flatten)]
+    mode: Acts,
 }
 
 fn mechanism(name: &str) -> Result<Mechanism, &'static str> {
@@ -86,8 +93,8 @@ fn mechanism(name: &str) -> Result<Mechanism, &'static str> {
 
 impl Users {
     pub(super) fn run(self) -> Result<(), CliError> {
-        let connect = self.connect.load()?;
-        let client = &mut connect.client()?;
+        let mut cluster = Cluster::connect(&self.connect.load()?)?;
+        let client = cluster.bootstrap()?;
         match self.action {
             Action::List { json } => print(&describe(client, None)?, json),
             Action::Create { credential, mechanism, if_not_exists } => {
@@ -106,6 +113,9 @@ impl Users {
                 }
                 let all = MECHANISMS.iter().map(|(known, _)| (*known, ITERATIONS_MIN));
                 let selected = all.filter(|(known, _)| mechanism.is_none_or(|it| it == *known));
+                if credential.mode.consent().is_dry_run() {
+                    return credential.check("would create user");
+                }
                 credential.set(client, selected, "created user")?;
                 warn_of_node_acls(client, name);
             }
@@ -113,25 +123,55 @@ impl Users {
                 let Some(user) = describe(client, Some(&credential.name))?.pop() else {
                     return Err(not_found(client, &credential.name));
                 };
+                if !credential.mode.consent().obtain(|| Ok(password_change(&user.name)))? {
+                    return credential.check("would change the password of user");
+                }
                 credential.set(client, user.credentials, "changed the password of user")?;
             }
-            Action::Delete { names, if_exists } => {
-                let mut outcome = Ok(());
-                for name in &names {
-                    match describe(client, Some(name))?.pop() {
-                        Some(user) => delete(client, &user)?,
-                        None if if_exists => {}
-                        None => outcome = Err(not_found(client, name)),
-                    }
-                }
-                return outcome;
+            Action::Delete { names, if_exists, mode } => {
+                return delete_all(&mut cluster, &names, if_exists, mode.consent());
             }
         }
         Ok(())
     }
 }
 
+fn delete_all(
+    cluster: &mut Cluster,
+    names: &[String],
+    if_exists: bool,
+    consent: Consent,
+) -> Result<(), CliError> {
+    let acts = consent.obtain(|| {
+        names.iter().try_fold(Preview::new(""), |all, name| {
+            match cluster.preview_user_deletion(name) {
+                Err(CliError::NotFound(_)) => Ok(all),
+                preview => Ok(all.and(preview?)),
+            }
+        })
+    })?;
+    let (client, mut outcome) = (cluster.bootstrap()?, Ok(()));
+    for name in names {
+        match describe(client, Some(name))?.pop() {
+            Some(user) if acts => delete(client, &user)?,
+            Some(_) => say!("would delete user {name}"),
+            None if if_exists => {}
+            None => outcome = Err(not_found(client, name)),
+        }
+    }
+    outcome
+}
+
 impl Credential {
+    /// A dry run reads a password only from a file.
+    fn check(&self, would: &str) -> Result<(), CliError> {
+        if self.password_file.is_some() {
+            self.password()?;
+        }
+        say!("{would} {}", self.name);
+        Ok(())
+    }
+
     fn set(
         &self,
         client: &mut Client,

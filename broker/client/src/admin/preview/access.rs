@@ -145,7 +145,8 @@ impl Cluster {
             let set = all.get(ALLOW_EVERYONE).filter(|it| it.source_name() != "default");
             set.is_some_and(|it| it.value.as_ref().is_none_or(|it| it.eq_ignore_ascii_case("true")))
         });
-        Ok(may_be_open.then(|| acls::describe(self.bootstrap()?, &AclFilter::ANY)).transpose()?)
+        let client = self.bootstrap()?;
+        Ok(may_be_open.then(|| acls::describe(client, &AclFilter::ANY)).transpose()?)
     }
 
     /// The preview of deleting a SCRAM user.

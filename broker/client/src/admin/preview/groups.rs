@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kelda_config::nearest::nearest;
+
 use super::topics::uncounted;
 use super::{Preview, Weight, counted};
 use crate::admin::topics::topic_ids;
@@ -39,7 +41,10 @@ impl Cluster {
             .depends_on((ids, &current, offsets, is_new))
             .with_table(&["Topic", "Partition", "Committed", "New offset", "New lag"], rows);
         if is_new {
-            let text = format!("This creates the group `{group}`: {}.", self.not_found(group));
+            let all = self.list().unwrap_or_default();
+            let near = nearest(group, all.iter().map(|it| it.id.as_str()));
+            let near = near.map(|it| format!(" Did you mean `{it}`?")).unwrap_or_default();
+            let text = format!("The group `{group}` does not exist, so this creates it.{near}");
             return Ok(preview.say(Weight::Caution, text));
         }
         let text = format!(

@@ -33,34 +33,20 @@ impl Cluster {
 
     /// The preview of deleting a topic.
     pub fn preview_topic_deletion(&mut self, topic: &str) -> Result<Preview, CliError> {
-        let (preview, partitions) = self.begin_preview(topic)?;
-        let places = BTreeSet::from_iter(partitions.into_keys());
-        let extents = self.extents(&places);
-        let records: i64 = extents.values().map(Extent::records).sum();
-        let unknown = places.len() - extents.len();
-        let amount = match unknown {
-            0 => counted(records, "record"),
-            _ => format!("at least {}", counted(records, "record")),
-        };
-        let partitions = counted(places.len(), "partition");
-        let mut preview = preview.depends_on((places.len(), unknown)).loses(records).say(
-            Weight::Loss,
-            format!("Deleting topic `{topic}` loses {amount} in {partitions}, and its configs."),
-        );
-        if unknown > 0 {
-            preview = preview.say(Weight::Loss, uncounted(unknown));
+        self.preview_topics_deletion(&[topic])
+    }
+
+    /// The preview of deleting several topics, with one search for their groups.
+    pub fn preview_topics_deletion(&mut self, topics: &[&str]) -> Result<Preview, CliError> {
+        let (mut all, mut lost) = (Preview::new(&topics.join(",")), BTreeMap::new());
+        for topic in topics {
+            let (preview, partitions) = self.begin_preview(topic)?;
+            let places = BTreeSet::from_iter(partitions.into_keys());
+            let extents = self.extents(&places);
+            all = all.and(deletion(preview, places.len(), &extents));
+            lost.extend(extents.into_iter().map(|(place, it)| (place, (it.start, it.end))));
         }
-        if let rules = system_topics::rules(topic)
-            && rules.owner.is_some()
-        {
-            let text = format!(
-                "`{topic}` is an internal topic: deleting it loses {}.",
-                rules.deletion_loses
-            );
-            preview = preview.say(Weight::Loss, text);
-        }
-        let lost = extents.iter().map(|(place, it)| (place.clone(), (it.start, it.end)));
-        Ok(self.add_readers(preview, &lost.collect()))
+        Ok(self.add_readers(all, &lost))
     }
 
     /// The preview of moving the log start offsets of a topic to `offsets`.
@@ -151,6 +137,28 @@ impl Cluster {
         };
         preview.say(Weight::Caution, gap)
     }
+}
+
+fn deletion(preview: Preview, partitions: usize, extents: &BTreeMap<Place, Extent>) -> Preview {
+    let (topic, unknown) = (preview.name().to_owned(), partitions - extents.len());
+    let records: i64 = extents.values().map(Extent::records).sum();
+    let text = format!(
+        "Deleting topic `{topic}` loses {} in {}, and its configs.",
+        counted(records, "record"),
+        counted(partitions, "partition")
+    );
+    let mut preview =
+        preview.depends_on((partitions, unknown)).loses(records).say(Weight::Loss, text);
+    if unknown > 0 {
+        preview = preview.say(Weight::Loss, uncounted(unknown));
+    }
+    let rules = system_topics::rules(&topic);
+    if rules.owner.is_none() {
+        return preview;
+    }
+    let text =
+        format!("`{topic}` is an internal topic: deleting it loses {}.", rules.deletion_loses);
+    preview.say(Weight::Loss, text)
 }
 
 pub(super) fn uncounted(partitions: usize) -> String {

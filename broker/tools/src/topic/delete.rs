@@ -1,0 +1,60 @@
+//! `kelda topic delete`.
+
+use clap::Args;
+use kelda_client::CliError;
+use kelda_client::admin::Cluster;
+use kelda_client::admin::preview::Preview;
+use kelda_client::admin::topics::delete_topics;
+use kelda_client::connect::{name, topics};
+use protocol_compat::ErrorCode;
+
+use super::done;
+use crate::consent::{Acts, Consent};
+use crate::{internal_topics, say};
+
+#[derive(Debug, Args)]
+pub(super) struct Delete {
+    /// Topic names.
+    #[arg(required = true)]
+    names: Vec<String>,
+    /// Succeed if a topic does not exist.
+    #[arg(long)]
+    if_exists: bool,
+    #[command(flatten)]
+    mode: Acts,
+}
+
+impl Delete {
+    pub(super) fn run(self, cluster: &mut Cluster, timeout_ms: i32) -> Result<(), CliError> {
+        let consent = self.mode.consent();
+        if consent == Consent::Given {
+            internal_topics::confirm_deletion(cluster.bootstrap()?, &self.names, false)?;
+        }
+        let results = if consent.obtain(|| self.preview(cluster))? {
+            let deleted = delete_topics(cluster.bootstrap()?, &self.names, timeout_ms)?.into_iter();
+            Vec::from_iter(deleted.map(|it| (it.name, it.error_code, it.error_message)))
+        } else {
+            let found = topics(cluster.bootstrap()?, &self.names)?.into_iter();
+            Vec::from_iter(found.map(|it| (it.name, it.error_code, None)))
+        };
+        let mut outcome = Ok(());
+        for (name, code, reason) in results {
+            let name = name.as_ref().map_or("", |name| name.as_str());
+            if self.if_exists && code == ErrorCode::UnknownTopicOrPartition.code() {
+                continue;
+            }
+            match done(cluster.bootstrap()?, name, code, reason.as_ref()) {
+                Ok(()) => say!("{} topic {name}", consent.verb("deleted", "would delete")),
+                failed => outcome = failed,
+            }
+        }
+        outcome
+    }
+
+    /// The request itself reports the topics that are missing or denied.
+    fn preview(&self, cluster: &mut Cluster) -> Result<Preview, CliError> {
+        let found = topics(cluster.bootstrap()?, &self.names)?;
+        let names = found.iter().filter(|it| it.error_code == 0).map(name);
+        cluster.preview_topics_deletion(&Vec::from_iter(names))
+    }
+}

@@ -1,0 +1,259 @@
+//! Every changing command has a dry run, and a terminal confirms a dangerous change.
+
+use std::io::{Seek, Write};
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use integration::harness::{Broker, Kind, Terminal, build_kelda, eventually, free_port_pair};
+
+use super::released::command_tree;
+
+/// Commands that change nothing, or whose purpose is to carry records.
+const EXEMPT: &str = "serve|produce|consume|doctor|health|completions|man|version|cluster status\
+    |cluster verify-bucket|cluster new-id|group lag|group timeline|txn hanging|acl explain|log dump\
+    |log verify|migrate check|schema check|mirror check|mirror status|mirror verify|pod zone\
+    |pod address|pod node-port|pod check-removal";
+const STALE: &str = "the effect is no longer the one that you saw";
+
+#[test]
+fn every_changing_command_has_the_same_flags() -> Result<()> {
+    let tree = command_tree(&["kelda"])?;
+    let commands = Vec::from_iter(tree.iter().filter_map(|it| it.strip_suffix(" --help")));
+    let is_leaf = |command: &str| commands.iter().all(|it| !it.starts_with(&format!("{command} ")));
+    let changes = |name: &str| {
+        !EXEMPT.split('|').any(|it| it == name)
+            && !name.starts_with("bench ")
+            && ![" list", " describe", " show"].iter().any(|it| name.ends_with(it))
+    };
+    let changing = commands.iter().filter(|it| is_leaf(it) && changes(&it["kelda ".len()..]));
+    let flags = ["--dry-run", "--execute", "--apply", "--yes"];
+    let wanted = Vec::from_iter(changing.flat_map(|it| flags.map(|flag| format!("{it} {flag}"))));
+    let missing = Vec::from_iter(wanted.iter().filter(|it| !tree.contains(it)));
+    assert!(wanted.len() > 4 * 40 && missing.is_empty(), "{missing:#?}");
+    Ok(())
+}
+
+struct Rig(Broker);
+
+impl Rig {
+    /// Everyone is allowed where no ACL exists, and the commands run as a super user.
+    fn start() -> Self {
+        let registry = format!("127.0.0.1:{}", free_port_pair());
+        Self(Broker::start_kind(
+            Kind::Kelda,
+            &[
+                ("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer"),
+                ("allow.everyone.if.no.acl.found", "true"),
+                ("super.users", "User:ANONYMOUS"),
+                ("kelda.schema.registry.listener", &registry),
+            ],
+        ))
+    }
+
+    /// Runs a command as a script does. The text after ` < ` is its input. Returns the exit code,
+    /// standard output and standard error.
+    fn script(&self, line: &str) -> Result<(i32, String, String)> {
+        let (line, input) = line.split_once(" < ").unwrap_or((line, ""));
+        let mut stdin = tempfile::tempfile()?;
+        stdin.write_all(input.as_bytes())?;
+        stdin.rewind()?;
+        let mut command = Command::new(build_kelda());
+        let output = command.args(line.split(' ')).args(["-b", &self.0.address()]).stdin(stdin).output()?;
+        let [out, errors] = [output.stdout, output.stderr].map(String::from_utf8);
+        Ok((output.status.code().context("a signal")?, out?, errors?))
+    }
+
+    /// Runs commands that are separated by `; `. Returns the last one's standard output.
+    fn run(&self, lines: &str) -> Result<String> {
+        lines.split("; ").try_fold(String::new(), |_, line| {
+            let (code, out, errors) = self.script(line)?;
+            ensure!(code == 0, "{line}: {errors}");
+            Ok(out)
+        })
+    }
+
+    fn terminal(&self, line: &str) -> Result<Terminal> {
+        let address = self.0.address();
+        Terminal::start(&Vec::from_iter(line.split(' ').chain(["-b", &address])))
+    }
+
+    /// The warnings of a dry run.
+    fn warnings(&self, line: &str) -> Result<String> {
+        let (code, _, errors) = self.script(&format!("{line} --dry-run"))?;
+        ensure!(code == 0, "{line}: {errors}");
+        Ok(errors)
+    }
+
+    /// Tries a dangerous change in each way. `state` prints what it changes, and a colleague's
+    /// `meanwhile` voids its preview.
+    fn guards(&self, change: &str, preview: &str, meanwhile: &str, state: &str) -> Result<()> {
+        let state = || self.script(state).map(|(_, out, _)| out);
+        let (before, real) = (state()?, format!("{change} --apply"));
+        let warnings = self.warnings(change)?;
+        ensure!(warnings.contains(preview), "{change}: {warnings}");
+        let ask = || {
+            let mut terminal = self.terminal(&real)?;
+            let screen = terminal.question()?.with_context(|| format!("{change} did not ask"))?;
+            anyhow::Ok((terminal, screen))
+        };
+        let (terminal, screen) = ask()?;
+        ensure!(screen.contains(preview), "{change}: {screen}");
+        assert_eq!((terminal.answer("")?.0, state()?), (1, before), "{change}");
+
+        let (terminal, _) = ask()?;
+        self.run(meanwhile)?;
+        let (before, (code, screen)) = (state()?, terminal.answer("y")?);
+        ensure!(code == 1 && screen.contains(STALE), "{change} after {meanwhile}: {screen}");
+        assert_eq!(state()?, before, "{change}");
+
+        let (code, screen) = ask()?.0.answer("y")?;
+        ensure!(code == 0, "{change}: {screen}");
+        eventually(|| Ok(ensure!(state()? != before, "{change} changed nothing")))
+    }
+}
+
+/// Records of 2020, as the input of `produce --json`.
+fn old_records(count: usize) -> String {
+    "{\"ts\": 1600000000000, \"key\": \"k\", \"payload\": \"x\"}\n".repeat(count)
+}
+
+#[test]
+fn a_change_to_a_topic_is_confirmed_for_the_state_that_it_showed() -> Result<()> {
+    let rig = Rig::start();
+    let create = |topic| format!("topic create {topic} -p 1 -c retention.ms=forever; produce {topic} < a\nb\n");
+    for (topic, change, preview, meanwhile) in [
+        ("a", "topic delete a", "loses 2 records in 1 partition", "produce a < c".to_owned()),
+        ("b", "topic delete b", "loses 2 records", format!("topic delete b; {}", create("b"))),
+        ("c", "topic trim c --all", "deletes 2 records", format!("topic delete c; {}", create("c"))),
+        ("d", "topic alter d -p 3", "cannot be removed", "topic alter d -p 2".to_owned()),
+        ("e", "topic alter e -c retention.ms=2h", "None of 2 records", "topic alter e -c retention.ms=3h".to_owned()),
+        ("f", "config set -t f retention.ms=0", "keeps nothing", "produce f < c".to_owned()),
+        ("g", "config unset -t g retention.ms", "expire sooner", "topic alter g -c retention.ms=30d".to_owned()),
+        ("h", "config set -t h max.message.bytes=10", "reject a batch", "topic alter h -c max.message.bytes=2M".to_owned()),
+        ("i", "config set -t i cleanup.policy=compact", "starts on 2 records", "produce i < c".to_owned()),
+    ] {
+        rig.run(&create(topic))?;
+        rig.guards(change, preview, &meanwhile, &format!("topic describe {topic} --long"))?;
+    }
+    Ok(())
+}
+
+#[test]
+fn a_change_to_a_group_or_to_access_is_confirmed_for_the_state_that_it_showed() -> Result<()> {
+    let rig = Rig::start();
+    let at = |offset| format!("group reset g -t t --to-offset {offset} --execute");
+    let allow = |who, topic| format!("acl allow {who} -o read -t {topic}");
+    rig.run(&format!("topic create t -p 1; produce t < a\nb\nc\n; {}", at(1)))?;
+    rig.run("user create u < secret; quota set -u u producer_byte_rate=1MiB")?;
+    eventually(|| rig.run("schema register s - < \"string\""))?;
+    let lag = "group lag g --no-seconds";
+    for (change, preview, meanwhile, state) in [
+        ("group reset g -t t --to-latest", "skip 2 records, and read 0", at(2), lag),
+        ("group delete g", "deletes 1 offset", at(1), lag),
+        ("acl allow x -o read -t new -t newer", "locks out all other", allow("y", "new"), "acl list"),
+        ("acl remove x --all", "to everyone", allow("x", "other"), "acl list"),
+        ("user delete u", "can no longer log in", allow("u", "t"), "user list"),
+        ("quota unset -u u producer_byte_rate", "is 1 MiB/s", "quota set -u u producer_byte_rate=2MiB".to_owned(), "quota list"),
+        ("schema compatibility s --set NONE", "cannot read", "schema compatibility s --set FULL".to_owned(), "schema compatibility s"),
+        ("schema delete s", "version 1 of `s` softly", "schema register s - < \"long\"".to_owned(), "schema list"),
+    ] {
+        rig.guards(change, preview, &meanwhile, state)?;
+    }
+    Ok(())
+}
+
+#[test]
+fn a_harmless_change_and_yes_ask_nothing_and_a_dry_run_changes_nothing() -> Result<()> {
+    let rig = Rig::start();
+    rig.run("topic create t -p 1; produce t < a; user create u < secret; acl allow x -o read -t t")?;
+    let state = || {
+        let lists = ["topic describe", "user list", "quota list", "acl list"];
+        lists.iter().map(|it| rig.run(it)).collect::<Result<String>>()
+    };
+    for change in [
+        "topic create new -c retention.ms=1d",
+        "topic alter t -c compression.type=zstd",
+        "user create v --generate",
+        "quota set -u u consumer_byte_rate=1MiB",
+        "acl allow y -o read -t t",
+        "acl deny y -o write -t t --yes",
+        "topic delete t -y",
+    ] {
+        let before = state()?;
+        let plan = rig.run(&format!("{change} --dry-run"))?;
+        ensure!(plan.starts_with("would ") && state()? == before, "{change}: {plan}");
+        let mut terminal = rig.terminal(change)?;
+        assert_eq!((terminal.question()?, terminal.answer("")?.0), (None, 0), "{change}");
+        eventually(|| Ok(ensure!(state()? != before, "{change} changed nothing")))?;
+    }
+    for (code, line) in [
+        (1, "topic create new"),
+        (3, "topic delete missing"),
+        (3, "user delete missing"),
+        (3, "group delete missing"),
+        (1, "topic alter new -c retention.ms=-5"),
+        (2, "topic delete new --execute"),
+    ] {
+        assert_eq!(rig.script(&format!("{line} --dry-run"))?.0, code, "{line}");
+    }
+    Ok(())
+}
+
+#[test]
+fn a_shorter_retention_counts_the_records_that_it_then_deletes() -> Result<()> {
+    let rig = Rig::start();
+    rig.run("config set --cluster log.retention.ms=forever")?;
+    rig.run("topic create own -p 1 -c retention.ms=forever; topic create plain -p 1")?;
+    rig.run("topic create compacted -p 1 -c cleanup.policy=compact -c retention.ms=1d")?;
+    for (topic, count) in [("own", 20), ("plain", 7), ("compacted", 1)] {
+        rig.run(&format!("produce {topic} --json < {}", old_records(count)))?;
+    }
+    rig.run("produce own < new; group reset slow -t own --to-offset 15 --execute")?;
+    for (change, expected) in [
+        ("topic alter own -c retention.ms=1d", "may delete 20 of 21 records"),
+        ("topic alter own -c retention.ms=1d", "group slow has not consumed 5 records"),
+        ("config set -t own retention.ms=0", "may delete 21 of 21 records"),
+        ("config set -t own retention.bytes=0", "may delete about 21 of 21 records"),
+        ("config set -t compacted cleanup.policy=compact,delete", "may delete 1 of 1 record "),
+        ("config set --cluster log.retention.ms=1d", "may delete 7 of 7 records"),
+        ("config set --broker 1 log.retention.ms=1d", "may delete 7 of 7 records"),
+        ("config unset --cluster log.retention.ms", "may delete 7 of 7 records"),
+    ] {
+        let warnings = rig.warnings(change)?;
+        ensure!(warnings.contains(expected), "{change}: {warnings}");
+    }
+    let longer = rig.warnings("topic alter compacted -c retention.ms=2d")?;
+    ensure!(!longer.contains("delete"), "{longer}");
+
+    let count = |topic| rig.run(&format!("consume {topic} -e")).map(|it| it.lines().count());
+    assert_eq!([count("own")?, count("plain")?], [21, 7]);
+    rig.run("config unset --cluster log.retention.ms")?;
+    eventually(|| Ok(ensure!(count("plain")? == 0)))?;
+    assert_eq!([count("own")?, count("compacted")?], [21, 1]);
+    Ok(())
+}
+
+#[test]
+fn a_script_learns_what_the_command_understood() -> Result<()> {
+    let rig = Rig::start();
+    let altered = rig.run("topic create t -p 1; topic alter t -c retention.ms=8760h")?;
+    ensure!(altered.contains("retention.ms=31536000000 (365 d)"), "{altered}");
+
+    rig.run("group reset billing -t t --to-earliest --execute")?;
+    let (code, _, errors) = rig.script("group reset biling -t t --to-earliest --execute")?;
+    ensure!(code == 0 && errors.contains("so this creates it. Did you mean `billing`?"), "{errors}");
+
+    let (code, _, errors) = rig.script("config set --cluster log.retention.hours=48")?;
+    ensure!(code == 1 && errors.contains("log.retention.ms=172800000"), "{errors}");
+    Ok(())
+}
+
+#[test]
+fn removing_the_last_acl_of_a_resource_warns_that_it_opens() -> Result<()> {
+    let rig = Rig::start();
+    rig.run("acl allow a -o read -t salaries; acl allow b -o read -t salaries")?;
+    assert!(!rig.warnings("acl remove a --all")?.contains("to everyone"));
+    rig.run("acl remove b --all")?;
+    assert!(rig.warnings("acl remove a --all")?.contains("`salaries` to everyone"));
+    Ok(())
+}
