@@ -72,8 +72,7 @@ fn peers<'a>(
     shared: &'a Shared,
     image: &'a MetadataImage,
 ) -> impl Iterator<Item = (&'a BrokerRegistration, Destination)> {
-    let others = image.brokers().filter(|it| it.id != shared.node_id() && it.is_active());
-    others.filter_map(|it| Some((it, Destination::broker(&shared.config, &shared.cluster_id, it)?)))
+    Destination::peers(&shared.config, &shared.cluster_id, image)
 }
 
 /// Connects to each silent follower, and to each leader that a fetcher misses. No fetcher misses a

@@ -53,6 +53,11 @@ pub(crate) enum Outcome {
 }
 
 impl Request {
+    /// The probe of a broker that has long been registered, and serves requests.
+    pub(crate) fn of_serving(target: BrokerId) -> Self {
+        Self { target, metadata_offset: -1, is_serving: true }
+    }
+
     fn encode(self) -> Bytes {
         let mut field = Vec::new();
         field.put_i32(self.target.0);

@@ -109,7 +109,7 @@ async fn following(local: &Local, first: &PartitionData) -> Vec<BrokerId> {
 async fn reached(local: &Local, voters: &[BrokerId]) -> Vec<BrokerId> {
     let (dialer, addresses) = (&local.security.to_controllers, &local.controller.others());
     let check = |target: BrokerId| async move {
-        let request = probe::Request { target, metadata_offset: -1, is_serving: true };
+        let request = probe::Request::of_serving(target);
         let witnesses = voters.iter().filter(|id| **id != target);
         let witnesses = witnesses.filter_map(|id| addresses.get(id).cloned());
         let outcomes = join_all(witnesses.map(|to| request.send(dialer, to))).await;

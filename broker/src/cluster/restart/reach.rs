@@ -98,10 +98,9 @@ fn publish(local: &Local, reach: Reach) {
 /// The other brokers that are in service, if this node is a broker.
 fn brokers(local: &Local) -> BTreeMap<Node, Destination> {
     let (config, image) = (&local.config, local.controller.image());
-    let others = image.brokers().filter(|it| it.id != config.node_id && it.is_active());
-    let locate = |it| Destination::broker(config, &local.cluster_id, it);
-    let others = others.filter(|_| config.roles.broker);
-    others.filter_map(|it| Some((Node::Broker(it.id), locate(it)?))).collect()
+    let peers =
+        Destination::peers(config, &local.cluster_id, &image).filter(|_| config.roles.broker);
+    peers.map(|(broker, to)| (Node::Broker(broker.id), to)).collect()
 }
 
 /// Records each report as it arrives. A peer without a result keeps an earlier failure.

@@ -5,7 +5,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use controller::MetadataImage;
 use futures_util::future::join_all;
 use kelda_client::admin::Condition;
 use protocol_compat::ids::BrokerId;
@@ -19,15 +18,20 @@ use crate::net::probe::{self, Outcome};
 const PROBES_MAX: usize = 4;
 
 /// Each other member of this broker's ISRs, with some of the members that remain beside it.
-fn partners(image: &MetadataImage, own: BrokerId) -> BTreeMap<BrokerId, BTreeSet<BrokerId>> {
+fn partners<'a>(
+    isrs: impl Iterator<Item = &'a [BrokerId]>,
+    own: BrokerId,
+) -> BTreeMap<BrokerId, BTreeSet<BrokerId>> {
     let mut partners = BTreeMap::<_, BTreeSet<_>>::new();
-    let partitions = image.topics().iter().flat_map(|topic| topic.partitions());
-    for (_, partition) in partitions.filter(|(_, it)| it.isr.contains(&own)) {
-        let others = || partition.isr.iter().copied().filter(|id| *id != own);
+    for isr in isrs.filter(|isr| isr.contains(&own)) {
+        let others = || isr.iter().copied().filter(|id| *id != own);
         for id in others() {
             let known = partners.entry(id).or_default();
-            let room = PROBES_MAX.saturating_sub(known.len());
-            known.extend(others().filter(|other| *other != id).take(room));
+            for other in others().filter(|other| *other != id) {
+                if known.len() < PROBES_MAX {
+                    known.insert(other);
+                }
+            }
         }
     }
     partners
@@ -35,7 +39,9 @@ fn partners(image: &MetadataImage, own: BrokerId) -> BTreeMap<BrokerId, BTreeSet
 
 pub(super) async fn faults(local: &Local) -> Faults {
     let (own, image) = (local.config.node_id, local.controller.image());
-    let (partners, dialer) = (partners(&image, own), &local.security.to_brokers);
+    let partitions = image.topics().iter().flat_map(|topic| topic.partitions());
+    let partners = partners(partitions.map(|(_, it)| &it.isr[..]), own);
+    let dialer = &local.security.to_brokers;
     if partners.is_empty() {
         return Faults::default();
     }
@@ -46,7 +52,7 @@ pub(super) async fn faults(local: &Local) -> Faults {
         (id, findings.map(|all| all.iter().any(|it| it.condition() == Some(Condition::DiskFull))))
     };
     let connects = |(from, target)| async move {
-        let request = probe::Request { target, metadata_offset: -1, is_serving: true };
+        let request = probe::Request::of_serving(target);
         let Some(to) = locate(from) else { return (from, target, Outcome::Silent) };
         (from, target, request.send(dialer, to).await)
     };
@@ -81,6 +87,13 @@ fn judge(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_known_partner_does_not_take_the_place_of_a_new_one() {
+        let isrs = [[1, 2, 3, 4, 5], [1, 2, 3, 4, 6]].map(|isr| isr.map(BrokerId));
+        let found = partners(isrs.iter().map(|isr| &isr[..]), BrokerId(1));
+        assert_eq!(found[&BrokerId(2)], BTreeSet::from([3, 4, 5, 6].map(BrokerId)));
+    }
 
     #[test]
     fn a_broker_is_unfit_if_it_is_full_or_nobody_reaches_it() {

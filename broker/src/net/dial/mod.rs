@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use controller::MetadataImage;
 use controller::image::BrokerRegistration;
 use kelda_config::{BrokerConfig, SecurityProtocol};
 use protocol_compat::ids::{BrokerEpoch, BrokerId};
@@ -62,6 +63,16 @@ impl Destination {
     ) -> Option<Self> {
         let addresses::Address { host, port } = addresses::between_brokers(config, broker)?;
         Some(Self::broker_at(cluster_id, broker, &host, port))
+    }
+
+    /// The other brokers that are in service.
+    pub(crate) fn peers<'a>(
+        config: &'a BrokerConfig,
+        cluster_id: &'a str,
+        image: &'a MetadataImage,
+    ) -> impl Iterator<Item = (&'a BrokerRegistration, Self)> {
+        let others = image.brokers().filter(|it| it.id != config.node_id && it.is_active());
+        others.filter_map(|it| Some((it, Self::broker(config, cluster_id, it)?)))
     }
 
     /// A broker at one of its endpoints.
