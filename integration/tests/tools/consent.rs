@@ -10,8 +10,8 @@ use super::released::command_tree;
 
 /// Commands that change nothing, or whose purpose is to carry records.
 const EXEMPT: &str = "serve|produce|consume|doctor|health|completions|man|version|cluster status\
-    |cluster verify-bucket|cluster new-id|group lag|group timeline|txn hanging|acl explain|log dump\
-    |log verify|migrate check|schema check|mirror check|mirror status|mirror verify|pod zone\
+    |cluster new-id|group lag|group timeline|txn hanging|acl explain|log dump\
+    |log verify|migrate check|schema check|mirror check|mirror status|pod zone\
     |pod address|pod node-port|pod check-removal";
 const STALE: &str = "the effect is no longer the one that you saw";
 
@@ -42,7 +42,10 @@ impl Rig {
         Self(Broker::start_kind(
             Kind::Kelda,
             &[
-                ("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer"),
+                (
+                    "authorizer.class.name",
+                    "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+                ),
                 ("allow.everyone.if.no.acl.found", "true"),
                 ("super.users", "User:ANONYMOUS"),
                 ("kelda.schema.registry.listener", &registry),
@@ -58,7 +61,8 @@ impl Rig {
         stdin.write_all(input.as_bytes())?;
         stdin.rewind()?;
         let mut command = Command::new(build_kelda());
-        let output = command.args(line.split(' ')).args(["-b", &self.0.address()]).stdin(stdin).output()?;
+        let output =
+            command.args(line.split(' ')).args(["-b", &self.0.address()]).stdin(stdin).output()?;
         let [out, errors] = [output.stdout, output.stderr].map(String::from_utf8);
         Ok((output.status.code().context("a signal")?, out?, errors?))
     }
@@ -120,17 +124,44 @@ fn old_records(count: usize) -> String {
 #[test]
 fn a_change_to_a_topic_is_confirmed_for_the_state_that_it_showed() -> Result<()> {
     let rig = Rig::start();
-    let create = |topic| format!("topic create {topic} -p 1 -c retention.ms=forever; produce {topic} < a\nb\n");
+    let create = |topic| {
+        format!("topic create {topic} -p 1 -c retention.ms=forever; produce {topic} < a\nb\n")
+    };
     for (topic, change, preview, meanwhile) in [
         ("a", "topic delete a", "loses 2 records in 1 partition", "produce a < c".to_owned()),
         ("b", "topic delete b", "loses 2 records", format!("topic delete b; {}", create("b"))),
-        ("c", "topic trim c --all", "deletes 2 records", format!("topic delete c; {}", create("c"))),
+        (
+            "c",
+            "topic trim c --all",
+            "deletes 2 records",
+            format!("topic delete c; {}", create("c")),
+        ),
         ("d", "topic alter d -p 3", "cannot be removed", "topic alter d -p 2".to_owned()),
-        ("e", "topic alter e -c retention.ms=2h", "None of 2 records", "topic alter e -c retention.ms=3h".to_owned()),
+        (
+            "e",
+            "topic alter e -c retention.ms=2h",
+            "None of 2 records",
+            "topic alter e -c retention.ms=3h".to_owned(),
+        ),
         ("f", "config set -t f retention.ms=0", "keeps nothing", "produce f < c".to_owned()),
-        ("g", "config unset -t g retention.ms", "expire sooner", "topic alter g -c retention.ms=30d".to_owned()),
-        ("h", "config set -t h max.message.bytes=10", "reject a batch", "topic alter h -c max.message.bytes=2M".to_owned()),
-        ("i", "config set -t i cleanup.policy=compact", "starts on 2 records", "produce i < c".to_owned()),
+        (
+            "g",
+            "config unset -t g retention.ms",
+            "expire sooner",
+            "topic alter g -c retention.ms=30d".to_owned(),
+        ),
+        (
+            "h",
+            "config set -t h max.message.bytes=10",
+            "reject a batch",
+            "topic alter h -c max.message.bytes=2M".to_owned(),
+        ),
+        (
+            "i",
+            "config set -t i cleanup.policy=compact",
+            "starts on 2 records",
+            "produce i < c".to_owned(),
+        ),
     ] {
         rig.run(&create(topic))?;
         rig.guards(change, preview, &meanwhile, &format!("topic describe {topic} --long"))?;
@@ -150,12 +181,32 @@ fn a_change_to_a_group_or_to_access_is_confirmed_for_the_state_that_it_showed() 
     for (change, preview, meanwhile, state) in [
         ("group reset g -t t --to-latest", "skip 2 records, and read 0", at(2), lag),
         ("group delete g", "deletes 1 offset", at(1), lag),
-        ("acl allow x -o read -t new -t newer", "locks out all other", allow("y", "new"), "acl list"),
+        (
+            "acl allow x -o read -t new -t newer",
+            "locks out all other",
+            allow("y", "new"),
+            "acl list",
+        ),
         ("acl remove x --all", "to everyone", allow("x", "other"), "acl list"),
         ("user delete u", "can no longer log in", allow("u", "t"), "user list"),
-        ("quota unset -u u producer_byte_rate", "is 1 MiB/s", "quota set -u u producer_byte_rate=2MiB".to_owned(), "quota list"),
-        ("schema compatibility s --set NONE", "cannot read", "schema compatibility s --set FULL".to_owned(), "schema compatibility s"),
-        ("schema delete s", "version 1 of `s` softly", "schema register s - < \"long\"".to_owned(), "schema list"),
+        (
+            "quota unset -u u producer_byte_rate",
+            "is 1 MiB/s",
+            "quota set -u u producer_byte_rate=2MiB".to_owned(),
+            "quota list",
+        ),
+        (
+            "schema compatibility s --set NONE",
+            "cannot read",
+            "schema compatibility s --set FULL".to_owned(),
+            "schema compatibility s",
+        ),
+        (
+            "schema delete s",
+            "version 1 of `s` softly",
+            "schema register s - < \"long\"".to_owned(),
+            "schema list",
+        ),
     ] {
         rig.guards(change, preview, &meanwhile, state)?;
     }
@@ -165,7 +216,9 @@ fn a_change_to_a_group_or_to_access_is_confirmed_for_the_state_that_it_showed() 
 #[test]
 fn a_harmless_change_and_yes_ask_nothing_and_a_dry_run_changes_nothing() -> Result<()> {
     let rig = Rig::start();
-    rig.run("topic create t -p 1; produce t < a; user create u < secret; acl allow x -o read -t t")?;
+    rig.run(
+        "topic create t -p 1; produce t < a; user create u < secret; acl allow x -o read -t t",
+    )?;
     let state = || {
         let lists = ["topic describe", "user list", "quota list", "acl list"];
         lists.iter().map(|it| rig.run(it)).collect::<Result<String>>()
@@ -241,7 +294,10 @@ fn a_script_learns_what_the_command_understood() -> Result<()> {
 
     rig.run("group reset billing -t t --to-earliest --execute")?;
     let (code, _, errors) = rig.script("group reset biling -t t --to-earliest --execute")?;
-    ensure!(code == 0 && errors.contains("so this creates it. Did you mean `billing`?"), "{errors}");
+    ensure!(
+        code == 0 && errors.contains("so this creates it. Did you mean `billing`?"),
+        "{errors}"
+    );
 
     let (code, _, errors) = rig.script("config set --cluster log.retention.hours=48")?;
     ensure!(code == 1 && errors.contains("log.retention.ms=172800000"), "{errors}");

@@ -15,7 +15,7 @@ use kelda_client::error::CliError;
 use kelda_client::escape;
 
 use crate::progress::Progress;
-use crate::{counted, say};
+use crate::counted;
 
 pub(super) use member::Membership;
 pub(super) use print::table;
