@@ -226,25 +226,66 @@ pods-client-image: ## Build the image of the clients of pods-test [CLIENT_IMAGE]
 
 ##@ Benchmarks
 
-bench: bench-binaries setup-clients ## Compare Kelda with Kafka, and regenerate docs/bench/README.md [BENCH PROFILE]
-	$(BENCHMARK) bench $(BENCH)
+# The published figures do not depend on the driver's speed, so with KELDA_BIN and without PROFILE the
+# driver shares its build with `make test`.
+HAS_TEST_DRIVER = $(if $(PROFILE),,$(KELDA_BIN))
+.PHONY: bench-driver
+bench-driver: $(if $(HAS_TEST_DRIVER),setup-faults,bench-binaries)
+	$(if $(HAS_TEST_DRIVER),$(BUILD_TEST_DRIVER))
 
-# BENCH_BEFORE is the binary to compare with. The default is 0.2.0, and 0.3.0 for `bench-store`.
-released = $(BUILD_DIR)/released/$1/$(if $(filter optimized,$(PROFILE)),without-lto,optimized)/kelda
-STORE_BEFORE := $(or $(BENCH_BEFORE),$(call released,504feda))
-BENCH_BEFORE ?= $(call released,26cfba5)
-bench-store: bench-binaries setup-clients $(STORE_BEFORE) ## Compare writes and reads with the last release and bare programs [BENCH PROFILE]
-	$(BENCHMARK) bench --before "$(STORE_BEFORE)" $(BENCH)
+# The commit of a binary that does not print it. Only a binary that make builds is known to be of this tree.
+BENCH_COMMIT ?= $(if $(KELDA_BIN),,$(shell git diff --quiet HEAD -- . ':!docs' ':!README.md' && git rev-parse --short=8 HEAD))
+MEASURE = BENCH_COMMIT='$(BENCH_COMMIT)' KELDA_BIN="$(call broker_in,$(BENCH_PROFILE))" \
+  "$(BUILD_DIR)/$(if $(HAS_TEST_DRIVER),debug,$(BENCH_PROFILE:dev=debug))/campaign"
+# With these options, the harness starts Kafka as its own script does.
+FULL_JVM = env KAFKA_HEAP_OPTS="-Xmx1G -Xms1G"
+# BENCH_BEFORE is another binary, which gets a column in a run that is not published.
+COMPARED = $(if $(BENCH_BEFORE),--before "$(BENCH_BEFORE)")
 
-bench-tiered: bench-binaries setup-clients $(BENCH_BEFORE) ## Measure tiered storage against Aiven's plugin and on MinIO [BENCH]
-	$(BENCHMARK) bench --tiered --before "$(BENCH_BEFORE)" $(BENCH)
+# The command of each part.
+measure_overview = $(MEASURE) bench $(BENCH)
+measure_store = $(MEASURE) bench --store $(COMPARED) $(BENCH)
+measure_volume = $(MEASURE) bench --volume $(COMPARED) $(BENCH)
+measure_failover = $(FULL_JVM) $(MEASURE) failover $(ROUNDS) $(PARTITIONS) $(REAL)
+measure_security = $(MEASURE) bench --security $(BENCH)
+measure_tiered = $(MEASURE) bench --tiered $(COMPARED) $(BENCH)
+measure_schemas = $(MEASURE) schemabench $(if $(BENCH_BEFORE),"$(BENCH_BEFORE)") $(BENCH)
+measure_mirror = integration/java.sh mirror -version && unshare --net $(FULL_JVM) $(MEASURE) mirror $(BENCH) $(PARTS)
 
-bench-volume: bench-binaries setup-clients ## Measure Kelda and Kafka on models of cloud volumes; needs root [BENCH PROFILE]
-	$(BENCHMARK) bench --volume $(BENCH)
+# A part that is finished for this binary is skipped, and one that fails does not stop the others.
+# The README's table needs the first four.
+BENCH_PARTS ?= store failover volume overview schemas mirror tiered security
+bench-all: ROUNDS = 3
+bench-all: bench-driver setup-clients ## Run every published benchmark with one binary, and write the pages; needs root [KELDA_BIN BENCH_COMMIT BENCH_PARTS]
+	$(foreach part,$(BENCH_PARTS),$(if $(measure_$(part)),,$(error BENCH_PARTS: $(part) is no part)))
+	$(if $(BENCH)$(BENCH_BEFORE)$(PARTS)$(PARTITIONS),$(error bench-all runs the published loads; pass other options to the target of one part))
+	$(MEASURE) results
+	@$(foreach part,$(BENCH_PARTS),date; $(MEASURE) results $(part) || { $(measure_$(part)); };) date
+	$(MEASURE) results $(BENCH_PARTS)
 
-bench-schemas: bench-binaries $(BENCH_BEFORE) ## Measure the schema registry and id validation [BENCH]
-	$(BENCHMARK) schemabench "$(BENCH_BEFORE)" $(BENCH)
+bench-pages: ## Rewrite the tables of docs/bench and the README from the published results
+	$(BUILD_TEST_DRIVER)
+	"$(BUILD_DIR)/debug/campaign" pages
 
+bench: bench-driver setup-clients ## Compare stock clients, latency, start and memory with Kafka's [BENCH PROFILE KELDA_BIN]
+	$(measure_overview)
+
+bench-store: bench-driver setup-clients $(BENCH_BEFORE) ## Compare writes and reads with Kafka's [BENCH BENCH_BEFORE PROFILE KELDA_BIN]
+	$(measure_store)
+
+bench-tiered: bench-driver setup-clients $(BENCH_BEFORE) ## Measure tiered storage against Aiven's plugin and on MinIO [BENCH]
+	$(measure_tiered)
+
+bench-volume: bench-driver setup-clients $(BENCH_BEFORE) ## Measure Kelda and Kafka on models of cloud volumes; needs root [BENCH PROFILE]
+	$(measure_volume)
+
+bench-security: bench-driver setup-clients ## Compare the cost of TLS, logins and ACLs with Kafka's [BENCH]
+	$(measure_security)
+
+bench-schemas: bench-driver $(BENCH_BEFORE) ## Measure the schema registry and id validation [BENCH]
+	$(measure_schemas)
+
+# BENCH_BEFORE may name the absolute path of one of these two, which builds that commit.
 $(BUILD_DIR)/released/%/optimized/kelda:
 	$(call build_commit,release)
 
@@ -256,7 +297,7 @@ bench-catalog: ## Measure lookups among a million remote segments
 	$(CARGO) bench --locked -p kelda-tiered --bench catalog
 
 # GROWTH=NAME,... selects rows.
-bench-growth: bench-binaries setup-clients ## Measure how costs grow with the cluster [GROWTH]
+bench-growth: bench-binaries setup-clients ## Measure how costs grow with the cluster, and report in target/bench [GROWTH]
 	GROWTH='$(GROWTH)' $(BENCHMARK) growth
 
 hot-functions: build ## Rewrite the list of functions that the linker places together; needs perf
@@ -266,9 +307,8 @@ hot-functions: build ## Rewrite the list of functions that the linker places tog
 bench-compaction: bench-binaries setup-clients ## Compare the cost of compaction with Kafka's
 	KAFKA_HEAP_OPTS="-Xmx1G -Xms1G" $(BENCHMARK) compaction
 
-bench-mirror: bench-binaries setup-clients ## Compare a mirror with MirrorMaker 2; needs root [PARTS]
-	integration/java.sh mirror -version
-	unshare --net env KAFKA_HEAP_OPTS="-Xmx1G -Xms1G" $(BENCHMARK) mirror $(PARTS)
+bench-mirror: bench-driver setup-clients ## Compare a mirror with MirrorMaker 2; needs root [PARTS]
+	$(measure_mirror)
 
 bench-console: bench-binaries ## Measure the web console's response times and memory [PARTITIONS]
 	$(BENCHMARK) console $(PARTITIONS)
@@ -278,6 +318,6 @@ bench-plan: ## Time the reassignment planner on 100,000 partitions
 
 # PARTITIONS=100000 times a controller failover and a broker's start with that many partitions.
 # PARTITIONS=10000 REAL=real times the leader elections of three real nodes.
-failover: ROUNDS = 10
-failover: bench-binaries setup-clients ## Measure how long a producer waits after a failure; needs root [ROUNDS]
-	$(BENCHMARK) failover $(ROUNDS) $(PARTITIONS) $(REAL)
+failover: ROUNDS = 3
+failover: bench-driver setup-clients ## Measure how long a producer waits after a failure, beside Kafka; needs root [ROUNDS]
+	$(measure_failover)

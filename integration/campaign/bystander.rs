@@ -1,4 +1,4 @@
-//! `campaign bystander [CELLS [SETUPS...]]` prints the table of `docs/bench/bystander.md`.
+//! `campaign bystander [CELLS [SETUPS...]]` prints a table of the cells of `docs/bench/bystander.md`.
 //!
 //! CELLS selects the cells whose names contain it. SETUPS are `default`, `container` and `kafka`.
 

@@ -1,4 +1,4 @@
-//! `failover [ROUNDS]`: how long a stock producer waits when a leader or the active controller fails, each failure ROUNDS times.
+//! `failover [ROUNDS]`: how long a stock producer waits when a leader or the active controller fails, on Kelda and on Kafka.
 //! `failover ROUNDS PARTITIONS`: how long a controller that fails and a broker that restarts take with so many partitions.
 //! `failover ROUNDS PARTITIONS real`: how long it takes until others lead all that one of three nodes has led.
 
@@ -6,6 +6,10 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Result;
+use integration::chaos::failover::{Failure, run_on};
+use integration::harness::{Kind, build_kelda};
+
+use crate::figures::Recorder;
 
 fn line(what: &str, mut times: Vec<Duration>) {
     times.sort_unstable();
@@ -53,11 +57,24 @@ fn real(rounds: u32, partitions: u32) -> Result<()> {
 }
 
 fn producer(rounds: u32) -> Result<()> {
-    let found = integration::chaos::failover::run(rounds, &[])?;
-    println!("\n{} records acknowledged, each there once and in its order", found.acked);
-    for (failure, gaps) in found.gaps {
-        line(&format!("{failure:?}"), gaps);
+    let mut recorder = Recorder::start("failover", &build_kelda(), rounds.try_into()?, None)?;
+    for (kind, entrant) in [(Kind::Kelda, "kelda"), (Kind::Kafka, "kafka")] {
+        let found = run_on(kind, rounds, &[])?;
+        println!("{kind:?}: {} records acknowledged, each there once and in order", found.acked);
+        let gaps = found.gaps.into_iter().map(|(failure, gaps)| (figure(failure), gaps));
+        for (figure, times) in gaps.chain([("killed-controller.next-topic", found.changes)]) {
+            times.iter().for_each(|time| recorder.note(figure, entrant, time.as_secs_f64()));
+        }
+        recorder.save()?;
     }
-    line("next topic after KilledController", found.changes);
-    Ok(())
+    recorder.finish(|_| Some("seconds".to_owned()))
+}
+
+fn figure(failure: Failure) -> &'static str {
+    match failure {
+        Failure::KilledLeader => "killed-leader.wait",
+        Failure::StoppedLeader => "stopped-leader.wait",
+        Failure::KilledController => "killed-controller.wait",
+        Failure::IsolatedLeader => "isolated-leader.wait",
+    }
 }

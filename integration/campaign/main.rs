@@ -7,6 +7,7 @@ mod bystander;
 mod compaction;
 mod console;
 mod failover;
+mod figures;
 mod full_disk;
 mod growth;
 mod killloop;
@@ -31,8 +32,10 @@ const USAGE: &str = "usage: campaign PROGRAM [ARGUMENTS...]
   compaction [MB [KEYS [ROUNDS]]]
   console [PARTITIONS]
   growth                               See docs/bench/growth.md.
-  mirror [PARTS...]                    See docs/bench/mirror.md.
-  schemabench BASELINE [--quick]
+  mirror [--quick] [PARTS...]          See docs/bench/mirror.md.
+  pages                                Rewrites the tables of docs/bench from the published results.
+  results [PARTS...]                   Publishes the finished parts, or checks that PARTS are finished.
+  schemabench [BASELINE] [--quick]
   zones [CELLS...]                     See docs/bench/zones.md.";
 
 fn usage_error(problem: &str) -> ExitCode {
@@ -57,6 +60,8 @@ fn main() -> ExitCode {
         Some("growth") => growth::main().report(),
         Some("killloop") => killloop::main(),
         Some("mirror") => mirror::main().report(),
+        Some("pages") => figures::pages().report(),
+        Some("results") => figures::results().report(),
         Some("schemabench") => schemabench::main().report(),
         Some("zones") => integration::chaos::zones::run(&Vec::from_iter(arguments())).report(),
         _ => usage_error("expected a program"),

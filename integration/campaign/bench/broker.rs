@@ -9,7 +9,7 @@ use anyhow::{Context, bail};
 use kelda_client::Client;
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::Options;
+use super::{Options, Part};
 
 /// Which broker.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -27,11 +27,6 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    pub(crate) const ALL: &'static [Self] =
-        &[Self::Kafka, Self::KafkaSync, Self::Fsync, Self::Plain, Self::PageCache];
-    /// The entrants of the benchmark page.
-    pub(crate) const PUBLISHED: &'static [Self] = &[Self::Kafka, Self::KafkaSync, Self::Fsync];
-
     pub(crate) fn is_kafka(self) -> bool {
         matches!(self, Self::Kafka | Self::KafkaSync)
     }
@@ -58,6 +53,16 @@ impl Kind {
             Self::PageCache => "Kelda, page cache",
             Self::Fsync => "Kelda, default",
             Self::Plain => "Kelda, no io_uring",
+        }
+    }
+
+    /// Its name in the results.
+    pub(crate) fn entrant(self) -> &'static str {
+        match self {
+            Self::Kafka | Self::KafkaSync => self.key(),
+            Self::PageCache => "page-cache",
+            Self::Fsync => "kelda",
+            Self::Plain => "plain",
         }
     }
 
@@ -132,7 +137,7 @@ impl Broker {
     ) -> anyhow::Result<Self> {
         let directory = options.scratch.join(name);
         let kelda = options.kelda.clone();
-        let kafka = if options.is_tiered {
+        let kafka = if options.part == Part::Tiered {
             kafka_script().with_file_name("tiered.sh")
         } else {
             kafka_script()

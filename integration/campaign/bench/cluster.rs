@@ -12,7 +12,7 @@ pub(crate) const WORKLOADS: &[Workload] = &[
         connections: 3,
         ..workload(
             "cluster",
-            "three nodes, 6 partitions, 150 per batch, 3 x 5",
+            "three nodes, 6 partitions, 150 per batch, 3 connections with 5 in flight each",
             6,
             "produce -r 150",
         )
@@ -21,7 +21,7 @@ pub(crate) const WORKLOADS: &[Workload] = &[
         connections: 3,
         ..workload(
             "cluster-300",
-            "three nodes, 300 partitions, 50 per request, 10 per batch, 3 x 5",
+            "three nodes, 300 partitions, 50 per request, 10 per batch, 3 connections with 5 in flight each",
             300,
             "produce -r 10 --partitions-per-request 50",
         )

@@ -3,11 +3,10 @@
 use anyhow::Result;
 use serde_json::Value;
 
-use super::Results;
 use super::broker::Kind;
 use super::loads::Session;
 use super::produce::number;
-use super::report::median;
+use crate::figures::{Figures, median};
 
 pub(crate) struct Curve {
     pub(crate) name: &'static str,
@@ -33,10 +32,11 @@ impl Curve {
     }
 
     /// The rates and their median latencies. A rate above a round's saturation counts as saturated.
-    pub(crate) fn points(&self, results: &Results, kind: Kind) -> Vec<(u32, f64)> {
+    pub(crate) fn points(&self, results: &Figures, kind: Kind) -> Vec<(u32, f64)> {
         let mut points = Vec::new();
         for rate in RATES {
-            let Some(p99) = median(results, kind, &self.id(rate)) else { break };
+            let rounds = results.get(&self.id(rate)).and_then(|row| row.get(kind.entrant()));
+            let Some(p99) = rounds.and_then(|it| median(it)) else { break };
             points.push((rate, p99));
             if p99 >= P99_MS_MAX {
                 break;
@@ -85,11 +85,12 @@ mod tests {
 
     #[test]
     fn a_curve_ends_where_most_rounds_are_saturated() {
-        let mut results = Results::new();
+        let mut results = Figures::new();
         assert_eq!(latency(&results), None);
         let rounds = [[1.0, 2.0, 3.0], [4.0, 5.0, 1e3], [6.0, 1e3, 1e3], [1e3; 3]];
-        let rows = RATES.into_iter().zip(rounds).map(|(rate, ms)| (ONE_NODE.id(rate), ms.into()));
-        results.insert(Kind::Fsync, rows.collect());
+        for (rate, ms) in RATES.into_iter().zip(rounds) {
+            results.insert(ONE_NODE.id(rate), [(Kind::Fsync.entrant().into(), ms.into())].into());
+        }
         assert_eq!(ONE_NODE.points(&results, Kind::Fsync), [(6, 2.0), (12, 5.0), (24, 1e3)]);
         let svg = latency(&results).expect("one curve was measured");
         assert!(svg.contains(ONE_NODE.title) && !svg.contains(THREE_NODES.title));

@@ -7,38 +7,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use serde::Serialize;
-
-use super::bare;
-
-/// The machine's limits.
-#[derive(Debug, Serialize)]
-pub(crate) struct Limits {
-    pub(crate) cpus: usize,
-    pub(crate) cpu_model: String,
-    pub(crate) kernel: String,
-    pub(crate) memory_gb: f64,
-    /// One connection, one way, 64 KiB writes.
-    pub(crate) loopback_mb_per_s: f64,
-    /// Round trips of 64 bytes over one connection.
-    pub(crate) loopback_round_trips_per_s: f64,
-    pub(crate) loopback_round_trip_p999_ms: f64,
-    /// 1 GiB written and synced once.
-    pub(crate) disk_mb_per_s: f64,
-    /// An append of 4 KiB and its fdatasync.
-    pub(crate) fdatasync_p50_ms: f64,
-    pub(crate) fdatasync_p99_ms: f64,
-    /// While a file is written at the disk's speed, how long a thread that only reads the clock stands still: at a random
-    /// moment, 99.9th percentile, and at most. No broker can answer in that time.
-    pub(crate) standstill_p999_ms: f64,
-    pub(crate) standstill_max_ms: f64,
-    /// A bare server: answers of 500 bytes for each of its CPU-seconds, and megabytes of answers from the page cache.
-    pub(crate) bare_answers_per_cpu_s: f64,
-    pub(crate) bare_64k_mb_per_cpu_s: f64,
-    pub(crate) bare_1m_mb_per_cpu_s: f64,
-    /// Of the CPU time that the machine asked for during the loads so far, the share that its host gave to others.
-    pub(crate) stolen_share: Option<f64>,
-}
+use super::{Options, bare};
 
 /// Ticks of all CPUs since the machine started.
 #[derive(Clone, Copy, Debug)]
@@ -66,72 +35,37 @@ impl Ticks {
     }
 }
 
-impl Limits {
-    pub(crate) fn summary(&self) -> String {
-        let stolen = self.stolen_share.map_or_else(String::new, |share| {
-            let percent = share * 100.0;
-            format!("; CPU steal {percent:.1}%")
-        });
-        format!(
-            "{} x {}, {:.0} GB, Linux {}; loopback {:.0} MB/s, {:.0} round trips/s (p99.9 {:.3} ms); disk {:.0} MB/s, append and fdatasync p50 {:.3} ms, p99 {:.3} ms; scheduling stalls during disk writes p99.9 {:.1} ms, max {:.1} ms; a bare epoll server sends {:.1} k responses of 500 B, or {:.0} MB in 64 KiB and {:.0} MB in 1 MiB sendfile responses, per CPU-second{}",
-            self.cpus,
-            self.cpu_model,
-            self.memory_gb,
-            self.kernel,
-            self.loopback_mb_per_s,
-            self.loopback_round_trips_per_s,
-            self.loopback_round_trip_p999_ms,
-            self.disk_mb_per_s,
-            self.fdatasync_p50_ms,
-            self.fdatasync_p99_ms,
-            self.standstill_p999_ms,
-            self.standstill_max_ms,
-            self.bare_answers_per_cpu_s / 1e3,
-            self.bare_64k_mb_per_cpu_s,
-            self.bare_1m_mb_per_cpu_s,
-            stolen,
-        )
-    }
-}
-
 fn read(path: &str) -> String {
     std::fs::read_to_string(path).unwrap_or_default()
 }
 
-fn field(text: &str, name: &str) -> String {
-    let line = text.lines().find(|line| line.starts_with(name)).unwrap_or_default();
-    line.split_once(':').map(|(_, value)| value.trim().to_owned()).unwrap_or_default()
-}
-
-pub(crate) fn measure(directory: &Path) -> anyhow::Result<Limits> {
-    let (loopback_round_trips_per_s, loopback_round_trip_p999_ms) = round_trips()?;
-    let (fdatasync_p50_ms, fdatasync_p99_ms) = syncs(directory)?;
-    let path = directory.join("limit");
-    std::fs::write(&path, vec![0x5a; 1 << 20])?;
-    let bare_answers_per_cpu_s = bare::measure(500, None)?.answers_per_cpu_s;
-    let bare_64k_mb_per_cpu_s = bare::measure(64 << 10, Some(&path))?.mb_per_cpu_s;
-    let bare_1m_mb_per_cpu_s = bare::measure(1 << 20, Some(&path))?.mb_per_cpu_s;
-    std::fs::remove_file(path)?;
-    let (standstill_p999_ms, standstill_max_ms) = standstills(directory)?;
-    let memory = field(&read("/proc/meminfo"), "MemTotal");
-    Ok(Limits {
-        cpus: std::thread::available_parallelism()?.get(),
-        cpu_model: field(&read("/proc/cpuinfo"), "model name"),
-        kernel: read("/proc/sys/kernel/osrelease").trim().to_owned(),
-        memory_gb: memory.trim_end_matches("kB").trim().parse::<f64>().unwrap_or(0.0) / 1e6,
-        loopback_mb_per_s: stream()?,
-        loopback_round_trips_per_s,
-        loopback_round_trip_p999_ms,
-        disk_mb_per_s: disk(directory)?,
-        fdatasync_p50_ms,
-        fdatasync_p99_ms,
-        standstill_p999_ms,
-        standstill_max_ms,
-        bare_answers_per_cpu_s,
-        bare_64k_mb_per_cpu_s,
-        bare_1m_mb_per_cpu_s,
-        stolen_share: None,
-    })
+/// The name and the value of each limit.
+pub(crate) fn measure(options: &Options) -> anyhow::Result<Vec<(&'static str, f64)>> {
+    let directory = &options.scratch;
+    let (sync_p50, sync_p99) = syncs(directory)?;
+    let (stall_p999, stall_max) = standstills(directory)?;
+    let mut limits = vec![
+        ("disk", disk(directory)?),
+        ("sync-p50", sync_p50),
+        ("sync-p99", sync_p99),
+        ("stall-p999", stall_p999),
+        ("stall-max", stall_max),
+    ];
+    if options.has_bare {
+        let (round_trips, round_trip_p999) = round_trips()?;
+        let path = directory.join("limit");
+        std::fs::write(&path, vec![0x5a; 1 << 20])?;
+        limits.extend([
+            ("loopback", stream()?),
+            ("round-trips", round_trips),
+            ("round-trip-p999", round_trip_p999),
+            ("bare-answers", bare::measure(500, None)?.answers_per_cpu_s),
+            ("bare-64k", bare::measure(64 << 10, Some(&path))?.mb_per_cpu_s),
+            ("bare-1m", bare::measure(1 << 20, Some(&path))?.mb_per_cpu_s),
+        ]);
+        std::fs::remove_file(path)?;
+    }
+    Ok(limits)
 }
 
 /// Both ends of a loopback connection.

@@ -1,6 +1,5 @@
 //! What is measured, and how.
 
-use std::collections::BTreeMap;
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
@@ -8,22 +7,36 @@ use anyhow::{Context, bail};
 use serde_json::Value;
 
 use super::broker::{Broker, Kind};
-use super::{Options, cluster, curve, groups, java, produce, security};
+use super::{Options, Part, cluster, curve, groups, java, metrics, produce, security};
+use crate::figures::Recorder;
 
-/// Numbers of one broker: one a round.
-type Values = BTreeMap<String, Vec<f64>>;
+/// The loads that each get a new broker.
+const ALONE: [&str; 3] = ["offsets", "connections", "many"];
 
 pub(crate) struct Session<'a> {
     pub(crate) options: &'a Options,
     pub(crate) broker: Broker,
-    values: &'a mut Values,
+    kind: Kind,
+    recorder: &'a mut Recorder,
+}
+
+/// The name of each load, for `--loads`.
+pub(crate) fn names() -> impl Iterator<Item = &'static str> {
+    let others = ["restart", security::NAME, curve::THREE_NODES.name].into_iter().chain(ALONE);
+    metrics::workloads().map(|it| it.name).chain(LOADS.iter().map(|it| it.name)).chain(others)
 }
 
 /// Runs all loads on one broker.
-pub(crate) fn run_all(options: &Options, kind: Kind, values: &mut Values) -> anyhow::Result<()> {
-    let mut broker = Broker::new(options, kind)?;
-    let took = broker.start()?;
-    let mut session = Session { options, broker, values };
+pub(crate) fn run_all(
+    options: &Options,
+    kind: Kind,
+    recorder: &mut Recorder,
+) -> anyhow::Result<()> {
+    let mut session = Session { options, broker: Broker::new(options, kind)?, kind, recorder };
+    if options.part == Part::Security {
+        return session.security(kind);
+    }
+    let took = session.broker.start()?;
     session.note("start.ms", took.as_secs_f64() * 1e3);
     std::thread::sleep(std::time::Duration::from_secs(1));
     let idle = session.broker.resident_mb()?;
@@ -50,7 +63,8 @@ pub(crate) fn run_all(options: &Options, kind: Kind, values: &mut Values) -> any
         eprintln!("  restart: failed: {error:#}");
     }
     session.try_produce(kind, &produce::WIDEST)?;
-    session.broker.empty()?;
+    session.broker.kill()?;
+    std::fs::remove_dir_all(session.broker.data())?;
     session.many(kind)
 }
 
@@ -255,7 +269,7 @@ const LOADS: &[Load] = &[
 impl Session<'_> {
     pub(crate) fn note(&mut self, id: &str, value: f64) {
         eprintln!("  {id:<24} {value:.3}");
-        self.values.entry(id.to_owned()).or_default().push(value);
+        self.recorder.note(id, self.kind.entrant(), value);
     }
 
     pub(crate) fn note_from(
@@ -393,8 +407,7 @@ impl Session<'_> {
 
     /// Loads that want a broker to themselves.
     fn many(&mut self, kind: Kind) -> anyhow::Result<()> {
-        let names = ["offsets", "connections", "many"];
-        for name in names.into_iter().filter(|name| self.options.wants(name)) {
+        for name in ALONE.into_iter().filter(|name| self.options.wants(name)) {
             self.broker.empty()?;
             self.broker.start()?;
             let ended = match name {

@@ -1,19 +1,7 @@
-//! The rows of the report.
-
-use std::sync::LazyLock;
+//! The titles of the figures, for the report of a run.
 
 use super::cluster;
 use super::produce::{self, Workload};
-
-/// One number of the table.
-#[derive(Debug)]
-pub(crate) struct Metric {
-    /// Workload and measure, such as `produce-500.records`.
-    pub(crate) id: String,
-    pub(crate) load: &'static str,
-    pub(crate) what: &'static str,
-    pub(crate) is_more_better: bool,
-}
 
 pub(crate) fn workloads() -> impl Iterator<Item = &'static Workload> {
     produce::WORKLOADS
@@ -22,24 +10,23 @@ pub(crate) fn workloads() -> impl Iterator<Item = &'static Workload> {
         .chain(cluster::WORKLOADS)
 }
 
-pub(crate) static METRICS: LazyLock<Vec<Metric>> = LazyLock::new(|| {
-    let measures = [
-        ("rate", "records per second", true),
-        ("records", "records per CPU-second", true),
-        ("p99", "p99 ms", false),
-    ];
-    let produced = workloads().flat_map(|load| {
-        measures.map(|(id, what, is_more_better)| Metric {
-            id: format!("{}.{id}", load.name),
-            load: load.title,
-            what,
-            is_more_better,
-        })
-    });
-    let listed = include_str!("metrics.tsv").lines().skip(1).map(|line| {
-        let [id, load, what, better] =
-            line.split('\t').collect::<Vec<_>>().try_into().expect("four columns");
-        Metric { id: id.to_owned(), load, what, is_more_better: better == "more" }
-    });
-    produced.chain(listed).collect()
-});
+pub(crate) fn describe(id: &str) -> Option<String> {
+    let listed = include_str!("metrics.tsv")
+        .lines()
+        .find_map(|line| Some(line.strip_prefix(id)?.strip_prefix('\t')?.replace('\t', ": ")));
+    listed.or_else(|| {
+        let (name, measure) = id.split_once('.')?;
+        let load = workloads().find(|load| load.name == name)?;
+        let measure = match measure {
+            "rate" => "records per second",
+            "records" => "records per CPU-second",
+            "mb" => "MB per second",
+            "cpu" => "MB per CPU-second",
+            "memory" => "resident MB",
+            "p50" => "median ms",
+            "p99" => "p99 ms",
+            other => other,
+        };
+        Some(format!("{}: {measure}", load.title))
+    })
+}

@@ -60,13 +60,18 @@ pub(crate) const WORKLOADS: &[Workload] = &[
     workload("batch-150", "6 partitions, 150 per batch", 6, "produce -r 150"),
     Workload {
         in_flight: 20,
-        ..workload("batch-1", "6 partitions, 1 per batch, 2 x 20", 6, "produce -r 1")
+        ..workload(
+            "batch-1",
+            "6 partitions, 1 per batch, 2 connections with 20 in flight each",
+            6,
+            "produce -r 1",
+        )
     },
     Workload {
         connections: 1,
         in_flight: 1,
         seconds: 2.0,
-        ..workload("alone", "1 partition, 1 per batch, 1 x 1", 1, "produce -r 1")
+        ..workload("alone", "1 partition, 1 per batch, one request in flight", 1, "produce -r 1")
     },
     workload("gzip", "6 partitions, 150 per batch, gzip", 6, "produce -r 150 -z gzip"),
     PACED,
@@ -179,7 +184,7 @@ impl Session<'_> {
         if name != WIDEST.name {
             self.kelda(&["topic", "delete", name])?;
         }
-        if kind.is_durable() && load.in_flight > 0 {
+        if self.options.has_bare && kind.is_durable() && load.in_flight > 0 {
             let request_mb = number(&found, "/mb_per_s")? / number(&found, "/requests_per_s")?;
             let in_flight_mb = request_mb * f64::from(load.connections * load.in_flight);
             let bare = device::measure(&self.options.scratch, in_flight_mb)?;

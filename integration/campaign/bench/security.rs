@@ -67,6 +67,8 @@ impl Session<'_> {
     /// Starts the broker with two secure listeners. The plaintext one stays, for the set-up.
     fn start_secured(&mut self) -> Result<Clients> {
         let files = self.options.scratch.join("security").display().to_string();
+        // An earlier round has left its files.
+        let _ = std::fs::remove_dir_all(&files);
         self.kelda(&["security", "init", &files, "--client", "app"])?;
         let [plain, controller, tls, sasl] = [0, 1, 2, 3].map(|step| self.options.port + step);
         let advertised = format!(

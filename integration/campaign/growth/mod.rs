@@ -1,8 +1,8 @@
 //! `make bench-growth`: how the cost of each operation changes with the size of the cluster.
 //!
 //! `matrix` runs each of `operations` against each of `dimensions`, and `targets` checks fixed
-//! limits. Both record rows in `results`, from which `page` writes docs/bench/growth.md. That page
-//! describes the method and the environment variables.
+//! limits. Both record rows in `results`, from which `page` writes a report under target/bench.
+//! docs/bench/growth.md describes the method and the environment variables.
 
 mod counts;
 mod dimensions;

@@ -4,11 +4,11 @@ use std::env;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
-use integration::harness::repository;
 
 use super::dimensions::DIMENSIONS;
 use super::operations::{IDLE, OPERATIONS};
 use super::targets::SCENARIOS;
+use crate::figures::bench_directory;
 
 pub(crate) struct Options {
     /// `GROWTH`; empty selects everything.
@@ -44,8 +44,7 @@ impl Options {
         }
         let divisor = variable("GROWTH_SHRINK").map_or(Some(1), |it| it.parse().ok());
         let divisor = divisor.filter(|it| *it > 0).context("GROWTH_SHRINK must be at least 1")?;
-        let folder = variable("GROWTH_OUT").map(PathBuf::from);
-        let folder = folder.unwrap_or_else(|| repository().join("docs/bench"));
+        let folder = variable("GROWTH_OUT").map_or_else(bench_directory, |it| Ok(it.into()))?;
         Ok(Self { names, divisor, folder })
     }
 

@@ -1,4 +1,4 @@
-//! Renders docs/bench/growth.md. Every measured figure on it comes from the results.
+//! Renders the report of a run. Every measured figure on it comes from the results.
 
 use std::collections::BTreeSet;
 
@@ -55,16 +55,11 @@ fn targets(results: &Results) -> String {
     let targets = SCENARIOS.iter().flat_map(|it| it.targets.iter().map(|target| (it.name, target)));
     let rows = targets.map(|(scenario, target)| {
         let outcome = results.outcomes().find(|it| it.target == target.name);
-        let result = match outcome.map(|it| (it.value, it.is_full_size)) {
-            None => "not measured".to_owned(),
-            Some((None, _)) => "**failed**".to_owned(),
-            Some((Some(value), true)) => figure(value),
-            Some((Some(value), false)) => format!("{} at a reduced size", figure(value)),
-        };
+        let result = outcome.map_or_else(|| "not measured".to_owned(), |it| target.verdict(it));
         let detail = outcome.map(|it| it.detail.clone()).unwrap_or_default();
-        vec![format!("`{scenario}`"), target.title.into(), result, detail]
+        vec![format!("`{scenario}`"), target.title.into(), target.limit.to_string(), result, detail]
     });
-    table(&["Name", "Measure", "Result", "From"], rows)
+    table(&["Name", "Measure", "Target", "Result", "From"], rows)
 }
 
 fn stored(results: &Results) -> String {

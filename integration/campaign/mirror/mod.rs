@@ -1,10 +1,11 @@
-//! `campaign mirror [PARTS...]` prints the figures of `docs/bench/mirror.md`, which has the method.
+//! `campaign mirror [--quick] [PARTS...]` measures a mirror. `docs/bench/mirror.md` has the method.
 //!
-//! PARTS are `catch-up`, `lag`, `distant` and `many`.
+//! PARTS are `catch-up` and `lag`, which are the default, and `stock`, `distant` and `many`.
 
 mod delay;
 
 use std::fs;
+use std::ops::Range;
 use std::process::{Child, Command};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -20,13 +21,27 @@ use integration::wire::{Client, await_leaders, create_named};
 use tempfile::TempDir;
 
 use crate::bench::run_tool;
+use crate::figures::Recorder;
 
 const LIMIT: Duration = Duration::from_secs(600);
 const TOPIC: &str = "backlog";
 const PARTITIONS: i32 = 8;
-const RECORDS: i64 = 20_000_000;
 const RECORD_BYTES: f64 = 100.0;
 const MANY: i32 = 10_000;
+const KELDA: &str = "kelda";
+const PUBLISHED: [&str; 2] = ["catch-up", "lag"];
+const OTHERS: [&str; 3] = ["stock", "distant", "many"];
+
+/// The size of a run.
+#[derive(Clone, Copy)]
+struct Scale {
+    records: i64,
+    probes: usize,
+    rounds: usize,
+}
+
+const FULL: Scale = Scale { records: 20_000_000, probes: 1000, rounds: 3 };
+const QUICK: Scale = Scale { records: 2_000_000, probes: 100, rounds: 1 };
 
 /// Killed when dropped.
 struct Process(Child);
@@ -86,8 +101,8 @@ impl Destination {
         Ok(Process(spawn_bound(command.env("KELDA_TEST_LOG", self.files.path().join("log")))?))
     }
 
-    /// Records per second, and per CPU second of these processes, after the first `skip` records.
-    fn measure_copy(&self, pids: &[u32], skip: i64) -> Result<(f64, f64)> {
+    /// Records per second, and per CPU second of these processes, while they copy these records.
+    fn measure_copy(&self, pids: &[u32], window: Range<i64>) -> Result<(f64, f64)> {
         let mut client = self.broker.connect();
         let mut reach = |wanted: i64| -> Result<_> {
             let start = Instant::now();
@@ -102,16 +117,14 @@ impl Destination {
                 thread::sleep(Duration::from_millis(50));
             }
         };
-        let (first, last) = (reach(skip)?, reach(RECORDS)?);
+        let (first, last) = (reach(window.start)?, reach(window.end)?);
         let records = (last.0 - first.0) as f64;
         Ok((records / (last.1 - first.1).as_secs_f64(), records / (last.2 - first.2).as_secs_f64()))
     }
 
-    fn measure_mirror(&self, skip: i64) -> Result<(f64, f64)> {
+    fn measure_mirror(&self, records: i64) -> Result<(f64, f64)> {
         self.command(&format!("mirror create old --topics {TOPIC}"))?;
-        let rates = self.measure_copy(&[self.pid()?], skip)?;
-        println!("peak memory: {} MB", field(self.pid()?, "status", "VmHWM")? / 1000);
-        Ok(rates)
+        self.measure_copy(&[self.pid()?], records / 4..records)
     }
 }
 
@@ -122,10 +135,10 @@ fn kelda(broker: &Broker, line: &str) -> Command {
 }
 
 /// Writes the topic with Kafka's performance tool, and returns its records per second.
-fn fill(broker: &Broker) -> Result<f64> {
+fn fill(broker: &Broker, records: i64) -> Result<f64> {
     create_named(&mut broker.connect(), TOPIC, PARTITIONS, &[]);
     let line = format!(
-        "--topic {TOPIC} --num-records {RECORDS} --record-size {RECORD_BYTES} --throughput -1 --bootstrap-server {}",
+        "--topic {TOPIC} --num-records {records} --record-size {RECORD_BYTES} --throughput -1 --bootstrap-server {}",
         broker.address()
     );
     let words = Vec::from_iter(line.split(' '));
@@ -135,38 +148,48 @@ fn fill(broker: &Broker) -> Result<f64> {
 }
 
 /// The records per second of Kafka's performance tool, without its rebalance.
-fn consume(broker: &Broker) -> Result<f64> {
+fn consume(broker: &Broker, records: i64) -> Result<f64> {
     let line =
-        format!("--topic {TOPIC} --num-records {RECORDS} --bootstrap-server {}", broker.address());
+        format!("--topic {TOPIC} --num-records {records} --bootstrap-server {}", broker.address());
     let words = Vec::from_iter(line.split(' '));
     let text = run_tool("org.apache.kafka.tools.ConsumerPerformance", &words)?;
     let rate = text.trim().rsplit(", ").next().and_then(|it| it.parse().ok());
     rate.with_context(|| format!("no rate in {text}"))
 }
 
-fn catch_up(source: &Broker) -> Result<()> {
+/// The rates of stock clients that read the source and write a destination.
+fn stock(source: &Broker, scale: Scale, recorder: &mut Recorder) -> Result<()> {
+    recorder.note("stock.rate", "consumer", consume(source, scale.records)?);
+    let destination = Destination::start(&source.address())?;
+    recorder.note("stock.rate", "producer", fill(&destination.broker, scale.records)?);
+    Ok(())
+}
+
+fn catch_up(source: &Broker, scale: Scale, recorder: &mut Recorder) -> Result<()> {
     let address = source.address();
-    let (read, written) = (consume(source)?, fill(&Destination::start(&address)?.broker)?);
-    println!("stock consumer: {read:.0} records/s; stock producer: {written:.0} records/s");
-    for _ in 0..2 {
-        let ours = Destination::start(&address)?.measure_mirror(RECORDS / 4)?;
-        let destination = Destination::start(&address)?;
-        let mirror_maker = destination.start_mirror_maker(&address)?;
-        let pids = [destination.pid()?, mirror_maker.0.id()];
-        let theirs = destination.measure_copy(&pids, RECORDS / 4)?;
-        println!("records per second and per CPU second: {ours:.0?}; MirrorMaker 2: {theirs:.0?}");
-        println!(
-            "rate {:.1} and CPU efficiency {:.1} times MirrorMaker's; {:.0}% of the slower stock client",
-            ours.0 / theirs.0,
-            ours.1 / theirs.1,
-            100.0 * ours.0 / read.min(written)
-        );
-    }
+    let destination = Destination::start(&address)?;
+    let (rate, records) = destination.measure_mirror(scale.records)?;
+    let memory = field(destination.pid()?, "status", "VmHWM")? as f64 * 1024.0 / 1e6;
+    recorder.note_all(
+        "catch-up",
+        KELDA,
+        &[("rate", rate), ("records", records), ("memory", memory)],
+    );
+    drop(destination);
+
+    let destination = Destination::start(&address)?;
+    let mirror_maker = destination.start_mirror_maker(&address)?;
+    let pids = [destination.pid()?, mirror_maker.0.id()];
+    // The whole topic would take MirrorMaker minutes.
+    let (rate, records) =
+        destination.measure_copy(&pids, scale.records / 4..scale.records * 2 / 5)?;
+    recorder.note_all("catch-up", "mirror-maker", &[("rate", rate), ("records", records)]);
     Ok(())
 }
 
 /// The time from a Produce request at the source until a consumer of the copy has the record.
-fn lag(source: &Broker) -> Result<()> {
+fn lag(source: &Broker, scale: Scale, recorder: &mut Recorder) -> Result<()> {
+    const WARM_UP_PROBES: usize = 200;
     let (destination, mut writer) = (Destination::start(&source.address())?, source.connect());
     create_named(&mut writer, "probe", 1, &[]);
     create_named(&mut writer, "steady", PARTITIONS, &[]);
@@ -175,7 +198,7 @@ fn lag(source: &Broker) -> Result<()> {
     let _load = Process(spawn_bound(&kelda(source, load))?);
     let (mut reader, mut lags) = (destination.broker.connect(), Vec::new());
     await_leaders(&mut reader, "probe", 1);
-    for _ in 0..1200 {
+    for _ in 0..WARM_UP_PROBES + scale.rounds * scale.probes {
         let (start, batch) = (Instant::now(), Batch::of(vec![Record::value("v").at(now_ms())]));
         let offset = writer.try_produce(9, "probe", 0, -1, batch.bytes())?.base_offset;
         let request = fetch_request("probe", 0, offset).with_max_wait_ms(30_000);
@@ -184,26 +207,28 @@ fn lag(source: &Broker) -> Result<()> {
         lags.push(start.elapsed());
         thread::sleep(Duration::from_millis(10));
     }
-    let mut lags = lags.split_off(200);
-    lags.sort();
-    println!("lag: median {:.1?}, p99 {:.1?}, maximum {:.1?}", lags[500], lags[990], lags[999]);
+    for round in lags[WARM_UP_PROBES..].chunks_mut(scale.probes) {
+        round.sort();
+        let at = |percent: usize| round[round.len() * percent / 100].as_secs_f64() * 1e3;
+        recorder.note_all("lag", KELDA, &[("p50", at(50)), ("p99", at(99))]);
+    }
     Ok(())
 }
 
-fn distant(source: &Broker, address: &str) -> Result<()> {
+fn distant(source: &Broker, address: &str, scale: Scale, recorder: &mut Recorder) -> Result<()> {
     let plain = delay::tcp_rate(PARTITIONS)? / 1e6;
     let logs = (0..PARTITIONS).map(|index| source.data().join(format!("{TOPIC}-{index}")));
     let files = logs.flat_map(fs::read_dir).flatten().flatten();
     let segments = files.filter(|it| it.path().extension().is_some_and(|end| end == "log"));
     let bytes: u64 = segments.flat_map(|it| it.metadata()).map(|it| it.len()).sum();
-    let records = Destination::start(address)?.measure_mirror(RECORDS / 4)?.0;
-    let ours = records * bytes as f64 / RECORDS as f64 / 1e6;
-    println!("80 ms: {ours:.0} MB/s; plain TCP: {plain:.0} MB/s; ratio {:.2}", ours / plain);
+    let records = Destination::start(address)?.measure_mirror(scale.records)?.0;
+    recorder.note("distant.mb", KELDA, records * bytes as f64 / scale.records as f64 / 1e6);
+    recorder.note("distant.mb", "tcp", plain);
     Ok(())
 }
 
 /// The source is Kelda, which starts so many partitions sooner.
-fn many() -> Result<()> {
+fn many(recorder: &mut Recorder) -> Result<()> {
     const WINDOW: Duration = Duration::from_secs(30);
     let mut source = Broker::start_kind(Kind::Kelda, &[]);
     let mut client: Client = source.connect();
@@ -217,31 +242,37 @@ fn many() -> Result<()> {
     let (destination, start) = (Destination::start(&source.address())?, Instant::now());
     destination.command("mirror create old")?;
     wait_for(LIMIT, || destination.command("mirror status old --wait").ok()).context("no copy")?;
-    println!("{MANY} partitions: first copy in {:.1?}", start.elapsed());
+    recorder.note("many.copy", KELDA, start.elapsed().as_secs_f64());
     for _ in 0..3 {
         let before = cpu_time(destination.pid()?)?;
         thread::sleep(WINDOW);
         let share = (cpu_time(destination.pid()?)? - before).div_duration_f64(WINDOW);
-        println!("idle: {:.1}% of a CPU", 100.0 * share);
+        recorder.note("many.idle", KELDA, 100.0 * share);
     }
     source.kill();
     let start = Instant::now();
     destination.command("mirror failover old --apply")?;
-    println!("failover: {:.1?}", start.elapsed());
+    recorder.note("many.failover", KELDA, start.elapsed().as_secs_f64());
     let written = destination.broker.connect().produce("many-99", 99, Batch::value("v").bytes());
     ensure!(written.base_offset == 1, "{written:?}");
     Ok(())
 }
 
 pub(crate) fn main() -> Result<()> {
-    const PARTS: [&str; 4] = ["catch-up", "lag", "distant", "many"];
-    let names = Vec::from_iter(crate::arguments());
-    if let Some(name) = names.iter().find(|it| !PARTS.contains(&it.as_str())) {
-        bail!("unknown part {name}: expected one of {PARTS:?}");
+    let (quick, mut names): (Vec<_>, Vec<_>) = crate::arguments().partition(|it| it == "--quick");
+    let known = [&PUBLISHED[..], &OTHERS].concat();
+    if let Some(name) = names.iter().find(|it| !known.contains(&it.as_str())) {
+        bail!("unknown part {name}: expected one of {known:?}");
     }
-    let wants = |part: &str| names.is_empty() || names.iter().any(|it| it == part);
+    if names.is_empty() {
+        names.extend(PUBLISHED.map(str::to_owned));
+    }
+    let wants = |part: &str| names.iter().any(|it| it == part);
+    let scale = if quick.is_empty() { FULL } else { QUICK };
+    let trial = OTHERS.into_iter().any(wants).then_some("it has a part that runs only once");
+    let mut recorder = Recorder::start("mirror", &build_kelda(), scale.rounds, trial)?;
     delay::start()?;
-    if PARTS[..3].iter().any(|it| wants(it)) {
+    if names.iter().any(|it| it != "many") {
         let port = free_port_pair();
         let (near, far) = (format!("{}:{port}", delay::NEAR), format!("{}:{port}", delay::FAR));
         let mut source = Broker::configured(Kind::Kafka, &[("socket.send.buffer.bytes", "-1")]);
@@ -252,12 +283,31 @@ pub(crate) fn main() -> Result<()> {
         let protocols = "PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,FAR:PLAINTEXT";
         source.set("listener.security.protocol.map", protocols);
         source.start_again();
-        if wants("catch-up") || wants("distant") {
-            fill(&source)?;
+        if ["catch-up", "stock", "distant"].into_iter().any(wants) {
+            fill(&source, scale.records)?;
         }
-        wants("catch-up").then(|| catch_up(&source)).transpose()?;
-        wants("lag").then(|| lag(&source)).transpose()?;
-        wants("distant").then(|| distant(&source, &far)).transpose()?;
+        for _ in (0..scale.rounds).filter(|_| wants("catch-up")) {
+            catch_up(&source, scale, &mut recorder)?;
+            recorder.save()?;
+        }
+        wants("stock").then(|| stock(&source, scale, &mut recorder)).transpose()?;
+        wants("lag").then(|| lag(&source, scale, &mut recorder)).transpose()?;
+        wants("distant").then(|| distant(&source, &far, scale, &mut recorder)).transpose()?;
     }
-    wants("many").then(many).transpose().map(drop)
+    wants("many").then(|| many(&mut recorder)).transpose()?;
+    recorder.finish(describe)
+}
+
+/// The unit of a figure.
+fn describe(id: &str) -> Option<String> {
+    let unit = match id.split_once('.')?.1 {
+        "rate" => "records per second",
+        "records" => "records per CPU-second",
+        "memory" => "peak resident MB",
+        "p50" | "p99" => "ms",
+        "mb" => "MB per second",
+        "idle" => "% of a CPU",
+        _ => "seconds",
+    };
+    Some(unit.to_owned())
 }

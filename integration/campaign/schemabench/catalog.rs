@@ -8,7 +8,8 @@ use integration::harness::eventually;
 use integration::harness::registry::{Http, PASSWORD, Registry};
 use serde_json::json;
 
-use super::{Scale, cpu_seconds, megabytes, row};
+use super::{KELDA, Scale, cpu_seconds, megabytes};
+use crate::figures::Recorder;
 
 const VERSIONS: usize = 5;
 const CONNECTIONS: usize = 32;
@@ -115,18 +116,24 @@ fn lookups(registry: &Registry, scale: Scale, client: impl Fn() -> Http) -> Resu
     (0..scale.rounds).map(round).collect()
 }
 
-pub(crate) fn measure(scale: Scale) -> Result<String> {
+pub(crate) fn measure(scale: Scale, recorder: &mut Recorder) -> Result<()> {
     let Scale { schemas, rounds } = scale;
     let (records, bytes) = records(schemas);
     let text = bytes as f64 / 1e6;
     let mut registry = Registry::start(1, &[])?;
     let [_, empty, _] = restart(&mut registry, "/subjects")?;
     registry.fill(records.iter().cloned())?;
-    let load = |_| {
+    for _ in 0..rounds {
         let [seconds, resident, peak] = restart(&mut registry, &format!("/schemas/ids/{schemas}"))?;
-        Ok([seconds, resident - empty, (resident - empty) / text, (peak - empty) / text])
-    };
-    let loads = (0..rounds).map(load).collect::<Result<Vec<_>>>()?;
+        let memory = resident - empty;
+        let measures = [
+            ("seconds", seconds),
+            ("memory", memory),
+            ("overhead", memory / text),
+            ("peak", peak - empty),
+        ];
+        recorder.note_all("load", KELDA, &measures);
+    }
     let plain = lookups(&registry, scale, || registry.http(1))?;
     drop(registry);
 
@@ -134,20 +141,10 @@ pub(crate) fn measure(scale: Scale) -> Result<String> {
     registry.add_user("reader", &["-o read --prefixed -t shop."])?;
     registry.fill(records)?;
     let secured = lookups(&registry, scale, || registry.http(1).with_login("reader", PASSWORD))?;
-    Ok(format!(
-        "\n## Loading\n\n\
-         The topic holds distinct generated schemas with 5 to 21 fields and {VERSIONS} versions a \
-         subject: 60 % Avro,\n20 % Protobuf and 20 % JSON Schema, with {text:.1} MB of text. Each of \
-         {rounds} rounds restarts the broker, without\ndropping the page cache, and ends when the \
-         last id is served. Memory is the resident size above\nthat of an empty registry.\n\n\
-         | Schemas | Seconds | Memory, MB | Memory / text | Peak memory / text |\n\
-         | --- | --: | --: | --: | --: |\n{}\
-         \n## Lookups by id\n\n\
-         {CONNECTIONS} persistent connections each request one random id of that registry at a \
-         time, for {rounds} rounds of {ROUND:?}.\nThe load generator limits the rate per second.\n\n\
-         | Listener | Per CPU-second | Per second |\n| --- | --: | --: |\n{}{}",
-        row(&schemas.to_string(), &loads, [2, 0, 2, 2]),
-        row("Plaintext", &plain, [0, 0]),
-        row("TLS, Basic login and ACLs", &secured, [0, 0]),
-    ))
+    for (load, rounds) in [("plaintext", plain), ("secured", secured)] {
+        for [cpu, rate] in rounds {
+            recorder.note_all(load, KELDA, &[("cpu", cpu), ("rate", rate)]);
+        }
+    }
+    recorder.save()
 }

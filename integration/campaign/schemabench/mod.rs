@@ -1,20 +1,20 @@
-//! Measures the schema registry: `schemabench BASELINE [--quick]`.
+//! Measures the schema registry: `schemabench [BASELINE] [--quick]`. See docs/bench/schema-registry.md.
 //!
-//! BASELINE is the `kelda` binary of an earlier release. Prints the results, and writes them to
-//! `docs/bench/schema-registry.md` in the working directory unless the run is quick.
+//! BASELINE is another `kelda` binary, whose start without a registry is compared too.
 
 mod catalog;
 mod produce;
 mod startup;
 
 use std::fs;
-use std::path::Path;
-use std::process::Command;
-use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
-use integration::harness::{Broker, build_kelda, run};
+use anyhow::{Context, Result, ensure};
+use integration::harness::{Broker, build_kelda};
 use integration::usage;
+
+use crate::figures::Recorder;
+
+const KELDA: &str = "kelda";
 
 /// The size of a run.
 #[derive(Clone, Copy)]
@@ -24,55 +24,35 @@ struct Scale {
 }
 
 pub(crate) fn main() -> Result<()> {
-    let arguments: Vec<_> = crate::arguments().collect();
-    let (baseline, scale, path) = match &arguments[..] {
-        [baseline] => {
-            let folder =
-                fs::canonicalize("docs/bench").context("run this in the repository's root")?;
-            (
-                baseline,
-                Scale { schemas: 100_000, rounds: 5 },
-                Some(folder.join("schema-registry.md")),
-            )
-        }
-        [baseline, flag] if flag == "--quick" => {
-            (baseline, Scale { schemas: 2_000, rounds: 1 }, None)
-        }
-        _ => bail!("usage: schemabench BASELINE [--quick]"),
+    let (quick, others): (Vec<_>, Vec<_>) = crate::arguments().partition(|it| it == "--quick");
+    ensure!(others.len() <= 1, "usage: schemabench [BASELINE] [--quick]");
+    let baseline = others.first().map(|it| fs::canonicalize(it).with_context(|| it.clone()));
+    let baseline = baseline.transpose()?;
+    let scale = if quick.is_empty() {
+        Scale { schemas: 100_000, rounds: 5 }
+    } else {
+        Scale { schemas: 2_000, rounds: 1 }
     };
-    let baseline = fs::canonicalize(baseline).with_context(|| baseline.clone())?;
-    let mut page = String::new();
-    let mut add = |section: String| {
-        print!("{section}");
-        page += &section;
-    };
-    add(introduction()?);
-    add(catalog::measure(scale)?);
-    add(produce::measure(scale)?);
-    add(startup::measure(scale, &baseline)?);
-    path.map_or(Ok(()), |path| Ok(fs::write(path, page)?))
-}
-
-fn introduction() -> Result<String> {
-    let cpus = fs::read_to_string("/proc/cpuinfo")?;
-    let model = cpus.lines().find_map(|line| line.strip_prefix("model name")?.split_once(": "));
-    Ok(format!(
-        "# Schema registry benchmark\n\n\
-         `make bench-schemas` generates this page. One broker with `kelda.cores=1` and the load \
-         generator share\na machine. A cell is the median of the rounds, with their range in \
-         parentheses. CPU time is the\nbroker's, in user and kernel mode.\n\n\
-         Measured on {} with {}, {} x {}, Linux {}.\n",
-        jiff::Timestamp::now().strftime("%F"),
-        version(&build_kelda())?,
-        std::thread::available_parallelism()?,
-        model.map_or("CPU", |(_, model)| model),
-        fs::read_to_string("/proc/sys/kernel/osrelease")?.trim(),
-    ))
-}
-
-fn version(binary: &Path) -> Result<String> {
-    let output = run(Command::new(binary).arg("--version"), Duration::from_secs(10))?;
-    Ok(format!("Kelda {}", output.split_whitespace().nth(1).context("no version")?))
+    let trial = baseline.is_some().then_some("it compares two binaries");
+    let mut recorder = Recorder::start("schemas", &build_kelda(), scale.rounds, trial)?;
+    catalog::measure(scale, &mut recorder)?;
+    produce::measure(scale, &mut recorder)?;
+    if let Some(baseline) = baseline {
+        startup::measure(scale, &baseline, &mut recorder)?;
+    }
+    recorder.finish(|id| {
+        let is_lookup = id.starts_with("plaintext") || id.starts_with("secured");
+        let unit = match id.split_once('.')?.1 {
+            "rate" if is_lookup => "lookups per second",
+            "cpu" if is_lookup => "lookups per CPU-second",
+            "rate" => "MB per second",
+            "cpu" => "MB per CPU-second",
+            "overhead" => "memory for each byte of text",
+            "memory" | "peak" | "anonymous" => "MB",
+            unit => unit,
+        };
+        Some(unit.to_owned())
+    })
 }
 
 fn cpu_seconds(broker: &Broker) -> Result<f64> {
@@ -83,15 +63,4 @@ fn cpu_seconds(broker: &Broker) -> Result<f64> {
 fn megabytes(broker: &Broker, field: &str) -> Result<f64> {
     let kibibytes = usage::field(broker.pid().context("the broker is down")?, "status", field)?;
     Ok(kibibytes as f64 * 1024.0 / 1e6)
-}
-
-/// A table row with the median and range of each column of `rounds`.
-fn row<const N: usize>(title: &str, rounds: &[[f64; N]], decimals: [usize; N]) -> String {
-    let cells = decimals.into_iter().enumerate().map(|(column, places)| {
-        let mut values: Vec<_> = rounds.iter().map(|round| round[column]).collect();
-        values.sort_by(f64::total_cmp);
-        let [low, median, high] = [0, values.len() / 2, values.len() - 1].map(|at| values[at]);
-        format!("{median:.places$} ({low:.places$}–{high:.places$})")
-    });
-    format!("| {title} | {} |\n", cells.collect::<Vec<_>>().join(" | "))
 }

@@ -13,11 +13,12 @@ use kafka_protocol::messages::ProduceRequest;
 use protocol_compat::compression::{Codec, compress};
 use serde_json::json;
 
-use super::{Scale, cpu_seconds, row};
+use super::{Scale, cpu_seconds};
+use crate::figures::Recorder;
 
 const BATCH_BYTES: usize = 64_000;
 const IN_FLIGHT: usize = 16;
-const ROUND: Duration = Duration::from_millis(400);
+const ROUND: Duration = Duration::from_secs(1);
 const VERSION: i16 = 9;
 const INVALID_RECORD: i16 = 87;
 
@@ -37,7 +38,7 @@ fn batch(id: i32, size: usize, codec: Codec) -> Result<Vec<u8>> {
     Ok(batch.bytes())
 }
 
-/// One round on a new topic: MB of values per second, and CPU-seconds per GB.
+/// One round on a new topic: MB of values per second, and per CPU-second.
 fn round(registry: &Registry, size: usize, codec: Codec, validates: bool) -> Result<[f64; 2]> {
     let node = &registry.cluster.nodes[0];
     let mut client = node.connect();
@@ -73,7 +74,7 @@ fn round(registry: &Registry, size: usize, codec: Codec, validates: bool) -> Res
     }
     let megabytes = (sent * BATCH_BYTES) as f64 / 1e6;
     let result =
-        [megabytes / start.elapsed().as_secs_f64(), (cpu_seconds(node)? - cpu) * 1e3 / megabytes];
+        [megabytes / start.elapsed().as_secs_f64(), megabytes / (cpu_seconds(node)? - cpu)];
 
     // The deletion must not overlap the next round.
     registry.router().delete(&topic)?;
@@ -84,32 +85,22 @@ fn round(registry: &Registry, size: usize, codec: Codec, validates: bool) -> Res
     })
 }
 
-pub(crate) fn measure(scale: Scale) -> Result<String> {
+pub(crate) fn measure(scale: Scale, recorder: &mut Recorder) -> Result<()> {
     let registry = Registry::start(1, &[("log.segment.delete.delay.ms", "0")])?;
-    let pairs = scale.rounds * 2 - 1;
-    let mut text = format!(
-        "\n## Id validation\n\n\
-         One connection sends prebuilt batches with {} kB of values to one partition, with \
-         `acks=all`, the\ndefault durability and {IN_FLIGHT} requests in flight. {pairs} pairs of \
-         {ROUND:?} rounds run with\n`confluent.value.schema.validation` off and on, in alternating \
-         order, and ratios are taken within a\npair. Sizes count uncompressed values.\n\n\
-         | Records | Off, MB/s | On, MB/s | Throughput, on / off | Off, CPU-s/GB | CPU, on / off |\n\
-         | --- | --: | --: | --: | --: | --: |\n",
-        BATCH_BYTES / 1000,
-    );
     for size in [100, 1000] {
         for (codec, name) in [(Codec::None, "uncompressed"), (Codec::Lz4, "lz4")] {
-            let pair = |number: usize| {
-                let mut results = [[0.0; 2]; 2];
-                for side in [number % 2, 1 - number % 2] {
-                    results[side] = round(&registry, size, codec, side == 1)?;
+            for number in 0..scale.rounds {
+                for validates in [number % 2 == 1, number % 2 == 0] {
+                    let [rate, cpu] = round(&registry, size, codec, validates)?;
+                    let entrant = if validates { "on" } else { "off" };
+                    recorder.note_all(
+                        &format!("{name}-{size}"),
+                        entrant,
+                        &[("rate", rate), ("cpu", cpu)],
+                    );
                 }
-                let [[off, off_cpu], [on, on_cpu]] = results;
-                Ok([off, on, on / off, off_cpu, on_cpu / off_cpu])
-            };
-            let results = (0..pairs).map(pair).collect::<Result<Vec<_>>>()?;
-            text += &row(&format!("{size} B, {name}"), &results, [0, 0, 2, 2, 2]);
+            }
         }
     }
-    Ok(text)
+    recorder.save()
 }

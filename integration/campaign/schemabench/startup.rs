@@ -1,4 +1,4 @@
-//! Start time and memory with the registry off, against an earlier release.
+//! Start time and memory with the registry off, against another binary.
 
 use std::path::Path;
 use std::thread::sleep;
@@ -8,7 +8,8 @@ use anyhow::{Result, ensure};
 use integration::harness::{Broker, Kind, build_kelda};
 use integration::wire::Client;
 
-use super::{Scale, megabytes, row, version};
+use super::{KELDA, Scale, megabytes};
+use crate::figures::Recorder;
 
 const IDLE: Duration = Duration::from_millis(300);
 
@@ -28,7 +29,7 @@ fn start(binary: &Path) -> Result<[f64; 3]> {
     Ok([milliseconds, megabytes(&broker, "VmRSS")?, megabytes(&broker, "RssAnon")?])
 }
 
-pub(crate) fn measure(scale: Scale, baseline: &Path) -> Result<String> {
+pub(crate) fn measure(scale: Scale, baseline: &Path, recorder: &mut Recorder) -> Result<()> {
     // How a file entered the page cache affects how much of it is mapped, so both are fresh copies.
     let folder = tempfile::tempdir()?;
     let [old, new] = ["old", "new"].map(|name| folder.path().join(name));
@@ -36,16 +37,15 @@ pub(crate) fn measure(scale: Scale, baseline: &Path) -> Result<String> {
         std::fs::copy(from, to)?;
         std::fs::File::open(to)?.sync_all()?;
     }
-    let rounds = scale.rounds * 3;
-    let (before, now): (Vec<_>, Vec<_>) =
-        (0..rounds).map(|_| Ok((start(&old)?, start(&new)?))).collect::<Result<_>>()?;
-    Ok(format!(
-        "\n## With the registry off\n\n\
-         The two binaries alternate for {rounds} starts each on an empty directory. A start ends \
-         when Metadata lists\nthe broker, and memory is read {IDLE:?} later. Resident memory \
-         includes the mapped pages of the binary.\n\n\
-         | Binary | Start, ms | Resident, MB | Anonymous, MB |\n| --- | --: | --: | --: |\n{}{}",
-        row(&format!("Baseline ({})", version(baseline)?), &before, [1; 3]),
-        row("This build", &now, [1; 3]),
-    ))
+    for _ in 0..scale.rounds * 3 {
+        for (entrant, binary) in [("before", &old), (KELDA, &new)] {
+            let [ms, memory, anonymous] = start(binary)?;
+            recorder.note_all(
+                "off",
+                entrant,
+                &[("ms", ms), ("memory", memory), ("anonymous", anonymous)],
+            );
+        }
+    }
+    Ok(())
 }

@@ -1,5 +1,5 @@
 //! A well-behaved client beside one party that is slow, stalled, huge, numerous, gone or not logged
-//! in. `docs/bench/bystander.md` has the method and the results.
+//! in. `docs/bench/bystander.md` has the method and the targets.
 //!
 //! ```text
 //!   rig.rs        the brokers of one cell, their container and their slow link

@@ -10,14 +10,16 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::harness::{Cluster, Network, repository, run as run_command, wait_for};
+use crate::harness::{Cluster, Kind, Network, repository, run as run_command, wait_for};
 use crate::wire::Client;
 
 const LIMIT: Duration = Duration::from_secs(60);
 /// After such a gap the logs are printed.
 const LOUD: Duration = Duration::from_secs(2);
-/// For how long acknowledgements are watched after a failure.
+/// For how long acknowledgements are at least watched after a failure.
 const WATCHED: Duration = Duration::from_secs(5);
+/// A failure ends after this time, even if the producer still waits.
+const FAILURE_MAX: Duration = Duration::from_secs(45);
 /// How long the producer runs undisturbed before each fault.
 const SETTLING: Duration = Duration::from_secs(1);
 
@@ -93,9 +95,18 @@ impl Producer {
 
     /// The longest time without an acknowledgement since then, the one that goes on included.
     fn gap_since(&self, then: Duration) -> Result<Duration> {
-        let times: Vec<_> = self.acks()?.iter().map(|ack| ack.at).chain([now()]).collect();
-        let gaps = times.windows(2).filter(|pair| pair[1] > then).map(|pair| pair[1] - pair[0]);
-        gaps.max().context("no acknowledgement")
+        // Parsing takes time, which is no part of the last gap.
+        let end = now();
+        let times: Vec<_> = self.acks()?.iter().map(|ack| ack.at).chain([end]).collect();
+        let pairs = times.windows(2).filter(|pair| pair[1] > then);
+        pairs.map(|pair| pair[1].saturating_sub(pair[0])).max().context("no acknowledgement")
+    }
+
+    /// Whether another acknowledgement arrives within `limit`.
+    fn advances(&self, limit: Duration) -> bool {
+        let size = || self.acks.metadata().map_or(0, |it| it.len());
+        let before = size();
+        wait_for(limit, || (size() > before).then_some(())).is_some()
     }
 
     fn finish(&mut self) -> Result<Vec<Ack>> {
@@ -135,8 +146,24 @@ pub(super) fn now() -> Duration {
 /// # Panics
 /// When a broker cannot be started, or the cluster does not heal.
 pub fn run(rounds: u32, settings: &[(&str, &str)]) -> Result<Gaps> {
+    run_on(Kind::Kelda, rounds, settings)
+}
+
+/// As [`run`], on either kind of broker. Only Kelda's [`Gaps::changes`] are measured.
+///
+/// # Errors
+/// As [`run`].
+///
+/// # Panics
+/// As [`run`].
+#[doc(hidden)]
+pub fn run_on(kind: Kind, rounds: u32, settings: &[(&str, &str)]) -> Result<Gaps> {
     let network = Network::new(3).context("only root may cut a network")?;
-    let mut cluster = Cluster::start_in(&network, settings);
+    let mut cluster = Cluster::unstarted_in(kind, &network, settings);
+    cluster.start_all();
+    let router = cluster.router();
+    let has_all = || router.metadata().ok().filter(|it| it.brokers.len() == cluster.nodes.len());
+    wait_for(LIMIT, has_all).context("a broker stays fenced")?;
     let topic = cluster.create_topic("failover", 1, &[("min.insync.replicas", "2")]);
     let folder = tempfile::tempdir()?;
     let addresses: Vec<_> = cluster.nodes.iter().map(|node| node.address()).collect();
@@ -150,6 +177,7 @@ pub fn run(rounds: u32, settings: &[(&str, &str)]) -> Result<Gaps> {
             cluster.reassign(&topic, &[other, other % 3 + 1, (other + 1) % 3 + 1]);
             cluster.elect_preferred(&topic);
         }
+        ensure!(producer.advances(2 * LIMIT), "the producer does not resume");
         std::thread::sleep(SETTLING);
         let (leader, controller) = (cluster.leader(&topic, 0), cluster.controller());
         let index = usize::try_from(leader - 1)?;
@@ -157,6 +185,7 @@ pub fn run(rounds: u32, settings: &[(&str, &str)]) -> Result<Gaps> {
         match failure {
             Failure::KilledLeader => cluster.node(leader).kill(),
             Failure::StoppedLeader => cluster.node(leader).stop(),
+            Failure::KilledController if kind == Kind::Kafka => cluster.node(controller).kill(),
             Failure::KilledController => {
                 cluster.node(controller).kill();
                 let died = Instant::now();
@@ -166,9 +195,10 @@ pub fn run(rounds: u32, settings: &[(&str, &str)]) -> Result<Gaps> {
             Failure::IsolatedLeader => network.isolate(index),
         }
         std::thread::sleep(WATCHED);
+        producer.advances((begin + FAILURE_MAX).saturating_sub(now()));
         let gap = producer.gap_since(begin)?;
         println!("{failure:?} of {leader}, controller {controller}: {} ms", gap.as_millis());
-        if gap > LOUD {
+        if gap > LOUD && kind == Kind::Kelda {
             cluster.nodes.iter().for_each(|node| eprintln!("{}\n", node.log_tail()));
         }
         gaps.gaps.entry(failure).or_default().push(gap);

@@ -17,12 +17,12 @@ const PARTITIONS: usize = 64;
 const TOPIC: &str = "cores";
 
 pub(super) fn compare(contest: &mut Contest<'_>, load: &Load) -> Result<()> {
-    let (options, order) = (contest.options, [BEFORE, RING].map(|name| (name, name)));
-    let measured = take_turns(order.into(), options.long_rounds(), |name| {
+    let (options, order) = (contest.options, contest.options.turns(&[BEFORE, RING]));
+    let measured = take_turns(order, options.long_rounds(), |name| {
         let (one, many) = (request_cpu_ms(options, name, 1)?, request_cpu_ms(options, name, 100)?);
         Ok(vec![("cpu-1", one), ("cpu-100", many), ("growth", many / one)])
     })?;
-    contest.publish(load.name, measured)
+    contest.record(load.name, measured)
 }
 
 /// The CPU time of three new brokers for each request, without what they use while idle.

@@ -15,7 +15,9 @@ use integration::wire::unique;
 use serde_json::Value;
 
 use super::clients::{Consumer, client, throughput};
-use super::{BARE, BEFORE, Contest, Entrant, KAFKA, Measures, PLAIN, RING, bare, cores, small};
+use super::{
+    BARE, BEFORE, Contest, Entrant, KAFKA, KAFKA_SYNC, Measures, PLAIN, RING, bare, cores, small,
+};
 use crate::bench::broker::kafka_script;
 use crate::bench::cold::{consume, read_cold};
 use crate::bench::produce::number;
@@ -53,11 +55,11 @@ const FETCH: &str = "fetch --partition-max-bytes 1048576 --preload-mb 128";
 
 pub(super) const ALL: &[Load] = &[
     load("large", "6 partitions, 500 records a batch", LARGE, large),
-    load("tail", "the same, with a consumer at the tail", LARGE, large),
+    load("tail", "500 records a batch, with a consumer at the tail", LARGE, large),
     load("cold", "fetch from the disk", "", cold),
     load("tls", "fetch over TLS", FETCH, tls),
     load("paced", "25,000 records/s over 100 partitions", PACED, paced),
-    load("backfill", "the same, beside a fetch from the disk", PACED, paced),
+    load("backfill", "25,000 records/s beside a fetch from the disk", PACED, paced),
     load(
         "lagging",
         "a consumer 5 s behind 110 MB/s",
@@ -65,21 +67,26 @@ pub(super) const ALL: &[Load] = &[
         lagging,
     ),
     load("batch-150", "6 partitions, 150 records a batch", DEFAULT, small::default_batches),
-    load("tail-150", "the same, with a consumer at the tail", DEFAULT, with_consumer),
+    load("tail-150", "150 records a batch, with a consumer at the tail", DEFAULT, with_consumer),
     load("gzip", "150 records a batch, gzip", GZIP, small::default_batches),
     load(
         "batch-1",
-        "6 partitions, 1 record a batch, 2 x 20",
+        "6 partitions, 1 record a batch, 2 connections with 20 in flight each",
         "produce -a all -r 1 -p 6 -i 20",
         other,
     ),
     load(
         "alone",
-        "1 record a batch, 1 x 1",
+        "1 record a batch, one request in flight",
         "produce -a all -r 1 -p 1 -n 1 -i 1",
         small::round_trip,
     ),
-    load("commit", "offset commits, 1 x 1", "commits -g 1 -n 1 -i 1", small::round_trip),
+    load(
+        "commit",
+        "offset commits, one request in flight",
+        "commits -g 1 -n 1 -i 1",
+        small::round_trip,
+    ),
     load("groups", "50 groups at the tail of one topic", "", small::groups),
     load("burst", "25,000 records/s after a burst on 1,000 partitions", PACED, small::after_burst),
     load("acks-1", "500 records a batch, `acks=1`", "produce -a 1 -r 500", other),
@@ -122,10 +129,43 @@ pub(super) const ALL: &[Load] = &[
 
 const ALL_ENTRANTS: &[&str] = &[KAFKA, BEFORE, RING, PLAIN, BARE];
 const BROKERS: &[&str] = &[KAFKA, BEFORE, RING, PLAIN];
+/// A sync changes only Kafka's writes, so that entrant takes no part in reads.
+pub(super) const ALL_WRITERS: &[&str] = &[KAFKA, KAFKA_SYNC, BEFORE, RING, PLAIN, BARE];
+const WRITING_BROKERS: &[&str] = &[KAFKA, KAFKA_SYNC, BEFORE, RING, PLAIN];
 pub(super) const WINDOW: Duration = Duration::from_secs(1);
 const LAG: Duration = Duration::from_secs(5);
 /// After this pause, a reader of the same records no longer counts as a second reader.
 const COLD_PAUSE: Duration = Duration::from_millis(3200);
+
+/// Each measure's name and its label.
+const MEASURES: [(&str, &str); 19] = [
+    ("rate", "MB per second"),
+    ("cpu", "MB per CPU-second"),
+    ("memory", "resident MB"),
+    ("deliveries", "batches delivered per CPU-second"),
+    ("p50", "median ms"),
+    ("ring-p50", "median ms, if the bare program uses io_uring"),
+    ("requests", "requests per CPU-second"),
+    ("p99", "p99 ms"),
+    ("quiet-p99", "p99 ms before the burst"),
+    ("slowdown", "p99 after to p99 before"),
+    ("cpu-1", "CPU ms for a request, 1 core"),
+    ("cpu-100", "CPU ms for a request, 100 cores"),
+    ("growth", "100 cores to 1"),
+    ("first-write", "s for the first write"),
+    ("shutdown", "s from SIGTERM to the exit"),
+    ("publish-p50", "publish p50 ms"),
+    ("publish-p99", "publish p99 ms"),
+    ("delivery-p50", "end-to-end p50 ms"),
+    ("delivery-p99", "end-to-end p99 ms"),
+];
+
+/// The title of a figure.
+pub(super) fn describe(id: &str) -> Option<String> {
+    let (name, measure) = id.split_once('.')?;
+    let load = ALL.iter().find(|load| load.name == name)?;
+    Some(format!("{}: {}", load.title, MEASURES.iter().find(|it| it.0 == measure)?.1))
+}
 
 impl Load {
     pub(super) fn run_on(&self, entrant: &Entrant, time: Duration, more: &str) -> Result<Value> {
@@ -177,7 +217,7 @@ fn beside<T, U: Send>(
 fn large(contest: &mut Contest<'_>, load: &Load) -> Result<()> {
     let (options, has_consumer) = (contest.options, load.name == "tail");
     contest.each(&format!("topic create {} -p 6 --config file.delete.delay.ms=0", load.name))?;
-    contest.interleave(load.name, (ALL_ENTRANTS, options.rounds), |entrant| match entrant {
+    contest.interleave(load.name, (ALL_WRITERS, options.rounds), |entrant| match entrant {
         None => {
             let (in_flight, readers) =
                 if load.nodes == 1 { (10, has_consumer.into()) } else { (15, 2) };
@@ -202,11 +242,13 @@ fn with_consumer(contest: &mut Contest<'_>, load: &Load) -> Result<()> {
     load.end(contest)
 }
 
-/// A load for which the earlier release is the only yardstick.
+/// A load that has no bare program.
 fn other(contest: &mut Contest<'_>, load: &Load) -> Result<()> {
-    contest.interleave(load.name, (&[BEFORE, RING], contest.options.rounds), |entrant| {
+    let is_read = load.command.starts_with("fetch");
+    let names = if is_read { BROKERS } else { WRITING_BROKERS };
+    contest.interleave(load.name, (names, contest.options.rounds), |entrant| {
         let entrant = entrant.context("no broker")?;
-        if load.command.starts_with("fetch") {
+        if is_read {
             return load.fetch(entrant, "");
         }
         throughput(|| load.transfer(entrant))
@@ -222,14 +264,16 @@ fn segments(entrant: &Entrant, topic: &str) -> Vec<PathBuf> {
 
 /// The segments of the first entrant, for a bare program.
 fn any_segments(contest: &Contest<'_>, topic: &str) -> Result<Vec<PathBuf>> {
-    Ok(segments(contest.entrants.first().context("no broker")?, topic))
+    let reader = contest.entrants.iter().find(|it| BROKERS.contains(&it.name));
+    Ok(segments(reader.context("no broker")?, topic))
 }
 
 fn preload_cold(contest: &Contest<'_>) -> Result<()> {
-    for entrant in
-        contest.entrants.iter().filter(|it| !it.brokers[0].data().join("cold-0").exists())
-    {
-        entrant.kelda("bench fetch --topic cold -p 2 --preload-mb 1024 -d 0.01 -w 0 --quiet")?;
+    let megabytes = if contest.options.is_quick { 128 } else { 1024 };
+    let preload = format!("bench fetch --topic cold -p 2 --preload-mb {megabytes} -d 0.01 -w 0");
+    let readers = contest.entrants.iter().filter(|it| BROKERS.contains(&it.name));
+    for entrant in readers.filter(|it| !it.brokers[0].data().join("cold-0").exists()) {
+        entrant.kelda(&format!("{preload} --quiet"))?;
     }
     rustix::fs::sync();
     Ok(())

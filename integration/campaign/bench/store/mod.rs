@@ -1,5 +1,5 @@
-//! `make bench-store`: short runs of Kafka, an earlier release and this build, interleaved so that
-//! each ratio has a confidence interval. All brokers stay up, and only one has work at a time.
+//! `make bench-store`: short runs of Kelda and Kafka that take turns, so that a change of the
+//! machine's speed affects all alike. All brokers stay up, and only one has work at a time.
 
 mod bare;
 mod bare_small;
@@ -7,12 +7,10 @@ mod clients;
 mod cores;
 mod fan_out;
 mod loads;
-mod page;
 mod small;
 pub(crate) mod tiered;
 pub(crate) mod volume;
 
-use std::collections::BTreeMap;
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
@@ -22,10 +20,12 @@ use serde_json::Value;
 
 use crate::bench::Options;
 use crate::bench::broker::{Broker, Kind};
+use crate::figures::Recorder;
 
 const KAFKA: &str = "kafka";
+const KAFKA_SYNC: &str = "kafka-sync";
 const BEFORE: &str = "before";
-const RING: &str = "io_uring";
+const RING: &str = "kelda";
 const PLAIN: &str = "plain";
 const BARE: &str = "bare";
 /// A JVM is steady when its compilers use less than this share of a CPU.
@@ -36,8 +36,6 @@ const FRESH_NUMBER: u16 = 9;
 
 /// The measures of one short run.
 type Measures = Vec<(&'static str, f64)>;
-/// The value of each round, by `LOAD.MEASURE` and entrant.
-type Results = BTreeMap<String, BTreeMap<String, Vec<f64>>>;
 
 /// One broker, or three that form a cluster.
 struct Entrant {
@@ -65,6 +63,7 @@ impl Entrant {
         let own = Options { port, scratch, ..options.clone() };
         let (kind, kelda) = match name {
             KAFKA => (Kind::Kafka, options.kelda.clone()),
+            KAFKA_SYNC => (Kind::KafkaSync, options.kelda.clone()),
             BEFORE => (Kind::Fsync, options.before.clone().context("--before is missing")?),
             PLAIN => (Kind::Plain, options.kelda.clone()),
             _ => (Kind::Fsync, options.kelda.clone()),
@@ -136,14 +135,26 @@ impl Options {
     fn long_rounds(&self) -> usize {
         self.rounds.div_ceil(3).max(2)
     }
+
+    /// The other binary and the bare program run only on request.
+    fn admits(&self, entrant: &str) -> bool {
+        match entrant {
+            BEFORE => self.before.is_some(),
+            BARE => self.has_bare,
+            _ => true,
+        }
+    }
+
+    /// The admitted ones of `names`, for [`take_turns`].
+    fn turns(&self, names: &[&'static str]) -> Vec<(&'static str, &'static str)> {
+        names.iter().filter(|name| self.admits(name)).map(|name| (*name, *name)).collect()
+    }
 }
 
 struct Contest<'a> {
     options: &'a Options,
     entrants: Vec<Entrant>,
-    results: Results,
-    /// Writes the page after the named load.
-    write: fn(&Options, &Results, &str) -> Result<()>,
+    recorder: Recorder,
 }
 
 impl Contest<'_> {
@@ -163,15 +174,15 @@ impl Contest<'_> {
                     window(Some(entrant))?;
                 }
                 let share = (entrant.compiler_seconds() - before) / start.elapsed().as_secs_f64();
-                anyhow::Ok(share < COMPILER_SHARE_MAX)
+                anyhow::Ok(share < COMPILER_SHARE_MAX || self.options.is_quick)
             };
             let steady = (0..WARM_UPS_MAX).map(|_| is_steady()).find(|it| !matches!(it, Ok(false)));
             steady.context("the JVM is still compiling")??;
         }
         let mut order: Vec<_> = entrants.map(|it| (it.name, Some(it))).collect();
-        order.extend(names.contains(&BARE).then_some((BARE, None)));
+        order.extend((names.contains(&BARE) && self.options.admits(BARE)).then_some((BARE, None)));
         let measured = take_turns(order, rounds, window)?;
-        self.publish(load, measured)
+        self.record(load, measured)
     }
 
     /// As [`Self::interleave`] for long windows, each of which gets a new broker.
@@ -180,33 +191,21 @@ impl Contest<'_> {
         load: &str,
         mut window: impl FnMut(Option<Entrant>) -> Result<Measures>,
     ) -> Result<()> {
-        let (options, order) = (self.options, [BEFORE, RING, BARE].map(|name| (name, name)));
-        let measured = take_turns(order.into(), options.long_rounds(), |name| {
+        let (options, order) = (self.options, self.options.turns(&[BEFORE, RING, BARE]));
+        let measured = take_turns(order, options.long_rounds(), |name| {
             let start = || Entrant::start(options, FRESH_NUMBER, name, 1);
             let measures = window((name != BARE).then(start).transpose()?);
             rustix::fs::sync();
             measures
         })?;
-        self.publish(load, measured)
+        self.record(load, measured)
     }
 
-    fn publish(&mut self, load: &str, measured: Vec<(&str, Measures)>) -> Result<()> {
-        self.forget(load);
+    fn record(&mut self, load: &str, measured: Vec<(&str, Measures)>) -> Result<()> {
         for (name, measures) in measured {
-            self.note(load, name, measures);
+            self.recorder.note_all(load, name, &measures);
         }
-        (self.write)(self.options, &self.results, load)
-    }
-
-    fn forget(&mut self, load: &str) {
-        self.results.retain(|row, _| row.split('.').next() != Some(load));
-    }
-
-    fn note(&mut self, load: &str, entrant: &str, measures: Measures) {
-        for (measure, value) in measures {
-            let row = self.results.entry(format!("{load}.{measure}")).or_default();
-            row.entry(entrant.to_owned()).or_default().push(value);
-        }
+        self.recorder.save()
     }
 
     fn each(&self, command: &str) -> Result<()> {
@@ -231,23 +230,31 @@ fn take_turns<T: Copy>(
 }
 
 pub(crate) fn run(options: &Options) -> Result<()> {
+    options.check_loads(loads::ALL.iter().map(|load| load.name))?;
     let files = options.scratch.join("security");
     kelda(options, "localhost", &format!("security init {} --client app", files.display()))?;
-    let results = page::read(options, "store")?;
-    let mut contest = Contest { options, entrants: Vec::new(), results, write: page::write };
-    let wanted =
-        [(KAFKA, Kind::Kafka), (BEFORE, Kind::Fsync), (RING, Kind::Fsync), (PLAIN, Kind::Plain)];
-    let wanted: Vec<_> =
-        (0..).zip(wanted).filter(|(_, it)| options.brokers.contains(&it.1)).collect();
+    let mut contest = Contest { options, entrants: Vec::new(), recorder: options.recorder()? };
+    let all = [
+        (KAFKA, Kind::Kafka),
+        (KAFKA_SYNC, Kind::KafkaSync),
+        (BEFORE, Kind::Fsync),
+        (RING, Kind::Fsync),
+        (PLAIN, Kind::Plain),
+    ];
     for load in loads::ALL.iter().filter(|load| options.wants(load.name)) {
         let began = Instant::now();
         if contest.entrants.first().is_none_or(|it| it.brokers.len() != load.nodes) {
             contest.entrants.clear();
-            let start = |&(at, (name, _)): &(u16, _)| Entrant::start(options, at, name, load.nodes);
-            contest.entrants = wanted.iter().map(start).collect::<Result<_>>()?;
+            for (number, (name, kind)) in (0..).zip(all) {
+                // Three further JVMs would need minutes to become steady.
+                let fits = name != KAFKA_SYNC || load.nodes == 1;
+                if fits && options.brokers.contains(&kind) && options.admits(name) {
+                    contest.entrants.push(Entrant::start(options, number, name, load.nodes)?);
+                }
+            }
         }
         (load.run)(&mut contest, load).context(load.name)?;
         eprintln!("{} took {:.0?}", load.name, began.elapsed());
     }
-    Ok(())
+    contest.recorder.finish(loads::describe)
 }

@@ -15,7 +15,7 @@ use protocol_compat::compression::Codec;
 
 use super::bare_small::Requests;
 use super::clients::throughput;
-use super::loads::{Load, WIDEST, WINDOW};
+use super::loads::{ALL_WRITERS, Load, WIDEST, WINDOW};
 use super::{BARE, BEFORE, Contest, Entrant, KAFKA, Measures, RING, bare, bare_small, fan_out};
 use crate::bench::device;
 use crate::bench::produce::{creation_commands, number};
@@ -36,7 +36,7 @@ pub(super) fn default_batches(contest: &mut Contest<'_>, load: &Load) -> Result<
     let codec = if load.name == "gzip" { Codec::Gzip } else { Codec::None };
     let batch = stored_batch(contest, load)?;
     let requests = Requests { batch, codec, batches_per_request: 1, partitions: 6 };
-    contest.interleave(load.name, (&[KAFKA, BEFORE, RING, BARE], options.rounds), |entrant| {
+    contest.interleave(load.name, (ALL_WRITERS, options.rounds), |entrant| {
         let Some(entrant) = entrant else { return journaled(&options.scratch, &requests) };
         throughput(|| load.transfer(entrant))
     })?;
@@ -84,7 +84,7 @@ pub(super) fn round_trip(contest: &mut Contest<'_>, load: &Load) -> Result<()> {
     let (options, window) = (contest.options, WINDOW / ROUND_TRIP_TURNS as u32);
     let file = device::written_file(&options.scratch, bare_small::JOURNAL_BYTES)?;
     let rounds = options.rounds * ROUND_TRIP_TURNS;
-    contest.interleave(load.name, (&[KAFKA, BEFORE, RING, BARE], rounds), |entrant| {
+    contest.interleave(load.name, (ALL_WRITERS, rounds), |entrant| {
         let Some(entrant) = entrant else {
             let inline = bare_small::round_trip_ms((&options.scratch, &file), window, true)?;
             let ring = bare_small::round_trip_ms((&options.scratch, &file), window, false)?;
@@ -95,7 +95,7 @@ pub(super) fn round_trip(contest: &mut Contest<'_>, load: &Load) -> Result<()> {
         let p50 = number(&found, "/latency_ms/p50")?;
         let mut measures =
             vec![("p50", p50), ("requests", number(&found, "/broker/requests_per_cpu_s")?)];
-        measures.extend((entrant.name == RING).then_some(("ring-p50", p50)));
+        measures.extend((options.has_bare && entrant.name == RING).then_some(("ring-p50", p50)));
         rustix::fs::sync();
         Ok(measures)
     })?;

@@ -3,7 +3,6 @@
 mod reads;
 mod restores;
 mod starts;
-mod table;
 mod writes;
 
 use std::path::PathBuf;
@@ -14,7 +13,7 @@ use integration::harness::damage::files_in;
 use integration::harness::s3::{self, S3Server};
 use integration::harness::{PluginStore, eventually};
 
-use super::{Contest, Entrant, page};
+use super::{Contest, Entrant};
 use crate::bench::Options;
 use crate::bench::broker::{Broker, Kind};
 
@@ -46,12 +45,8 @@ rlmm.config.remote.log.metadata.topic.replication.factor=1
 rlmm.config.remote.log.metadata.topic.min.isr=1";
 
 pub(crate) fn run(options: &Options) -> Result<()> {
-    let names = LOADS.map(|(name, _)| name);
-    for name in options.loads.iter().flatten() {
-        ensure!(names.contains(&&**name), "{name}: expected one of {}", names.join(", "));
-    }
-    let results = page::read(options, table::PAGE)?;
-    let mut contest = Contest { options, entrants: Vec::new(), results, write: table::write };
+    options.check_loads(LOADS.map(|(name, _)| name))?;
+    let mut contest = Contest { options, entrants: Vec::new(), recorder: options.recorder()? };
     for (name, load) in LOADS.into_iter().filter(|(name, _)| options.wants(name)) {
         let began = Instant::now();
         load(&mut contest).context(name)?;
@@ -60,7 +55,19 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         }
         eprintln!("{name} took {:.0?}", began.elapsed());
     }
-    Ok(())
+    contest.recorder.finish(describe)
+}
+
+/// The unit of a figure.
+fn describe(id: &str) -> Option<String> {
+    let unit = match id.split_once('.')?.1 {
+        "cpu" => "MB per CPU-second",
+        "ns" | "least" => "CPU ns for each record",
+        "ms" => "ms",
+        "copied" | "local" | "memory" | "peak" | "anonymous" => "MB",
+        _ => "MB per second",
+    };
+    Some(unit.to_owned())
 }
 
 fn minio_settings(server: &S3Server) -> String {

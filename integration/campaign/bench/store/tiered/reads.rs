@@ -27,7 +27,7 @@ const SEGMENT_BYTES: u32 = 120 << 20;
 /// The size of Kelda's GETs.
 const PART_BYTES: usize = 4 << 20;
 const PARALLEL_GETS: usize = 4;
-pub(super) const KAFKA_UNCACHED: &str = "kafka-uncached";
+const KAFKA_UNCACHED: &str = "kafka-uncached";
 
 /// Without a cache, the plugin reads whole chunks for each Fetch, so they must be small.
 const KAFKA_SETTINGS: [(&str, &str); 2] = [
@@ -187,6 +187,10 @@ pub(super) fn minio(contest: &mut Contest<'_>) -> Result<()> {
     };
     let entrants = (&[MINIO, BARE][..], contest.options.rounds);
     contest.interleave("minio", entrants, |it| it.map_or_else(bare, catch_up))?;
+    // Separate CPUs only explain the distance to the bare programs.
+    if !contest.options.has_bare {
+        return Ok(());
+    }
 
     let all = sched_getaffinity(None)?;
     let cpus: Vec<_> = (0..CpuSet::MAX_CPU).filter(|cpu| all.is_set(*cpu)).collect();

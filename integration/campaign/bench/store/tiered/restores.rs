@@ -43,7 +43,9 @@ pub(super) fn restore(contest: &mut Contest<'_>) -> Result<()> {
     await_chunks(&server)?;
     let entrants = (&[MINIO, BARE][..], contest.options.rounds);
     let scratch = contest.entrants[0].options.scratch.join("restored");
-    for (load, address) in [("restore", server.address()), ("distant", proxy.address().into())] {
+    // The proxy runs in the driver, as the bare programs do.
+    let distant = contest.options.has_bare.then(|| ("distant", proxy.address().into()));
+    for (load, address) in [("restore", server.address())].into_iter().chain(distant) {
         let (settings, broker) = (settings(&address), &mut contest.entrants[0].brokers[0]);
         broker.stop()?;
         settings.iter().for_each(|it| broker.set(it));

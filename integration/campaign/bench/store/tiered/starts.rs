@@ -22,7 +22,7 @@ const TOPIC: &str = "petabyte";
 const LATEST_TIERED: i64 = -5;
 const SEGMENTS: i64 = 1_000_000;
 const BATCH_SEGMENTS: i64 = 1_000;
-pub(super) const EMPTY: &str = "empty";
+const EMPTY: &str = "empty";
 
 /// The last tiered offset, which the broker knows only once it has loaded the metadata.
 fn await_tiered(broker: &Broker, segments: i64) -> Result<()> {
@@ -88,7 +88,6 @@ pub(super) fn million(contest: &mut Contest<'_>) -> Result<()> {
         files
     };
     for load in ["replay", "snapshot"] {
-        contest.forget(load);
         let rounds = contest.options.rounds.div_ceil(2).max(2);
         for (at, (name, segments)) in (0..rounds).flat_map(|_| entrants.into_iter().enumerate()) {
             let broker = &mut contest.entrants[at].brokers[0];
@@ -101,18 +100,18 @@ pub(super) fn million(contest: &mut Contest<'_>) -> Result<()> {
             }
             measures.push(("peak", status_mb(broker, "VmHWM")?));
             broker.stop()?;
-            contest.note(load, name, measures);
+            contest.recorder.note_all(load, name, &measures);
         }
-        (contest.write)(contest.options, &contest.results, load)?;
+        contest.recorder.save()?;
     }
     Ok(())
 }
 
 pub(super) fn off(contest: &mut Contest<'_>) -> Result<()> {
     let options = contest.options;
-    let before = options.before.as_ref().context("--before is missing")?;
+    let before = options.before.clone().map(|kelda| (BEFORE, kelda));
     let mut brokers = Vec::new();
-    for (name, kelda) in [(OFF, options.kelda.clone()), (BEFORE, before.clone())] {
+    for (name, kelda) in [(OFF, options.kelda.clone())].into_iter().chain(before) {
         let own = Options { kelda, scratch: options.scratch.join(name), ..options.clone() };
         let mut broker = Broker::new(&own, Kind::Fsync)?;
         broker.set("kelda.admin.listener=");
@@ -121,7 +120,6 @@ pub(super) fn off(contest: &mut Contest<'_>) -> Result<()> {
         broker.stop()?;
         brokers.push((name, broker));
     }
-    contest.forget("off");
     for _ in 0..3 * options.rounds {
         for (name, broker) in &mut brokers {
             let mut measures = start(broker, |it| {
@@ -130,9 +128,9 @@ pub(super) fn off(contest: &mut Contest<'_>) -> Result<()> {
             })?;
             measures.push(("anonymous", status_mb(broker, "RssAnon")?));
             broker.stop()?;
-            contest.note("off", name, measures);
+            contest.recorder.note_all("off", name, &measures);
         }
         brokers.rotate_left(1);
     }
-    (contest.write)(options, &contest.results, "off")
+    contest.recorder.save()
 }

@@ -37,13 +37,14 @@ pub(super) fn produce(contest: &mut Contest<'_>) -> Result<()> {
     contest.enter(DIRECTORY, Kind::Fsync, 1, &contest.directory_settings(DIRECTORY)?)?;
     contest.enter(MINIO, Kind::Fsync, 1, &minio_settings(&server))?;
     let file = contest.options.scratch.join("segments");
+    let has_bare = contest.options.has_bare;
     std::fs::write(&file, vec![0x5a; 4 * SEGMENT_BYTES as usize])?;
     for load @ (topic, ..) in PRODUCERS {
         contest.entrants.iter().try_for_each(|it| it.create(topic, SEGMENT_BYTES))?;
         contest.interleave(topic, (&[OFF, DIRECTORY, MINIO], contest.options.rounds), |it| {
             let entrant = it.context("no broker")?;
             let ns = produce_once(entrant, load)?;
-            if (entrant.name, topic) != (OFF, "produce-500") {
+            if !has_bare || (entrant.name, topic) != (OFF, "produce-500") {
                 return Ok(vec![("ns", ns)]);
             }
             let before = crate::bench::bare::cpu();

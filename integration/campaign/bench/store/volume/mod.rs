@@ -1,28 +1,25 @@
-//! `make bench-volume`: Kelda, Kafka and an earlier release on models of rented volumes. Each load
+//! `make bench-volume`: Kelda and Kafka on models of rented volumes. Each load
 //! gets new volumes, and runs on each broker in turn. See docs/bench/volume.md.
 
 mod paced;
 mod rig;
 mod stock;
 
-use std::fmt::Write;
-
-use anyhow::{Result, ensure};
+use anyhow::Result;
 
 use self::stock::Producer;
-use super::page::{self, median};
-use super::{BEFORE, KAFKA, Results};
+use super::{BEFORE, KAFKA};
 use crate::bench::Options;
 use crate::bench::broker::Kind;
 
-const PAGE: &str = "volume";
 const KELDA: &str = "kelda";
 
 /// The name of each measure, and its value.
 type Measures = Vec<(&'static str, f64)>;
 
 /// Each measure's name and label.
-const MEASURES: [(&str, &str); 8] = [
+const MEASURES: [(&str, &str); 9] = [
+    ("rate", "records, MB per second"),
     ("bandwidth", "records, % of the bandwidth"),
     ("operations", "% of the operations"),
     ("amplification", "device bytes for each byte"),
@@ -82,18 +79,16 @@ impl Load {
 }
 
 pub(crate) fn run(options: &Options) -> Result<()> {
+    let names = Vec::from_iter(Load::all().into_iter().map(|it| it.names().0));
+    options.check_loads(names.iter().map(String::as_str))?;
     let loads = Vec::from_iter(Load::all().into_iter().filter(|it| options.wants(&it.names().0)));
-    let known = |name: &String| loads.iter().any(|it| it.names().0 == *name);
-    let unknown = Vec::from_iter(options.loads.iter().flatten().filter(|name| !known(name)));
-    ensure!(unknown.is_empty(), "unknown loads: {unknown:?}");
     let mut entrants = vec![(KELDA, Kind::Fsync, options.clone())];
     let before = options.before.clone().map(|kelda| Options { kelda, ..options.clone() });
     entrants.extend(before.map(|options| (BEFORE, Kind::Fsync, options)));
     if options.brokers.contains(&Kind::Kafka) {
         entrants.push((KAFKA, Kind::Kafka, options.clone()));
     }
-    let mut results = page::read(options, PAGE)?;
-    results.retain(|row, _| !row.split('.').next().is_some_and(|name| known(&name.to_owned())));
+    let mut recorder = options.recorder()?;
     for round in 0..options.rounds {
         for load in &loads {
             for (entrant, kind, options) in &entrants {
@@ -102,28 +97,17 @@ pub(crate) fn run(options: &Options) -> Result<()> {
                 }
                 let (name, measures) = (load.names().0, load.run(options, *kind)?);
                 eprintln!("round {}, {name}, {entrant}: {measures:.2?}", round + 1);
-                for (measure, value) in measures {
-                    let row = results.entry(format!("{name}.{measure}")).or_default();
-                    row.entry((*entrant).to_owned()).or_default().push(value);
-                }
+                recorder.note_all(&name, entrant, &measures);
             }
-            page::save(options, PAGE, &results, &table(&results)?)?;
+            recorder.save()?;
         }
         entrants.rotate_left(1);
     }
-    Ok(())
+    recorder.finish(describe)
 }
 
-fn table(results: &Results) -> Result<String> {
-    let mut text = "| Load | Measure | Kelda | Earlier build | Kafka |\n".to_owned();
-    text += "| --- | --- | ---: | ---: | ---: |\n";
-    for (name, mut title) in Load::all().into_iter().map(Load::names) {
-        for (measure, label) in MEASURES {
-            let Some(row) = results.get(&format!("{name}.{measure}")) else { continue };
-            let cell = |entrant| row.get(entrant).map(|it| median(it)).unwrap_or_default();
-            let cells = [KELDA, BEFORE, KAFKA].map(cell).join(" | ");
-            writeln!(text, "| {} | {label} | {cells} |", std::mem::take(&mut title))?;
-        }
-    }
-    Ok(text)
+fn describe(id: &str) -> Option<String> {
+    let (name, measure) = id.split_once('.')?;
+    let (_, title) = Load::all().into_iter().map(Load::names).find(|it| it.0 == name)?;
+    Some(format!("{title}: {}", MEASURES.iter().find(|it| it.0 == measure)?.1))
 }

@@ -99,6 +99,7 @@ pub(super) fn saturate(
     rig.router.all_in_sync()?;
     let limits = rig.volumes[0].limits();
     Ok(vec![
+        ("rate", rate / 1e6),
         ("bandwidth", 100.0 * rate / limits[0]),
         ("amplification", bytes / rate),
         ("operations", 100.0 * operations / limits[1]),

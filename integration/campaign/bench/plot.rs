@@ -2,10 +2,9 @@
 
 use std::fmt::Write;
 
-use super::share;
-use crate::bench::Results;
-use crate::bench::broker::Kind;
-use crate::bench::curve::{Curve, ONE_NODE, P99_MS_MAX, THREE_NODES};
+use super::broker::Kind;
+use super::curve::{Curve, ONE_NODE, P99_MS_MAX, THREE_NODES};
+use crate::figures::Figures;
 
 const P99_MS_MIN: f64 = 0.1;
 const PANEL: (f64, f64) = (390.0, 260.0);
@@ -13,8 +12,13 @@ const MARGIN: f64 = 70.0;
 const COLOURS: [(Kind, &str); 3] =
     [(Kind::Fsync, "#2a78b5"), (Kind::Kafka, "#777"), (Kind::KafkaSync, "#d9822b")];
 
+/// Where a value lies between two ends of a logarithmic scale, from 0 to 1.
+fn share(value: f64, least: f64, most: f64) -> f64 {
+    (value.clamp(least, most) / least).ln() / (most / least).ln()
+}
+
 /// One panel for each curve that was measured; `None` if there is none.
-pub(crate) fn latency(results: &Results) -> Option<String> {
+pub(crate) fn latency(results: &Figures) -> Option<String> {
     let is_measured =
         |curve: &Curve| COLOURS.iter().any(|(kind, _)| !curve.points(results, *kind).is_empty());
     let (mut body, mut left) = (String::new(), MARGIN);
@@ -25,7 +29,10 @@ pub(crate) fn latency(results: &Results) -> Option<String> {
     if body.is_empty() {
         return None;
     }
-    for (at, (kind, colour)) in (0..).zip(COLOURS) {
+    let has_curve = |(kind, _): &(Kind, &str)| {
+        [ONE_NODE, THREE_NODES].iter().any(|curve| !curve.points(results, *kind).is_empty())
+    };
+    for (at, (kind, colour)) in (0..).zip(COLOURS.into_iter().filter(has_curve)) {
         let x = MARGIN + 160.0 * f64::from(at);
         let _ = writeln!(body, r#"<text x="{x}" y="22" fill="{colour}">■ {}</text>"#, kind.title());
     }
@@ -37,7 +44,7 @@ pub(crate) fn latency(results: &Results) -> Option<String> {
     ))
 }
 
-fn panel(results: &Results, curve: &Curve, left: f64) -> String {
+fn panel(results: &Figures, curve: &Curve, left: f64) -> String {
     let (right, bottom) = (left + PANEL.0, MARGIN + PANEL.1);
     let x = |rate: u32| left + PANEL.0 * share(rate.into(), 5.0, 2000.0);
     let y = |ms: f64| bottom - PANEL.1 * share(ms, P99_MS_MIN, P99_MS_MAX);
@@ -61,6 +68,9 @@ fn panel(results: &Results, curve: &Curve, left: f64) -> String {
     for (kind, colour) in COLOURS {
         let point = |(rate, ms)| format!("{:.1},{:.1}", x(rate), y(ms));
         let points: Vec<_> = curve.points(results, kind).into_iter().map(point).collect();
+        if points.is_empty() {
+            continue;
+        }
         let _ = writeln!(
             svg,
             r#"<polyline points="{}" fill="none" stroke="{colour}" stroke-width="2.5"/>"#,
