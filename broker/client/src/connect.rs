@@ -18,7 +18,7 @@ use crate::connections::Connections;
 use crate::error::CliError;
 use crate::properties::{self, Properties};
 use crate::security::{Security, invalid};
-use crate::{escape, profiles};
+use crate::{escape, profiles, time};
 
 /// Pause before something is tried again.
 pub const RETRY: Duration = Duration::from_millis(100);
@@ -99,11 +99,11 @@ pub struct ConnectArgs {
         help_heading = "Connection"
     )]
     bootstrap_server: Option<String>,
-    /// Request timeout in seconds.
+    /// Request timeout: seconds, or a duration such as 2min.
     #[arg(
         long,
         default_value_t = 30,
-        value_parser = clap::value_parser!(u64).range(1..),
+        value_parser = time::parse_seconds,
         global = true,
         help_heading = "Connection"
     )]

@@ -9,6 +9,7 @@ use std::cmp::Ordering;
 use protocol_compat::batch::Record;
 use serde_json::value::RawValue;
 
+use crate::ambiguity::check_separators;
 use crate::registry::Side;
 
 /// A search finds text in a JSON string, and in JSON that such a string holds.
@@ -50,6 +51,7 @@ struct Condition {
     operand: String,
     /// Whether the operand is neither a number nor `true`, `false` or `null`.
     is_string: bool,
+    is_quoted: bool,
 }
 
 /// What a record must contain.
@@ -99,6 +101,7 @@ impl Filter {
                      `value.customer.id = 42 and key contains \"eu\"`."
                 )
             })?;
+            condition.check_limit()?;
             match alternatives.last_mut().filter(|_| !is_new) {
                 Some(all) => all.push(condition),
                 None => alternatives.push(vec![condition]),
@@ -279,7 +282,7 @@ fn condition(rest: &mut &str) -> Result<Condition, &'static str> {
     let is_quoted = rest.starts_with('"');
     let operand = word(rest, "'<>").ok_or("a number, a word or text in double quotes")?;
     let is_string = is_quoted || !(is_keyword(&operand) || number(&operand).is_some());
-    Ok(Condition { side, path, operator, operand, is_string })
+    Ok(Condition { side, path, operator, operand, is_string, is_quoted })
 }
 
 fn is_keyword(text: &str) -> bool {
@@ -306,6 +309,18 @@ fn string(token: &str) -> Option<Cow<'_, str>> {
 }
 
 impl Condition {
+    /// Refuses a limit such as `> 1,000`, which would be compared as text, and `> 1.000`. Other
+    /// fractions, such as `1.125`, are common in JSON and keep its meaning.
+    fn check_limit(&self) -> Result<(), String> {
+        let is_limit = matches!(self.operator, Operator::Is(it) if it != [Ordering::Equal]);
+        let is_number = self.operand.bytes().all(|byte| b"0123456789-,.".contains(&byte));
+        let is_doubtful = self.operand.contains(',') || self.operand.ends_with(".000");
+        if is_limit && is_number && is_doubtful && !self.is_quoted {
+            check_separators(&self.operand).map_err(|it| format!("In the field filter, {it}."))?;
+        }
+        Ok(())
+    }
+
     /// Whether a key or value meets the condition. Text that is not JSON counts as one string.
     fn holds(&self, content: Option<&[u8]>) -> bool {
         let Ok(text) = content.map_or(Ok("null"), std::str::from_utf8) else { return false };

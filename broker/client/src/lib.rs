@@ -7,6 +7,7 @@
 mod stderr;
 
 pub mod admin;
+mod ambiguity;
 pub mod client;
 pub mod clock;
 pub mod connect;

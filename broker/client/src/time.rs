@@ -6,6 +6,11 @@ use jiff::fmt::strtime;
 use jiff::tz::Offset;
 use jiff::{Span, SpanRelativeTo, Timestamp};
 
+use crate::ambiguity;
+
+const DAY_SECONDS: u32 = 86_400;
+const YEAR_SECONDS: u32 = 365 * DAY_SECONDS;
+
 /// Formats a timestamp as `2026-12-17 06:21:00.123`, or as a number beyond the year 9999.
 pub fn format(ms: i64) -> String {
     Timestamp::from_millisecond(ms)
@@ -14,6 +19,7 @@ pub fn format(ms: i64) -> String {
 
 /// Parses a date with an optional time and UTC offset to milliseconds since the epoch.
 pub fn parse(text: &str) -> Result<i64, String> {
+    ambiguity::check_date_order(text)?;
     let parse = |format: String| {
         let time = strtime::parse(format, text.replacen(' ', "T", 1)).ok()?;
         time.offset().unwrap_or(Offset::UTC).to_timestamp(time.to_datetime().ok()?).ok()
@@ -25,69 +31,88 @@ pub fn parse(text: &str) -> Result<i64, String> {
     })
 }
 
-/// Refuses a duration such as `8,760h`. ISO 8601 reads its comma as a decimal point, but the user
-/// may mean a thousands separator.
-pub(crate) fn check_comma(text: &str) -> Result<(), String> {
-    let separates_thousands = |(at, _): &(usize, _)| {
-        let before = text[..*at].bytes().rev().take_while(u8::is_ascii_digit);
-        let after = text[at + 1..].bytes().take_while(u8::is_ascii_digit);
-        after.count() == 3 && before.max().is_some_and(|digit| digit > b'0')
-    };
-    let is_duration = || text.to_ascii_lowercase().parse::<Span>().is_ok();
-    match text.match_indices(',').find(separates_thousands).filter(|_| is_duration()) {
-        Some((at, _)) => {
-            let (before, after) = (&text[..at], &text[at + 1..]);
-            Err(format!(
-                "{text} is ambiguous: write {before}{after}, or {before}.{after} for a fraction"
-            ))
-        }
-        None => Ok(()),
+/// Refuses a duration that has two readings wherever it is used.
+pub(crate) fn check_duration(text: &str) -> Result<(), String> {
+    let is_iso = text.starts_with(['P', 'p']);
+    // Programs write milliseconds as in PT1.500S.
+    if !(is_iso && text.ends_with(['S', 's']) && !text.contains(',')) {
+        ambiguity::check_separators(text)?;
     }
+    let is_capital = text.strip_suffix('M').is_some_and(|it| it.trim().parse::<f64>().is_ok());
+    if is_capital || (!is_iso && text.contains(['y', 'Y']) && !text.contains(['d', 'D'])) {
+        ambiguity::check_months(text)?;
+    }
+    Ok(())
 }
 
-/// Parses an ISO 8601 duration such as `P1DT2H`, or a short one such as `30m` or `1.5d`.
+/// Parses an ISO 8601 duration such as `P1DT2H`, or a short one such as `30m` or `1.5d`. In a
+/// short one, `1y` is 365 days.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    check_comma(text)?;
+    check_duration(text)?;
     let lower = text.to_ascii_lowercase();
-    let span =
-        lower.parse::<Span>().and_then(|it| it.to_duration(SpanRelativeTo::days_are_24_hours()));
-    // jiff accepts fractions only of hours and smaller units.
-    let fraction = |unit, seconds: f64| {
-        let count: f64 = lower.trim_start_matches('p').strip_suffix(unit)?.parse().ok()?;
-        Duration::try_from_secs_f64(count * seconds).ok()
+    let whole = || {
+        let span = lower.parse::<Span>().ok()?;
+        // Java's tools refuse years in the ISO form.
+        let years = u32::try_from(span.get_years()).ok();
+        let years = years.filter(|years| *years == 0 || !lower.starts_with('p'))?;
+        let rest = span.years(0).to_duration(SpanRelativeTo::days_are_24_hours()).ok()?;
+        Duration::from_secs(YEAR_SECONDS.into())
+            .checked_mul(years)?
+            .checked_add(rest.try_into().ok()?)
     };
-    span.and_then(Duration::try_from)
-        .ok()
-        .or_else(|| fraction('d', 86_400.0))
-        .or_else(|| fraction('w', 604_800.0))
+    // jiff accepts fractions only of hours and smaller units.
+    let fraction = |text: &str, unit, seconds: u32| {
+        let count: f64 = text.strip_suffix(unit)?.trim_end().parse().ok()?;
+        Duration::try_from_secs_f64(count * f64::from(seconds)).ok()
+    };
+    whole()
+        .or_else(|| fraction(lower.trim_start_matches('p'), 'd', DAY_SECONDS))
+        .or_else(|| fraction(lower.trim_start_matches('p'), 'w', 7 * DAY_SECONDS))
+        .or_else(|| fraction(&lower, 'y', YEAR_SECONDS))
         .ok_or_else(|| format!("{text}: expected a duration such as PT30M, P1DT2H or 90s"))
+}
+
+/// Parses a timeout to whole seconds, at least one: `30`, `5s` or `2min`.
+pub fn parse_seconds(text: &str) -> Result<u64, String> {
+    check_duration(text)?;
+    let duration = || parse_duration(text).ok().filter(|it| it.subsec_nanos() == 0);
+    let seconds = text.parse().ok().or_else(|| Some(duration()?.as_secs()));
+    seconds
+        .filter(|seconds| *seconds > 0)
+        .ok_or_else(|| "expected one or more whole seconds, such as 30, 5s or 2min".to_owned())
+}
+
+/// Parses milliseconds since the epoch. A number that looks like seconds or like a date is refused.
+pub fn parse_milliseconds(text: &str) -> Result<i64, String> {
+    let ms = text.parse().map_err(|_| format!("{text:.40}: expected milliseconds since 1970"))?;
+    ambiguity::check_milliseconds(ms).map(|()| ms)
 }
 
 /// Parses a time, an age such as `2h`, or milliseconds, to milliseconds since the epoch.
 pub fn parse_instant(text: &str) -> Result<i64, String> {
-    check_comma(text)?;
-    let before_now = || {
-        let age = i64::try_from(parse_duration(text).ok()?.as_millis()).ok()?;
-        Some(Timestamp::now().as_millisecond() - age)
+    let ms = if text.parse::<i64>().is_ok() {
+        parse_milliseconds(text)?
+    } else if let Ok(ms) = parse(text) {
+        ms
+    } else {
+        ambiguity::check_date_order(text)?;
+        ambiguity::check_clock(text)?;
+        check_duration(text)?;
+        let age = parse_duration(text).ok().and_then(|it| i64::try_from(it.as_millis()).ok());
+        let expected =
+            "expected a time such as 2026-12-17T06:00, an age such as 2h, or milliseconds";
+        Timestamp::now().as_millisecond() - age.ok_or(expected)?
     };
-    match text.parse().ok().or_else(|| parse(text).ok()).or_else(before_now) {
-        Some(1_000_000_000..10_000_000_000) if text.parse::<i64>().is_ok() => {
-            Err(format!("this looks like seconds; in milliseconds it is {text}000"))
-        }
-        // ListOffsets gives negative timestamps other meanings.
-        Some(ms) => Ok(ms.max(0)),
-        None => Err("expected a time such as 2026-12-17T06:00, an age such as 2h, or milliseconds"
-            .to_owned()),
-    }
+    // ListOffsets gives negative timestamps other meanings.
+    Ok(ms.max(0))
 }
 
 /// As [`parse_instant`], for a time before which records are deleted. Input that is probably a
 /// slip is refused.
 pub fn parse_cutoff(text: &str) -> Result<i64, String> {
     let ms = parse_instant(text)?;
-    if text.ends_with(['m', 'M']) {
-        Err("write `min` for minutes, or days such as 90d for months".to_owned())
-    } else if text.parse::<i64>().is_ok() && ms < 10_000_000_000 {
+    ambiguity::check_months(text)?;
+    if text.parse::<i64>().is_ok() && ms < 10_000_000_000 {
         Err("an age needs a unit, as in 7d".to_owned())
     } else if ms > Timestamp::now().as_millisecond() {
         Err(format!("{} UTC is in the future", format(ms)))
@@ -156,22 +181,28 @@ mod tests {
             ("P0D", 0.0),
             ("1.5d", 129_600.0),
             ("1H30M", 5400.0),
+            ("1y", 31_536_000.0),
+            ("2 years 1d", 63_158_400.0),
+            ("0.5y", 15_768_000.0),
+            ("PT1.500S", 1.5),
         ] {
             assert_eq!(parse_duration(text), Ok(Duration::from_secs_f64(seconds)), "{text}");
         }
-        for text in ["", "P", "5", "P5M", "PTx", "-5s", "PT1é"] {
+        for text in ["", "P", "5", "P5M", "P1Y", "1mo", "-1y", "PTx", "-5s", "PT1é"] {
             assert!(parse_duration(text).is_err(), "{text}");
         }
     }
 
     #[test]
-    fn a_comma_that_may_separate_thousands_is_refused_with_both_readings() {
-        for text in ["8,760h", "604,800s", "PT2,160H", "1d, 1,000 min", "1,000ms"] {
+    fn a_mark_that_may_separate_thousands_is_refused_with_both_readings() {
+        for text in
+            ["8,760h", "604,800s", "PT2,160H", "1d, 1,000 min", "1,000ms", "8.760h", "1.000d"]
+        {
             for result in [parse_duration(text).map(drop), parse_cutoff(text).map(drop)] {
                 assert!(result.is_err_and(|it| it.contains("is ambiguous")), "{text}");
             }
         }
-        let expected = "8,760h is ambiguous: write 8760h, or 8.760h for a fraction";
+        let expected = "8,760h is ambiguous: write 8760h, or 8.76h if the `,` is a decimal point";
         assert_eq!(parse_duration("8,760h"), Err(expected.to_owned()));
         for text in ["1,000d", "1,000,000s", "1,00,000s", "8 760h", "8'760h", "8_760h", "8, 760h"] {
             assert!(parse_duration(text).is_err(), "{text}");
@@ -180,6 +211,52 @@ mod tests {
             [("1,5h", 5_400), ("1,25h", 4_500), ("0,500h", 1_800), ("1h, 100s", 3_700)]
         {
             assert_eq!(parse_duration(text), Ok(Duration::from_secs(seconds)), "{text}");
+        }
+    }
+
+    #[test]
+    fn each_reading_of_an_ambiguous_time_is_named_and_accepted() {
+        for (text, readings) in [
+            ("1.125h", ["1125h", "1.1250h"]),
+            ("1.000d", ["1000d", "1d"]),
+            ("6M", ["6min", "180d"]),
+            ("1y6m", ["1y6min", "90d"]),
+            ("2027", ["2027-01-01", "1970-01-01T00:00:02.027"]),
+            ("20270103", ["2027-01-03", "1970-01-01T05:37:50.103"]),
+            ("202701031230", ["2027-01-03T12:30:00", "1976-06-04T01:50:31.230"]),
+            ("1799161680", ["1799161680000", "1970-01-21T19:46:01.680"]),
+            ("01/02/2027", ["2027-01-02", "2027-02-01"]),
+            ("01.02.2027 06:00", ["2027-01-02 06:00", "2027-02-01 06:00"]),
+            ("27-01-03", ["2027-01-03", "2003-01-27"]),
+        ] {
+            let error = parse_instant(text).expect_err(text);
+            for reading in readings {
+                assert!(error.contains(&format!(" {reading}")), "{error}");
+                assert!(parse_instant(reading).is_ok(), "{reading}");
+            }
+        }
+        for (text, advice) in [
+            ("06:30:00", "06h30min00s for an age"),
+            ("13/01/2027", "write 2027-01-13"),
+            ("1799161680123456", "1799161680123 if it counts microseconds"),
+            ("86.400.000ms", "write 86400000ms"),
+        ] {
+            let error = parse_instant(text).expect_err(text);
+            assert!(error.contains(advice), "{error}");
+        }
+        for ms in [0, 1_565, 1_799_161_680_123, 99_999_999_999_999, i64::MAX] {
+            assert_eq!(parse_instant(&ms.to_string()), Ok(ms));
+        }
+        assert!(parse_instant("6m").is_ok() && parse_cutoff("6m").is_err());
+    }
+
+    #[test]
+    fn a_timeout_without_a_unit_is_in_seconds() {
+        for (text, seconds) in [("30", 30), ("5s", 5), ("2m", 120), ("1.5min", 90), ("2000ms", 2)] {
+            assert_eq!(parse_seconds(text), Ok(seconds), "{text}");
+        }
+        for text in ["", "0", "0s", "-1", "1.5", "500ms", "1.000", "5x"] {
+            assert!(parse_seconds(text).is_err(), "{text}");
         }
     }
 }

@@ -4,7 +4,8 @@
 
 use std::borrow::Cow;
 
-use crate::time::{check_comma, parse_duration};
+use crate::ambiguity::{check_bits, check_months, check_separators};
+use crate::time::{check_duration, parse_duration};
 
 const BYTE_UNITS: [(&str, u64); 5] =
     [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10), ("B", 1)];
@@ -39,9 +40,24 @@ fn is_retention(name: &str) -> bool {
         && !name.contains("delete.retention")
 }
 
-/// Parses `512`, `64K`, `1.5GiB` or `10 MB`. Every unit is a power of 1024.
+/// Whether records are deleted when this duration has passed.
+fn deletes_after(name: &str) -> bool {
+    name.contains("retention") || name.contains("min.compaction.lag")
+}
+
+/// Refuses a number, a size or a rate that has two readings, such as `1.000` or `100Mb/s`.
+///
+/// # Errors
+/// The message gives both readings.
+pub fn check_amount(text: &str) -> Result<(), String> {
+    check_separators(text).and_then(|()| check_bits(text))
+}
+
+/// Parses `512`, `64K`, `1.5GiB` or `10 MB`. Every unit is a power of 1024. [`check_amount`] has
+/// the reason for which an ambiguous size is refused.
 #[must_use]
 pub fn parse_bytes(text: &str) -> Option<u64> {
+    check_amount(text).ok()?;
     let lower = text.trim().to_ascii_lowercase();
     let unit = lower.trim_start_matches(|it: char| it.is_ascii_digit() || it == '.');
     let number = lower.strip_suffix(unit)?;
@@ -65,6 +81,11 @@ pub fn parse_bytes(text: &str) -> Option<u64> {
 /// The unit does not fit the config, or is ambiguous.
 pub fn plain<'a>(name: &str, value: &'a str) -> Result<Cow<'a, str>, String> {
     let text = value.trim();
+    let named = |reason: String| format!("{name}={reason}");
+    let is_quota = name.ends_with("_rate") || name.ends_with("_percentage");
+    if (is_quota || unit_of(name).is_some()) && text.starts_with(|it: char| it.is_ascii_digit()) {
+        check_amount(text).map_err(named)?;
+    }
     let Some(unit) = unit_of(name).filter(|_| text.parse::<f64>().is_err()) else {
         return Ok(value.into());
     };
@@ -77,12 +98,12 @@ pub fn plain<'a>(name: &str, value: &'a str) -> Result<Cow<'a, str>, String> {
     }
     let invalid = |expected: &str| format!("{name}={text:.40}: expected {expected}");
     let number = match unit {
-        // A user who means months would lose records.
-        Unit::Time(_) if name.contains("retention") && text.ends_with(['m', 'M']) => {
-            Err(invalid("`min` for minutes, or days such as 90d for months"))
-        }
         Unit::Time(ms) => {
-            check_comma(text).map_err(|reason| format!("{name}={reason}"))?;
+            check_duration(text).map_err(named)?;
+            // A user who means months would lose records.
+            if deletes_after(name) {
+                check_months(text).map_err(named)?;
+            }
             let nanos = parse_duration(text).map(|it| it.as_nanos());
             let nanos = nanos.map_err(|_| invalid("a duration such as 500ms, 30min, 12h or 7d"))?;
             let step = u128::from(ms) * 1_000_000;
@@ -168,6 +189,7 @@ mod tests {
             ("retention.ms", "7d", "604800000"),
             ("retention.ms", "1.5 h", "5400000"),
             ("retention.ms", "30min", "1800000"),
+            ("retention.ms", "1y", "31536000000"),
             ("retention.ms", "forever", "-1"),
             ("local.retention.ms", "-2", "-2"),
             ("segment.ms", "10m", "600000"),
@@ -200,6 +222,25 @@ mod tests {
         ] {
             assert!(plain(name, value).is_err(), "{name}={value}");
         }
+    }
+
+    #[test]
+    fn an_ambiguous_value_is_refused_with_both_readings() {
+        for (name, value, readings) in [
+            ("retention.ms", "8.760h", "write 8760h, or 8.76h"),
+            ("retention.ms", "6m", "write 6min for minutes, or 180d"),
+            ("min.compaction.lag.ms", "1m", "write 1min for minutes, or 30d"),
+            ("retention.bytes", "1.500GB", "write 1500GB, or 1.5GB"),
+            ("retention.bytes", "1,000MB", "write 1000MB, or 1MB"),
+            ("producer_byte_rate", "100.000", "write 100000, or 100 "),
+            ("producer_byte_rate", "100Mb/s", "write 100MB/s for bytes, or an eighth"),
+            ("connection_creation_rate", "1.000", "write 1000, or 1 "),
+        ] {
+            let error = plain(name, value).expect_err(value);
+            assert!(error.contains(readings), "{error}");
+        }
+        assert_eq!(parse_bytes("1.000M"), None);
+        assert_eq!(plain("retention.bytes", "0.125KiB").as_deref(), Ok("128"));
     }
 
     #[test]

@@ -260,7 +260,8 @@ fn consume_filters_like_the_console_and_counts_only_what_it_prints() -> Result<(
             "{options}"
         );
     }
-    shell.says(0, &format!("consume {topic} -e -w value.n<1,000"), "a number has no comma")?;
+    shell.says(0, &format!("consume {topic} -e -w value.n=1,000"), "a number has no comma")?;
+    shell.says(2, &format!("consume {topic} -e -w value.n<1,000"), "write 1000, or 1 ")?;
     shell.says(0, &format!("consume {topic} -e -w value.m>0"), "matched none of 4 records")?;
     shell.says(2, &format!("consume {topic} -w n=1"), "needs `key` or `value`")
 }

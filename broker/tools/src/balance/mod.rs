@@ -148,6 +148,7 @@ impl Broker {
 
 /// Parses a positive number of bytes with an optional binary unit, or `unlimited`.
 pub(crate) fn parse_rate(text: &str) -> Result<u64, String> {
+    kelda_client::units::check_amount(text)?;
     let lower = text.to_ascii_lowercase();
     if lower == "unlimited" {
         return Ok(u64::MAX);

@@ -24,7 +24,7 @@ pub(super) struct Handshakes {
     #[arg(long, short = 'n', default_value_t = 2)]
     connections: usize,
     /// Total handshakes per second. Default: unlimited.
-    #[arg(long)]
+    #[arg(long, value_parser = super::number)]
     rate: Option<f64>,
     /// Resume TLS sessions. By default every handshake is a full one.
     #[arg(long)]

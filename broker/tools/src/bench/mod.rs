@@ -83,11 +83,11 @@ struct Common {
     bootstrap: Option<String>,
     #[command(flatten)]
     properties: PropertyArgs,
-    /// Measurement time in seconds.
-    #[arg(long, short, default_value_t = 10.0)]
+    /// Measurement time: seconds, or a duration such as 2min.
+    #[arg(long, short, default_value_t = 10.0, value_parser = seconds)]
     duration: f64,
-    /// Warm-up time in seconds.
-    #[arg(long, short, default_value_t = 2.0)]
+    /// Warm-up time: seconds, or a duration such as 2min.
+    #[arg(long, short, default_value_t = 2.0, value_parser = seconds)]
     warmup: f64,
     /// Measure the CPU time and memory of these local broker processes.
     #[arg(long, value_delimiter = ',', value_name = "PID,...")]
@@ -174,7 +174,7 @@ struct Paced {
     #[command(flatten)]
     produce: Produce,
     /// Requests per second per connection.
-    #[arg(long, default_value_t = 500.0)]
+    #[arg(long, default_value_t = 500.0, value_parser = number)]
     rate: f64,
 }
 
@@ -205,7 +205,7 @@ struct Fetch {
     #[arg(long, default_value_t = 256)]
     preload_mb: usize,
     /// Requests per second per connection. Default: unlimited.
-    #[arg(long)]
+    #[arg(long, value_parser = number)]
     rate: Option<f64>,
     /// Discard fetched data in the kernel instead of copying it.
     #[arg(long)]
@@ -238,7 +238,7 @@ struct Connections {
     #[arg(long, short = 'n', default_value_t = 5000)]
     connections: usize,
     /// Total requests per second, sent round-robin.
-    #[arg(long, default_value_t = 1000.0)]
+    #[arg(long, default_value_t = 1000.0, value_parser = number)]
     rate: f64,
 }
 
@@ -456,4 +456,19 @@ impl Requests {
         report::print(&plan.name, &measured, &self.common);
         Ok(())
     }
+}
+
+fn seconds(text: &str) -> Result<f64, String> {
+    match text.parse::<f64>() {
+        Ok(_) => number(text),
+        Err(_) => crate::time::parse_duration(text).map(|it| it.as_secs_f64()),
+    }
+}
+
+/// Programs compute values such as 12.345, so only a fraction that looks like thousands is refused.
+fn number(text: &str) -> Result<f64, String> {
+    if text.contains(',') || text.ends_with("00") {
+        kelda_client::units::check_amount(text)?;
+    }
+    text.parse().map_err(|_| "expected a number".to_owned())
 }

@@ -33,18 +33,24 @@ pub(super) struct Command {
 /// How `cluster status` and `doctor` query the nodes.
 #[derive(Debug, Args)]
 pub(crate) struct Probe {
-    /// Seconds within which the active controller and each broker must respond.
+    /// The time within which the active controller and each broker must respond: seconds, or a
+    /// duration such as 2min.
     #[arg(
         long,
         value_name = "SECONDS",
         default_value_t = PROBE_TIMEOUT.as_secs(),
-        value_parser = clap::value_parser!(u64).range(1..=3600)
+        value_parser = parse_wait
     )]
     wait: u64,
     /// Also query this admin listener, on which a node that serves no clients gives the reason.
     /// Start with https:// for TLS.
     #[arg(long, value_name = "HOST:PORT")]
     admin: Option<String>,
+}
+
+fn parse_wait(text: &str) -> Result<u64, String> {
+    let seconds = crate::time::parse_seconds(text)?;
+    if seconds <= 3600 { Ok(seconds) } else { Err("expected at most one hour".to_owned()) }
 }
 
 impl Probe {

@@ -90,8 +90,9 @@ struct ApiArgs {
     /// The directory with the ServiceAccount's token, ca.crt and namespace.
     #[arg(long, value_name = "DIR", default_value = api::CREDENTIALS)]
     credentials: PathBuf,
-    /// How many seconds to wait for the API server, a load balancer or the StatefulSet's controller.
-    #[arg(long, default_value_t = 120, value_parser = value_parser!(u64).range(1..))]
+    /// How long to wait for the API server, a load balancer or the StatefulSet's controller: seconds,
+    /// or a duration such as 2min.
+    #[arg(long, default_value_t = 120, value_parser = crate::time::parse_seconds)]
     timeout: u64,
 }
 

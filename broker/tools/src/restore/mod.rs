@@ -85,8 +85,9 @@ pub struct Restore {
 
 fn parse_time(text: &str) -> Result<i64, String> {
     let text = text.strip_suffix(" UTC").unwrap_or(text);
-    // Fewer digits are more likely a year, or seconds.
-    text.parse().ok().filter(|_| text.len() >= 12).map_or_else(|| time::parse(text), Ok)
+    let ms = text.parse::<i64>().is_ok().then(|| time::parse_milliseconds(text)).transpose()?;
+    // Fewer digits are no time of a backup.
+    ms.filter(|_| text.len() >= 12).map_or_else(|| time::parse(text), Ok)
 }
 
 /// Runs the requests of a command.
