@@ -1,13 +1,17 @@
 //! Reads text line by line, however an editor or a shell saved it.
 
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, Cursor, Read};
+use std::io::{self, BufRead, BufReader, Cursor, Read, Take};
 use std::path::Path;
 
 /// Lines end with CR if this many bytes, or the whole input, have a CR but no LF.
 const LOOKAHEAD_BYTES: u64 = 1 << 20;
 /// The limit of one line. Brokers accept requests of 100 MiB by default, and an export is larger.
-const LINE_BYTES_MAX: u64 = 256 << 20;
+const LINE_MEBIBYTES_MAX: u32 = 256;
+/// A longer line is read in parts of this size.
+const PART_BYTES: usize = 4 << 20;
+/// A terminal's own limit of a line.
+const ANSWER_BYTES_MAX: u64 = 4096;
 /// The encoding of text without a byte order mark is inferred from at most this many bytes.
 const SAMPLE_BYTES: usize = 4096;
 
@@ -32,6 +36,7 @@ pub struct Lines<R> {
     /// LF or CR.
     ending: u8,
     number: u64,
+    mebibytes_max: u32,
 }
 
 impl<R: Read> Lines<R> {
@@ -49,7 +54,14 @@ impl<R: Read> Lines<R> {
             encoding: Encoding::Raw,
             ending: b'\n',
             number: 0,
+            mebibytes_max: LINE_MEBIBYTES_MAX,
         }
+    }
+
+    /// Lowers the limit of one line, for input that is no record.
+    #[must_use]
+    pub fn within(self, mebibytes_max: u32) -> Self {
+        Self { mebibytes_max, ..self }
     }
 
     /// Whether all input that has arrived so far was returned.
@@ -98,9 +110,10 @@ impl<R: Read> Lines<R> {
             self.detect()?;
         }
         self.number += 1;
-        let mut line = Vec::new();
-        let mut input = self.head.by_ref().chain(&mut self.input).take(LINE_BYTES_MAX);
-        if input.read_until(self.ending, &mut line)? == 0 {
+        let bytes_max = u64::from(self.mebibytes_max) << 20;
+        let mut input = self.head.by_ref().chain(&mut self.input).take(bytes_max);
+        let mut line = read_line(&mut input, self.ending)?;
+        if line.is_empty() && input.limit() > 0 {
             return Ok(None);
         }
         if let Encoding::Utf16 { big_endian } = self.encoding {
@@ -109,8 +122,7 @@ impl<R: Read> Lines<R> {
         if input.limit() == 0 {
             return Err(invalid(format!(
                 "line {} exceeds {} MiB",
-                self.number,
-                LINE_BYTES_MAX >> 20
+                self.number, self.mebibytes_max
             )));
         }
         if let Encoding::Utf16 { big_endian } = self.encoding {
@@ -123,6 +135,28 @@ impl<R: Read> Lines<R> {
         line.pop_if(|last| *last == b'\r' && self.encoding != Encoding::Raw);
         Ok(Some(line))
     }
+}
+
+/// Reads through `ending`. Returns nothing if that exhausts the limit of `input`.
+///
+/// A long line is collected in parts, because a buffer that doubles needs twice the limit.
+fn read_line(input: &mut Take<impl BufRead>, ending: u8) -> io::Result<Vec<u8>> {
+    let (mut parts, mut part) = (Vec::new(), Vec::new());
+    while input.by_ref().take(PART_BYTES as u64).read_until(ending, &mut part)? == PART_BYTES
+        && part.last() != Some(&ending)
+    {
+        parts.push(std::mem::take(&mut part));
+        part.try_reserve_exact(PART_BYTES)?;
+    }
+    if input.limit() == 0 {
+        return Ok(Vec::new());
+    } else if parts.is_empty() {
+        return Ok(part);
+    }
+    let mut line = Vec::new();
+    line.try_reserve_exact(parts.len() * PART_BYTES + part.len())?;
+    parts.into_iter().chain([part]).for_each(|part| line.extend(part));
+    Ok(line)
 }
 
 fn units(bytes: &[u8], big_endian: bool) -> impl DoubleEndedIterator<Item = u16> + Clone {
@@ -184,6 +218,40 @@ pub fn read_file(path: &Path, mebibytes_max: u32) -> io::Result<Vec<u8>> {
     }
 }
 
+/// Reads a token, a certificate or another UTF-8 file of at most 16 MiB.
+///
+/// # Errors
+/// The file cannot be read, is larger, or is not UTF-8.
+pub fn read_small_file(path: &Path) -> io::Result<String> {
+    String::from_utf8(read_file(path, 16)?).map_err(|_| invalid("the file is not UTF-8".into()))
+}
+
+/// Reads a whole text as [`Lines::text`] does, and ends each line with LF.
+///
+/// # Errors
+/// The input cannot be read, or has more than `mebibytes_max`.
+pub fn read_text(input: impl Read, mebibytes_max: u32) -> io::Result<Vec<u8>> {
+    let (mut input, mut text) = (input.take((u64::from(mebibytes_max) << 20) + 1), Vec::new());
+    let read = Lines::text(&mut input).try_for_each(|line| {
+        text.extend(line?);
+        text.push(b'\n');
+        Ok(())
+    });
+    match input.limit() {
+        0 => Err(invalid(format!("the text exceeds {mebibytes_max} MiB"))),
+        _ => read.map(|()| text),
+    }
+}
+
+/// Reads the answer to a question from standard input, without its line ending. Further lines stay
+/// for further questions. `None` if the input has ended, or the line is too long or not UTF-8.
+#[must_use]
+pub fn read_answer() -> Option<String> {
+    let (mut input, mut line) = (io::stdin().lock().take(ANSWER_BYTES_MAX), String::new());
+    input.read_line(&mut line).ok().filter(|count| *count > 0 && input.limit() > 0)?;
+    Some(line.trim_end_matches(['\r', '\n']).to_owned())
+}
+
 fn invalid(message: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, message)
 }
@@ -234,6 +302,20 @@ mod tests {
         assert_eq!(error.to_string(), "line 1 exceeds 256 MiB");
         let error = read_file(Path::new("/dev/zero"), 1).unwrap_err();
         assert_eq!(error.to_string(), "the file exceeds 1 MiB");
+        let error = Lines::text(io::repeat(b'x')).within(1).next().unwrap().unwrap_err();
+        assert_eq!(error.to_string(), "line 1 exceeds 1 MiB");
+        for byte in [b'x', b'\n'] {
+            let error = read_text(io::repeat(byte), 1).unwrap_err();
+            assert_eq!(error.to_string(), "the text exceeds 1 MiB");
+        }
+    }
+
+    #[test]
+    fn a_line_may_end_at_either_side_of_a_part() {
+        for size in [PART_BYTES - 1, PART_BYTES, 2 * PART_BYTES + 1] {
+            let long = vec![b'x'; size];
+            assert!(lines(&[&long[..], b"\nb\n", &long].concat()) == [&long[..], b"b", &long]);
+        }
     }
 
     #[test]

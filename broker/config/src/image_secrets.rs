@@ -37,7 +37,8 @@ pub(crate) fn settings(
         let value = if name.ends_with(".location") {
             path.display().to_string()
         } else {
-            let text = std::fs::read_to_string(&path)
+            let text = crate::settings::read_bounded(&path)
+                .and_then(|bytes| std::io::read_to_string(&*bytes))
                 .map_err(|source| ConfigError::Read { path, source })?;
             text.trim_end_matches(['\r', '\n']).to_owned()
         };

@@ -1,6 +1,8 @@
 //! The values of a node, merged from their layers, each with its origin.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fmt, io};
@@ -350,9 +352,21 @@ fn java_reading(bytes: &[u8]) -> Option<Vec<properties::Property>> {
     properties::parse(latin1.as_bytes()).ok().filter(|_| !bytes.is_ascii())
 }
 
+/// Reads a file of settings or a secret. The path may name a pipe or a device.
+pub(super) fn read_bounded(path: &Path) -> io::Result<Vec<u8>> {
+    const MEBIBYTES_MAX: u64 = 16;
+    let (mut file, mut bytes) = (File::open(path)?.take((MEBIBYTES_MAX << 20) + 1), Vec::new());
+    file.read_to_end(&mut bytes)?;
+    if file.limit() == 0 {
+        let reason = format!("the file exceeds {MEBIBYTES_MAX} MiB");
+        return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
+    }
+    Ok(bytes)
+}
+
 fn file_layer(path: &Path) -> Result<Layer, ConfigError> {
-    let bytes = std::fs::read(path)
-        .map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
+    let bytes =
+        read_bounded(path).map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
     let unreadable = |reason: String| ConfigError::Read {
         path: path.to_owned(),
         source: io::Error::new(io::ErrorKind::InvalidData, reason),

@@ -2,6 +2,7 @@
 //! which holds passwords.
 
 use std::collections::BTreeMap;
+use std::io::Read;
 use std::iter::Peekable;
 use std::path::Path;
 use std::str::Chars;
@@ -13,6 +14,7 @@ use zeroize::Zeroizing;
 use crate::{ConfigError, java};
 
 pub(crate) const FILE_PROPERTY: &str = "java.security.auth.login.config";
+const FILE_BYTES_MAX: usize = 16 << 20;
 
 /// A login module with its options.
 #[derive(Clone)]
@@ -66,7 +68,14 @@ impl JaasFile {
     pub fn read(path: &Path) -> Result<Self, ConfigError> {
         let error =
             |reason| ConfigError::new(FILE_PROPERTY, format!("{}: {reason}", path.display()));
-        let bytes = Zeroizing::new(fs::read(path).map_err(|e| error(e.to_string()))?);
+        let file = fs::File::open(path).map_err(|e| error(e.to_string()))?;
+        // A buffer that grows would leave copies of the passwords behind.
+        let size = file.metadata().ok().and_then(|it| usize::try_from(it.len()).ok()).unwrap_or(0);
+        let mut bytes = Zeroizing::new(Vec::with_capacity(size.min(FILE_BYTES_MAX) + 1));
+        let mut file = file.take(FILE_BYTES_MAX as u64 + 1);
+        if file.read_to_end(&mut bytes).map_err(|e| error(e.to_string()))? > FILE_BYTES_MAX {
+            return Err(error(format!("the file exceeds {} MiB", FILE_BYTES_MAX >> 20)));
+        }
         Self::parse(&Zeroizing::new(decode(&bytes))).map_err(|e| error(e.reason))
     }
 

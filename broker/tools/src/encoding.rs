@@ -6,8 +6,11 @@ use std::path::Path;
 
 use kelda_client::CliError;
 pub(crate) use kelda_client::encoding::Encoding;
-use kelda_client::lines::Lines;
+use kelda_client::lines;
 use protocol_compat::wire::Reader;
+
+/// The limit of a schema, a plan or another text that a command reads whole.
+pub(crate) const TEXT_MEBIBYTES_MAX: u32 = 64;
 
 /// The position of the message in its schema, from Protobuf data with a schema id.
 pub(crate) fn message_indexes(data: &[u8]) -> Option<Vec<i32>> {
@@ -45,17 +48,9 @@ pub(crate) fn read_text_with(
     path: &Path,
     repair: impl FnOnce(&[u8]) -> Option<String>,
 ) -> Result<String, CliError> {
-    const BYTES_MAX: u64 = 64 << 20;
     let (name, input) = open(path)?;
     let failed = |reason: String| CliError::Failed(format!("{name}: {reason}"));
-    let (mut input, mut text) = (input.take(BYTES_MAX), Vec::new());
-    for line in Lines::text(&mut input) {
-        text.extend(line.map_err(|error| failed(error.to_string()))?);
-        text.push(b'\n');
-    }
-    if input.limit() == 0 {
-        return Err(failed("the text exceeds 64 MiB".to_owned()));
-    }
+    let text = lines::read_text(input, TEXT_MEBIBYTES_MAX).map_err(|it| failed(it.to_string()))?;
     String::from_utf8(text).or_else(|error| {
         let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
         let number = valid.split(|byte| *byte == b'\n').count();

@@ -181,7 +181,7 @@ impl Set {
         let mut given = properties::of_arguments(&self.command_property);
         given.extend(self.bootstrap_server.clone().map(|it| ("bootstrap.servers".into(), it)));
         given.extend(self.schema_registry.clone().map(|it| ("schema.registry.url".into(), it)));
-        let mut lines = Lines::text(io::stdin());
+        let mut lines = Lines::text(io::stdin()).within(1);
         for name in &self.secret {
             let value = if io::stdin().is_terminal() {
                 rpassword::prompt_password(format!("{name}: "))

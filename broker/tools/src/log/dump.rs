@@ -1,7 +1,7 @@
 //! Prints segments, indexes and producer snapshots in the format of Kafka's `kafka-dump-log`.
 
 use std::error::Error;
-use std::fs::{self, File};
+use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
@@ -9,6 +9,7 @@ use bytes::Bytes;
 use clap::{Args, Parser};
 use controller::records::MetadataRecord;
 use kelda_client::error::CliError;
+use kelda_client::lines::read_file;
 use kelda_coordinator::group;
 use kelda_coordinator::share::records::ShareRecord;
 use protocol_compat::batch::{BATCH_OVERHEAD_BYTES, BatchHeader, Record, TimestampType, records};
@@ -20,6 +21,8 @@ use crate::say;
 
 /// The largest batch that is read, and the most that it may decompress to.
 const BATCH_BYTES_MAX: usize = 1 << 30;
+/// The largest index or snapshot that is read. An index has 10 MiB by default.
+const INDEX_MEBIBYTES_MAX: u32 = 256;
 
 type Dumped<T = ()> = Result<T, Box<dyn Error>>;
 
@@ -183,7 +186,7 @@ impl DumpOptions {
     }
 
     fn offset_index(&self, path: &Path) -> Dumped {
-        let bytes = fs::read(path)?;
+        let bytes = read_file(path, INDEX_MEBIBYTES_MAX)?;
         let entries = offset_index::parse_rising(&bytes);
         if !self.check_index(path, &bytes, entries.len() * offset_index::ENTRY_BYTES)? {
             return Ok(());
@@ -200,7 +203,7 @@ impl DumpOptions {
     }
 
     fn time_index(&self, path: &Path) -> Dumped {
-        let bytes = fs::read(path)?;
+        let bytes = read_file(path, INDEX_MEBIBYTES_MAX)?;
         let entries = time_index::parse_rising(&bytes);
         if !self.check_index(path, &bytes, entries.len() * time_index::ENTRY_BYTES)? {
             return Ok(());
@@ -318,7 +321,7 @@ fn record_metadata(header: &BatchHeader, batch: &[u8], record: &Record) -> Strin
 }
 
 fn transaction_index(path: &Path) -> Dumped {
-    for entry in txn_index::parse(&fs::read(path)?)? {
+    for entry in txn_index::parse(&read_file(path, INDEX_MEBIBYTES_MAX)?)? {
         say!(
             "version: 0 producerId: {} firstOffset: {} lastOffset: {} lastStableOffset: {}",
             entry.producer_id,
@@ -331,7 +334,7 @@ fn transaction_index(path: &Path) -> Dumped {
 }
 
 fn producers(path: &Path) -> Dumped {
-    for entry in producer_snapshot::parse(&fs::read(path)?)? {
+    for entry in producer_snapshot::parse(&read_file(path, INDEX_MEBIBYTES_MAX)?)? {
         let mut line = format!(
             "producerId: {} producerEpoch: {} coordinatorEpoch: {} currentTxnFirstOffset: {} lastTimestamp: {} ",
             entry.producer_id,

@@ -292,7 +292,7 @@ fn read(file: &Path) -> Result<String, CliError> {
             file.display()
         ))
     };
-    match std::fs::read_to_string(file).map_err(|error| failed(&error))?.trim() {
+    match kelda_client::lines::read_small_file(file).map_err(|error| failed(&error))?.trim() {
         "" => Err(failed(&"the file is empty")),
         text => Ok(text.to_owned()),
     }

@@ -245,7 +245,7 @@ fn failed(path: &Path, error: &dyn std::error::Error) -> CliError {
 }
 
 fn read(path: &Path) -> Result<String, CliError> {
-    fs::read_to_string(path).map_err(|error| failed(path, &error))
+    kelda_client::lines::read_small_file(path).map_err(|error| failed(path, &error))
 }
 
 /// Writes a file unless it exists.

@@ -362,7 +362,7 @@ fn confirm(resource: &Resource, acls: &BTreeSet<AccessControlEntry>) -> Result<b
         print_entries(" ", acls);
         say!(" from resource filter `{filter}`? (y/n)");
     }
-    let answer = std::io::stdin().lines().next().and_then(Result::ok);
+    let answer = kelda_client::lines::read_answer();
     let answer = answer.ok_or_else(|| failed("No answer on standard input; use --force"))?;
     Ok(answer.trim().eq_ignore_ascii_case("y"))
 }

@@ -5,16 +5,17 @@ use std::fs::File;
 use std::path::Path;
 
 use kelda_client::admin::Place;
-use kelda_client::lines::Lines;
+use kelda_client::lines::read_text;
 use serde_json::Value;
 
 use super::exceptions::Thrown;
+use crate::encoding::TEXT_MEBIBYTES_MAX;
 
 /// Reads a file. Unlike in Kafka's tools, a syntax error has its cause and its position.
 pub(super) fn read(path: &Path) -> Result<Value, Thrown> {
-    let lines = File::open(path).and_then(|file| Lines::text(file).collect::<Result<Vec<_>, _>>());
-    let lines = lines.map_err(|error| Thrown::terse(format!("{}: {error}", path.display())))?;
-    let root: Value = serde_json::from_slice(&lines.join(&b'\n')).map_err(|error| {
+    let text = File::open(path).and_then(|file| read_text(file, TEXT_MEBIBYTES_MAX));
+    let text = text.map_err(|error| Thrown::terse(format!("{}: {error}", path.display())))?;
+    let root: Value = serde_json::from_slice(text.trim_ascii_end()).map_err(|error| {
         Thrown::operation(format!("The input string is not a valid JSON: {error}"))
     })?;
     if root.is_object() { Ok(root) } else { Err(expected("object", &root)) }

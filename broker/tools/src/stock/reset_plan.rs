@@ -6,7 +6,9 @@ use std::fs::File;
 use std::path::Path;
 
 use kelda_client::admin::Place;
-use kelda_client::lines::Lines;
+use kelda_client::lines::read_text;
+
+use crate::encoding::TEXT_MEBIBYTES_MAX;
 
 /// The offsets of `group`. Rows may omit the group if it is the only one that is reset.
 pub(super) fn read(
@@ -14,7 +16,7 @@ pub(super) fn read(
     group: &str,
     is_only_group: bool,
 ) -> Result<BTreeMap<Place, i64>, Box<dyn Error>> {
-    let text = Lines::text(File::open(path)?).collect::<Result<Vec<_>, _>>()?.join(&b'\n');
+    let text = read_text(File::open(path)?, TEXT_MEBIBYTES_MAX)?;
     // Only a group id can contain a delimiter, and it is never the last field.
     let delimiter = text.trim_ascii_end().iter().rfind(|byte| b",;\t".contains(byte));
     let rows = csv::ReaderBuilder::new()
