@@ -25,6 +25,7 @@ const LIST_OFFSETS_MAX: i16 = 7;
 const PARTITION_BYTES: i32 = 1 << 20;
 /// A batch may unfold to this much.
 const BATCH_BYTES_MAX: usize = 1 << 30;
+const OUT_OF_RANGE: &str = "the records were deleted before they were read, or the log is shorter";
 /// Timestamps that ListOffsets takes for the ends of a log.
 pub const EARLIEST: i64 = -2;
 /// The ListOffsets timestamp for the end of the log.
@@ -63,13 +64,25 @@ pub struct Reader {
     pub committed: bool,
     /// Where to go on, [`EARLIEST`] or [`LATEST`], where the broker has no such offset; without, that is an error.
     pub reset: Option<i64>,
+    reports_resets: bool,
 }
 
 impl Reader {
     /// Finds the topic; `create` lets the broker make it where that is allowed.
     pub fn open(connect: &Connect, topic: &str, create: bool) -> Result<Self, CliError> {
         let leaders = Leaders::find(connect, topic, create)?;
-        Ok(Self { leaders, positions: BTreeMap::new(), committed: true, reset: None })
+        Ok(Self {
+            leaders,
+            positions: BTreeMap::new(),
+            committed: true,
+            reset: None,
+            reports_resets: false,
+        })
+    }
+
+    /// Makes the reader warn on standard error whenever it applies [`Self::reset`].
+    pub fn report_resets(&mut self) {
+        self.reports_resets = true;
     }
 
     /// The name of the topic.
@@ -128,7 +141,15 @@ impl Reader {
             .retry(|leaders| fetch(leaders, positions, &request, take, reset.is_some()))?;
         for partition in lost {
             let next = self.offset_at(partition, reset.unwrap_or(LATEST))?;
-            self.positions.entry(partition).or_default().next = next;
+            let position = self.positions.entry(partition).or_default();
+            let missing = std::mem::replace(&mut position.next, next);
+            if self.reports_resets {
+                errln!(
+                    "warning: {}-{partition} has no offset {missing}: {OUT_OF_RANGE}; continuing \
+                     at offset {next}",
+                    self.topic()
+                );
+            }
         }
         Ok(())
     }
@@ -191,6 +212,9 @@ fn fetch(
                 position.next,
                 refusal(data.error_code, None)
             );
+            if code == Some(ErrorCode::OffsetOutOfRange) {
+                return Err(CliError::Failed(format!("{what}; {OUT_OF_RANGE}")).into());
+            }
             // A client may ask again; the bytes on the disk stay as they are.
             if code == Some(ErrorCode::CorruptMessage) || !code.is_some_and(ErrorCode::is_retriable)
             {

@@ -1,6 +1,7 @@
 //! `kelda consume`: prints the records of a topic.
 
 mod decode;
+mod omissions;
 pub(crate) mod poll_loop;
 mod select;
 pub(crate) mod subscription;
@@ -11,6 +12,7 @@ use std::time::Duration;
 
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
+use kelda_client::clock::wall_clock;
 use kelda_client::connect::{Connect, ConnectArgs};
 use kelda_client::consumer::{EARLIEST, LATEST, Position, Reader};
 use kelda_client::error::CliError;
@@ -18,6 +20,7 @@ use kelda_client::transport::raise_file_limit;
 use rustix::fs::{FileType, fstat};
 
 use self::decode::DecodeArgs;
+use self::omissions::{Omissions, warn};
 use self::poll_loop::{Limits, PollLoop, write_failed};
 use self::select::Selector;
 use self::subscription::Subscription;
@@ -108,15 +111,32 @@ fn start(text: &str) -> Result<Start, String> {
             _ => number(text).map(Start::At),
         },
     };
+    if let Some(Start::Time(ms)) = start {
+        time::parse_milliseconds(&ms.to_string())?;
+    }
     start.ok_or_else(|| "expected beginning, end, an offset, -N or s@MILLISECONDS".to_owned())
+}
+
+/// The first offset of a time or later, or else the end of the log.
+fn offset(reader: &mut Reader, partition: i32, time: i64) -> Result<i64, CliError> {
+    match reader.offset_at(partition, time)? {
+        // No record is as late as that.
+        -1 => reader.offset_at(partition, LATEST),
+        offset => Ok(offset),
+    }
+}
+
+/// As [`offset`], regardless of open transactions.
+fn uncommitted_offset(reader: &mut Reader, partition: i32, time: i64) -> Result<i64, CliError> {
+    let isolation = std::mem::replace(&mut reader.committed, false);
+    let found = offset(reader, partition, time);
+    reader.committed = isolation;
+    found
 }
 
 /// Where a group continues. After a restore, its offset may lie beyond the end of the log.
 fn resume(reader: &mut Reader, partition: i32, offset: i64) -> Result<Start, CliError> {
-    let isolation = std::mem::replace(&mut reader.committed, false);
-    let end = reader.offset_at(partition, LATEST);
-    reader.committed = isolation;
-    if offset <= end? {
+    if offset <= uncommitted_offset(reader, partition, LATEST)? {
         return Ok(Start::At(offset));
     }
     let name = format!("{}-{partition}", reader.topic());
@@ -149,6 +169,8 @@ impl Consume {
             .collect();
         let searches = !self.exit && (self.regex || member.is_some());
         let mut must_warn = self.json_lines;
+        let mut omissions = Omissions::default();
+        let is_until_future = self.until.is_some_and(|until| until > wall_clock().0);
         // A pipe may lead to the same terminal.
         let is_export =
             fstat(io::stdout()).is_ok_and(|it| FileType::from_raw_mode(it.st_mode).is_file());
@@ -166,7 +188,8 @@ impl Consume {
                 let is_new = initial.get(reader.topic()).is_none_or(|count| partition >= *count);
                 let start = if is_new { Start::Beginning } else { self.offset };
                 let start = committed.map_or(Ok(start), |it| resume(reader, partition, it))?;
-                self.position(reader, partition, start)
+                reader.report_resets();
+                self.position(reader, partition, start, &mut omissions)
             },
             |out, topic, found| {
                 let shown = decoder.record(topic, found)?;
@@ -193,12 +216,29 @@ impl Consume {
         if printing.is_closed() {
             return Ok(());
         }
+        if self.exit && ended.is_err() && printing.printed > 0 {
+            warn(&format!(
+                "the output is incomplete: it has {}",
+                counted(printing.printed, "record")
+            ));
+        }
         ended?;
         printing.exit_if_signalled();
         if printing.is_uncommitted {
             return Err(CliError::Said);
         }
         drop(printing);
+        if self.exit && reading.readers.iter().any(Reader::has_more) {
+            warn("--count ended the output before the end of the log");
+        } else if self.exit && self.count != Some(0) {
+            omissions
+                .at_end(&reading.readers, self.group.as_deref())
+                .iter()
+                .for_each(|it| warn(it));
+            if is_until_future {
+                warn("--until is in the future, so the output ends at the current end of the log");
+            }
+        }
         selector.finish();
         match decoder.failures {
             0 => Ok(()),
@@ -248,26 +288,52 @@ impl Consume {
         reader: &mut Reader,
         partition: i32,
         start: Start,
+        omissions: &mut Omissions,
     ) -> Result<Position, CliError> {
-        let mut at = |time| match reader.offset_at(partition, time)? {
-            // No record is as late as that.
-            -1 => reader.offset_at(partition, LATEST),
-            offset => Ok(offset),
-        };
-        let mut end = self.exit.then(|| at(LATEST)).transpose()?;
-        if let Some(until) = self.until {
-            end = end.min(Some(at(until)?));
+        let name = format!("{}-{partition}", reader.topic());
+        // The high watermark is read first, so that only an open transaction makes the end lower.
+        let (mut high_watermark, mut wanted, mut end) = (None, None, None);
+        if self.exit {
+            high_watermark = Some(uncommitted_offset(reader, partition, LATEST)?);
+            let until =
+                self.until.map(|it| uncommitted_offset(reader, partition, it)).transpose()?;
+            wanted = high_watermark.into_iter().chain(until).min();
+            end = wanted.min(Some(offset(reader, partition, LATEST)?));
         }
+        let mut at = |time| offset(reader, partition, time);
         let next = match start {
             Start::Beginning => at(EARLIEST)?,
             Start::End => at(LATEST)?,
-            Start::At(offset) => offset.max(at(EARLIEST)?),
+            Start::At(offset) => {
+                let first = at(EARLIEST)?;
+                if offset < first {
+                    warn(&format!(
+                        "offsets {offset} to {} of {name} were deleted; starting at offset {first}",
+                        first - 1
+                    ));
+                } else if let Some(end) = high_watermark.filter(|end| offset > *end) {
+                    warn(&format!("offset {offset} is beyond the end of {name}, which is {end}"));
+                }
+                offset.max(first)
+            }
             Start::Last(count) => {
                 let last = end.map_or_else(|| at(LATEST), Ok)?;
                 last.saturating_sub(count).max(at(EARLIEST)?)
             }
-            Start::Time(time) => at(time)?,
+            Start::Time(time) => {
+                let next = at(time)?;
+                if next > 0 && next == at(EARLIEST)? && next < at(LATEST)? {
+                    warn(&format!(
+                        "{name} has no record before the start time, and its offsets below {next} \
+                         were deleted: some of those may have been in the requested time"
+                    ));
+                }
+                next
+            }
         };
+        if let (Some(end), Some(wanted)) = (end, wanted) {
+            omissions.set_unstable(reader.topic(), partition, end.max(next)..wanted);
+        }
         // An end before the committed offset must not move the group backwards.
         Ok(Position { next, end: end.map(|end| end.max(next)), ..Position::default() })
     }
@@ -284,7 +350,7 @@ mod tests {
         assert_eq!(start("12"), Ok(Start::At(12)));
         assert_eq!(start("-5"), Ok(Start::Last(5)));
         assert_eq!(start("s@1700000000000"), Ok(Start::Time(1_700_000_000_000)));
-        for bad in ["", "x", "s@", "--3", "s@-1"] {
+        for bad in ["", "x", "s@", "--3", "s@-1", "s@1700000000"] {
             assert!(start(bad).is_err(), "{bad}");
         }
     }

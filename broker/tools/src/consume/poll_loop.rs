@@ -15,6 +15,7 @@ use kelda_client::consumer::{Found, Position, Reader};
 use kelda_client::error::CliError;
 use tokio::signal::unix::{SignalKind, signal};
 
+use super::omissions::warn;
 use super::subscription::Subscription;
 use crate::group::Membership;
 
@@ -204,7 +205,13 @@ impl<'a> PollLoop<'a> {
             }
             match self.poll_topic(reader, share) {
                 // The next search finds the deleted topic if it is created again.
-                Err(CliError::NotFound(_)) if may_return => reader.positions.clear(),
+                Err(CliError::NotFound(_)) if may_return => {
+                    if self.limits.exits_at_end {
+                        let topic = reader.topic();
+                        warn(&format!("topic {topic} was deleted before all of it was read"));
+                    }
+                    reader.positions.clear();
+                }
                 polled => polled?,
             }
         }
