@@ -12,6 +12,8 @@ WORKDIR /src
 RUN [ -n "$RELEASE" ] \
  || { apt-get update && apt-get install -y --no-install-recommends clang cmake make && rm -rf /var/lib/apt/lists/*; }
 COPY . .
+# The context has no .git. With `--build-arg KELDA_COMMIT=$(git rev-parse HEAD)`, a build between releases prints its commit.
+ARG KELDA_COMMIT
 RUN if [ -n "$RELEASE" ]; then \
       name="kelda-$RELEASE-linux-$(uname -m)" && tar -xf "$name.tar.gz" -C / --no-same-owner --strip-components=2 "$name/bin/kelda"; \
     else \

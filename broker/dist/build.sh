@@ -63,6 +63,8 @@ cd "$(dirname "$0")/../.."
 
 version=$(run_kelda version)
 version=${version#kelda }
+# A build between releases adds its commit, which the names of packages omit.
+version=${version%%+*}
 name=kelda-$version-linux-$architecture
 : "${SOURCE_DATE_EPOCH:=$(git log -1 --format=%ct 2> /dev/null || date +%s)}"
 export SOURCE_DATE_EPOCH

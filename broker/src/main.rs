@@ -17,6 +17,7 @@ fn main() -> std::process::ExitCode {
             std::env::set_var("KRB5_CONFIG", file)
         };
     }
+    kelda_tools::version::set(kelda_version::of_build!());
     broker::set_allocator_purge(memory::purge);
     broker::cli::main()
 }

@@ -55,6 +55,7 @@ fn read(path: &Path) -> String {
 #[test]
 fn crates_depend_downwards_only() {
     let layers = [
+        "kelda-version",
         "protocol-compat",
         "storage",
         "controller",

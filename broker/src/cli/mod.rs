@@ -15,10 +15,10 @@ use clap::{CommandFactory, Parser, Subcommand};
 use kelda_client::escape;
 #[doc(hidden)]
 pub use kelda_client::{CliError, Client, ClientError, client};
-use kelda_tools::{Tool, say, stock};
+use kelda_tools::{Tool, say, stock, version};
 
 #[derive(Debug, Parser)]
-#[command(name = "kelda", version, about = "A Kafka-compatible broker", propagate_version = true)]
+#[command(name = "kelda", version = version::get(), about = "A Kafka-compatible broker", propagate_version = true)]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -86,7 +86,7 @@ pub fn main() -> ExitCode {
         }
         Command::Man { directory } => man::write(Cli::command(), &directory),
         Command::Version => {
-            say!("kelda {}", env!("CARGO_PKG_VERSION"));
+            say!("kelda {}", version::get());
             Ok(())
         }
     };

@@ -643,7 +643,7 @@ pub(crate) fn introduce(config: &BrokerConfig, identity: &bootstrap::NodeIdentit
         })
         .collect();
     tracing::info!(
-        version = %env!("CARGO_PKG_VERSION"),
+        version = %kelda_tools::version::get(),
         cluster_id = %identity.cluster_id,
         node_id = config.node_id.0,
         data = %paths.join(","),

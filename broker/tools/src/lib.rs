@@ -45,6 +45,7 @@ pub mod stock;
 mod topic;
 mod txn;
 mod user;
+pub mod version;
 
 use clap::Subcommand;
 use kelda_client::admin::topics::{create_topic, delete_topics};

@@ -1,5 +1,7 @@
 //! The packages, the Helm chart and the examples of the manual. The checks are in `integration/packages`.
 
+mod version;
+
 use std::process::Command;
 use std::time::Duration;
 
