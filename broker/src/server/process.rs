@@ -1,5 +1,6 @@
 //! The process of a node: its signals and its service manager.
 
+use std::cell::Cell;
 use std::io;
 use std::sync::Arc;
 
@@ -44,12 +45,21 @@ async fn run_until_signal(config: BrokerConfig) -> Result<(), ServerError> {
     let mut signals = StopSignals::listen()?;
     service_manager::status("starting");
     let (shutdown, deadline) = (Shutdown::default(), Shutdown::deadline(&config));
+    let received = Cell::new(None);
     let stop = async || {
         let signal = signals.next().await;
-        tracing::info!("{signal}: stopping");
+        tracing::info!("received {signal}");
+        received.set(Some(signal));
         service_manager::stopping();
     };
-    run_until(config, stop, &shutdown, || shutdown.watch(deadline)).await
+    // After a signal, the node may serve on until its stop is safe.
+    let stopping = || {
+        if let Some(signal) = received.take() {
+            tracing::info!("{signal}: stopping");
+        }
+        shutdown.watch(deadline);
+    };
+    run_until(config, stop, &shutdown, stopping).await
 }
 
 /// SIGTERM and SIGINT. They no longer end the process once this exists.

@@ -76,6 +76,56 @@ fn a_file_is_checked_before_the_first_start() -> Result<()> {
 }
 
 #[test]
+fn an_open_node_and_a_partial_backup_are_notes_of_the_level_ok() -> Result<()> {
+    const ALL_TOPICS: &str = "kelda.backup.include.all.topics";
+    const EMPTY: &str = "a restore brings them back empty";
+    let mut broker = Broker::start_in(|folder| {
+        vec![("kelda.remote.storage.url", format!("file://{}/bucket", folder.display()))]
+    });
+    broker.await_logged(EMPTY);
+    let file = broker.settings();
+    let doctor = |more: &str| kelda(&format!("doctor {}{more}", file.display()));
+    let run = doctor(" --json")?;
+    for (check, part, fix) in [
+        ("security", "neither TLS nor SASL", "kelda security init"),
+        ("security", "every client may do everything", "kelda security init"),
+        ("backup", "is restored empty", ALL_TOPICS),
+    ] {
+        let found = finding(&run, check, part)?;
+        assert!(found["level"] == "ok" && found["fix"].to_string().contains(fix), "{found}");
+    }
+    let run = doctor("")?;
+    assert!(run.out.contains("\nnote  security") && run.out.contains("\nnote  backup"), "{run:?}");
+    broker.stop();
+    assert_eq!(broker.log().matches(EMPTY).count(), 1);
+
+    for value in ["false", "true"] {
+        broker.set(ALL_TOPICS, value);
+        assert!(finding(&doctor(" --json")?, "backup", "")?["fix"].is_null(), "{value}");
+    }
+    Ok(())
+}
+
+#[test]
+fn a_refused_admin_connection_asks_whether_the_node_runs() -> Result<()> {
+    let run = kelda(&format!("health --admin 127.0.0.1:{}", free_port_pair()))?;
+    assert!(run.code == 6 && run.error.contains("check that the node runs"), "{run:?}");
+    Ok(())
+}
+
+#[test]
+fn the_commands_and_the_log_show_one_version() -> Result<()> {
+    let printed = kelda("version")?.out;
+    assert_eq!(kelda("--version")?.out, printed);
+    let version = printed.trim_end().strip_prefix("kelda ").context("the program's name")?;
+    assert_eq!(version.split('+').next(), Some(env!("CARGO_PKG_VERSION")));
+    let broker = Broker::start_kind(Kind::Kelda, &[]);
+    assert!(broker.has_logged(&format!("version={version} ")), "{}", broker.log());
+    let run = kelda(&format!("doctor --json --wait 1min -b {}", broker.address()))?;
+    finding(&run, "version", version).map(drop)
+}
+
+#[test]
 fn the_descriptor_limit_is_that_of_the_running_broker() -> Result<()> {
     let broker = Broker::start_kind(Kind::Kelda, &[]);
     let pid = broker.pid().context("a process")?;

@@ -64,8 +64,10 @@ fn a_node_waits_with_its_stop_until_another_has_returned() -> Result<()> {
     cluster.node(1).terminate();
     cluster.node(1).await_logged(WAITS);
     write(&router, "t", 0, "during", 1)?;
+    assert!(!cluster.node(1).has_logged("SIGTERM: stopping"));
     cluster.node(3).start_again();
     assert!(cluster.node(1).wait().success());
+    assert!(cluster.node(1).has_logged("SIGTERM: stopping"));
     write(&router, "t", 0, "after", 1)?;
     assert_eq!(values(&router, "t", 0)?, ["before-0", "during-0", "after-0"]);
 

@@ -109,7 +109,7 @@ impl Listener {
                     format!("{admin}: {error}; if it uses TLS, pass --admin https://{admin}")
                 }
                 _ => format!(
-                    "{admin}: {error}; check that kelda.admin.listener is enabled, and pass its address with --admin HOST:PORT"
+                    "{admin}: {error}; check that the node runs and that kelda.admin.listener is enabled, and pass its address with --admin HOST:PORT"
                 ),
             })
         })?;

@@ -24,7 +24,7 @@ use self::user::User;
 use crate::admin::Listener;
 use crate::cluster::Probe;
 use crate::diagnosis;
-use crate::{counted, node_config, say};
+use crate::{counted, node_config, say, version};
 
 #[derive(Debug, Args)]
 pub(super) struct Doctor {
@@ -100,6 +100,12 @@ impl Check {
         Finding { level: Level::Fail, ..self.warn(text, fix) }
     }
 
+    /// A choice that is valid, but that the operator may not have made on purpose. Its level is
+    /// `ok`, so that `--strict` passes.
+    fn note(self, text: impl Into<String>, fix: impl Into<String>) -> Finding {
+        Finding { level: Level::Ok, ..self.warn(text, fix) }
+    }
+
     /// The findings, or a passed check if there are none.
     fn or_ok(self, findings: Vec<Finding>, text: impl Into<String>) -> Vec<Finding> {
         if findings.is_empty() { vec![self.ok(text)] } else { findings }
@@ -148,6 +154,7 @@ impl Doctor {
             let own = cluster::findings(&diagnosis::of_node(admin));
             findings.extend(Check("brokers").or_ok(own, "the running node reports no problem"));
         }
+        findings.push(Check("version").ok(format!("this command is kelda {}", version::get())));
         self.print(&findings);
         let count = |level| findings.iter().filter(|finding| finding.level == level).count();
         let (failures, warnings) = (count(Level::Fail), count(Level::Warn));
@@ -214,7 +221,11 @@ impl Doctor {
             return;
         }
         for Finding { check, level, text, fix } in findings {
-            let level = if *level == Level::Ok { "ok".into() } else { level.name().to_uppercase() };
+            let level = match (level, fix) {
+                (Level::Ok, None) => "ok".to_owned(),
+                (Level::Ok, Some(_)) => "note".to_owned(),
+                (Level::Warn | Level::Fail, _) => level.name().to_uppercase(),
+            };
             say!("{level:<4}  {:<11}  {text}", check.0);
             if let Some(fix) = fix {
                 say!("{:17}  Fix: {fix}", "");

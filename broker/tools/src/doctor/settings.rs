@@ -1,11 +1,13 @@
 //! Checks of a node's settings: addresses, voters and replication defaults.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, ToSocketAddrs};
 use std::time::Duration;
 
 use controller::QuorumConfig;
 use kelda_client::transport;
-use kelda_config::{BrokerConfig, Listener};
+use kelda_config::tiered::TieredConfig;
+use kelda_config::{BrokerConfig, Listener, SecurityProtocol};
 
 use super::{Check, Finding};
 
@@ -13,6 +15,8 @@ pub(super) const CONFIG: Check = Check("config");
 const ADVERTISED: Check = Check("advertised");
 const VOTERS: Check = Check("voters");
 const DEFAULTS: Check = Check("defaults");
+const BACKUP: Check = Check("backup");
+pub(super) const SECURITY: Check = Check("security");
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -30,7 +34,48 @@ pub(super) fn check(config: &BrokerConfig) -> Vec<Finding> {
     if config.roles.broker && !config.is_alone {
         findings.extend(defaults(config));
     }
+    findings.extend(backup(config));
     findings
+}
+
+/// Says which topics a restore would bring back empty.
+fn backup(config: &BrokerConfig) -> Option<Finding> {
+    const ALL_TOPICS: &str = "kelda.backup.include.all.topics";
+    const EMPTY: &str = "a topic that is neither tiered nor compacted is restored empty";
+    let tiered = TieredConfig::of(&config.settings)?;
+    if !config.roles.broker || tiered.is_read_only || tiered.backup_interval.is_none() {
+        return None;
+    }
+    Some(if tiered.backup_includes_all_topics {
+        BACKUP.ok("the backup in the bucket includes the records of all topics")
+    } else if config.settings.explicit_value(ALL_TOPICS).is_some() {
+        BACKUP.ok(format!("if all brokers have {ALL_TOPICS}=false, {EMPTY}"))
+    } else {
+        BACKUP.note(
+            format!(
+                "{ALL_TOPICS} is not set: unless it was enabled for the cluster before, {EMPTY}"
+            ),
+            format!("set {ALL_TOPICS}=true on all brokers, or false to accept that"),
+        )
+    })
+}
+
+/// Says what the settings leave unprotected, if anything.
+pub(super) fn exposure(config: &BrokerConfig) -> Option<Finding> {
+    let listeners = config.listeners.iter().chain(&config.controller_listeners);
+    let plaintext = listeners.filter(|it| it.security_protocol == SecurityProtocol::Plaintext);
+    let names = Vec::from_iter(BTreeSet::from_iter(plaintext.map(|it| it.name.as_str())));
+    let mut gaps = match *names {
+        [] => Vec::new(),
+        [name] => vec![format!("listener {name} has neither TLS nor SASL")],
+        _ => vec![format!("listeners {} have neither TLS nor SASL", names.join(", "))],
+    };
+    if config.authorizer().is_none() {
+        gaps.push("without an authorizer, every client may do everything".to_owned());
+    }
+    let fix = "unless the network and all clients are trusted, secure the node with `kelda \
+               security init`";
+    (!gaps.is_empty()).then(|| SECURITY.note(gaps.join("; "), fix))
 }
 
 fn is_loopback(host: &str) -> bool {

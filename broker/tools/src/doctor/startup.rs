@@ -3,7 +3,7 @@
 use kelda_client::admin::Problem;
 use kelda_config::BrokerConfig;
 
-use super::{Check, Finding};
+use super::{Check, Finding, Level, settings};
 
 /// Runs the startup checks of a node without starting it, and without changing a file.
 pub type Preflight = fn(&BrokerConfig, &mut Startup);
@@ -25,6 +25,14 @@ impl Startup {
         let (is_running, binds) = (node.is_running, node.is_named && !node.is_running);
         let mut startup = Self { is_running, binds, findings: Vec::new() };
         preflight(config, &mut startup);
+        // That the security settings load does not say that they protect anything.
+        let passed = |it: &&mut Finding| it.check == settings::SECURITY && it.level == Level::Ok;
+        if let Some(exposure) = settings::exposure(config) {
+            match startup.findings.iter_mut().find(passed) {
+                Some(finding) => *finding = exposure,
+                None => startup.findings.push(exposure),
+            }
+        }
         startup.findings
     }
 
