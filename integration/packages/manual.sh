@@ -4,8 +4,8 @@
 #   manual.sh readme                 the README, with `make run` on a finished build
 #   manual.sh quick-starts           the first steps of security, tiered storage and the registry
 #   manual.sh tutorial               the tutorial
-#   manual.sh guides                 the guides for application developers, with those for Java and Go
-#   manual.sh java|go                one of these two, with its example project
+#   manual.sh guides                 the guides for application developers, including retention, Java and Go
+#   manual.sh java|go|retention      one of these three
 #   manual.sh test-broker DIRECTORY  the wheel and the npm package that `make dist` wrote to DIRECTORY, and the JUnit extension
 set -euo pipefail
 shopt -s inherit_errexit
@@ -76,6 +76,7 @@ guides() {
   follow start.md "$docs"/{clients,transactions,share-groups}.md
   example java maven
   example go go
+  (mkdir retention && cd retention && follow "$docs/retention.md")
 }
 
 test_broker() {
@@ -107,7 +108,8 @@ case ${1:-} in
   guides) guides ;;
   java) link_kelda; example java maven ;;
   go) link_kelda; example go go ;;
+  retention) link_kelda; follow "$docs/retention.md" ;;
   test-broker) test_broker "$2" ;;
-  *) echo "usage: manual.sh readme|quick-starts|tutorial|guides|java|go, or manual.sh test-broker DIRECTORY" >&2; exit 2 ;;
+  *) echo "usage: manual.sh readme|quick-starts|tutorial|guides|java|go|retention, or manual.sh test-broker DIRECTORY" >&2; exit 2 ;;
 esac
 echo "manual.sh: $1 passed"
