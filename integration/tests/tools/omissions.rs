@@ -108,12 +108,15 @@ fn a_start_or_an_end_outside_the_log_is_reported() -> Result<()> {
         ("-e --since 1000", "234", Some("its offsets below 2 were deleted")),
         ("-e --since 4000", "34", None),
         ("--until 9999-01-01", "234", Some("--until is in the future")),
-        ("-e -c 2", "23", Some("--count ended the output before the end")),
-        ("-e -c 3", "234", None),
+        ("-e -c 2", "23", None),
         ("-c 2", "23", None),
         ("-e -c 0 -g h", "", None),
     ] {
         topic.reads(options, values, warning);
+    }
+    for (count, is_partial) in [(2, true), (3, false)] {
+        let errors = topic.command(&format!("-e -J -c {count}")).output()?.stderr;
+        assert_eq!(String::from_utf8(errors)?.contains("--count ended the output"), is_partial);
     }
     Ok(())
 }

@@ -229,7 +229,10 @@ impl Consume {
         }
         drop(printing);
         if self.exit && reading.readers.iter().any(Reader::has_more) {
-            warn("--count ended the output before the end of the log");
+            // Whoever reads an export later does not see the option.
+            if self.json_lines || is_export {
+                warn("--count ended the output before the end of the log");
+            }
         } else if self.exit && self.count != Some(0) {
             omissions
                 .at_end(&reading.readers, self.group.as_deref())

@@ -14,8 +14,8 @@ use kelda_client::connect::ConnectArgs;
 use kelda_client::error::CliError;
 use kelda_client::escape;
 
-use crate::progress::Progress;
 use crate::counted;
+use crate::progress::Progress;
 
 pub(super) use member::Membership;
 pub(super) use print::table;
