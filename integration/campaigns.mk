@@ -226,7 +226,7 @@ pods-client-image: ## Build the image of the clients of pods-test [CLIENT_IMAGE]
 
 ##@ Benchmarks
 
-# The published figures do not depend on the driver's speed, so with KELDA_BIN and without PROFILE the
+# Other programs generate most of the published loads, so with KELDA_BIN and without PROFILE the
 # driver shares its build with `make test`.
 HAS_TEST_DRIVER = $(if $(PROFILE),,$(KELDA_BIN))
 .PHONY: bench-driver
@@ -260,7 +260,7 @@ bench-all: bench-driver setup-clients ## Run every published benchmark with one 
 	$(foreach part,$(BENCH_PARTS),$(if $(measure_$(part)),,$(error BENCH_PARTS: $(part) is no part)))
 	$(if $(BENCH)$(BENCH_BEFORE)$(PARTS)$(PARTITIONS),$(error bench-all runs the published loads; pass other options to the target of one part))
 	$(MEASURE) results
-	@$(foreach part,$(BENCH_PARTS),date; $(MEASURE) results $(part) || { $(measure_$(part)); };) date
+	@$(foreach part,$(BENCH_PARTS),date; $(MEASURE) results $(part) 2> /dev/null || { $(measure_$(part)); };) date
 	$(MEASURE) results $(BENCH_PARTS)
 
 bench-pages: ## Rewrite the tables of docs/bench and the README from the published results
