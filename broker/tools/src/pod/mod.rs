@@ -72,13 +72,6 @@ enum Action {
         /// The number of brokers that remain: those with the ids below N.
         #[arg(long, value_name = "N", value_parser = value_parser!(i32).range(0..))]
         keep: i32,
-        /// Succeed without asking the brokers if this StatefulSet does not exist, or has at most
-        /// N replicas.
-        #[arg(long, value_name = "NAME")]
-        statefulset: Option<Name>,
-        /// The directory with the ServiceAccount's token, ca.crt and namespace.
-        #[arg(long, value_name = "DIR", default_value = api::CREDENTIALS, requires = "statefulset")]
-        credentials: PathBuf,
         #[command(flatten)]
         connect: ConnectArgs,
     },
@@ -127,9 +120,7 @@ impl Pod {
             Action::ReplaceStuck { statefulset, server } => {
                 return rollout::replace_stuck(&server.open()?, &statefulset);
             }
-            Action::CheckRemoval { keep, statefulset, credentials, connect } => {
-                return removal::check(keep, statefulset.as_ref(), &credentials, &connect);
-            }
+            Action::CheckRemoval { keep, connect } => return removal::check(keep, &connect),
         };
         say!("{value}");
         Ok(())

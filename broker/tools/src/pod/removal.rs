@@ -1,7 +1,6 @@
 //! `kelda pod check-removal`: refuses a scale-down that would remove a broker with replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 
 use kelda_client::CliError;
 use kelda_client::admin::{self, Place, partition_name};
@@ -9,8 +8,6 @@ use kelda_client::connect::{self, Connect, ConnectArgs, Failure};
 use kelda_client::refusal::check as check_code;
 use protocol_compat::ErrorCode;
 
-use super::api::{Api, Kind, Name};
-use super::rollout::StatefulSet;
 use crate::{counted, say};
 
 /// The partitions of each broker that would be removed.
@@ -52,26 +49,8 @@ impl Holders {
 }
 
 /// Exits with 6 if a broker must stay, and with 5 only if the brokers cannot be asked.
-pub(super) fn check(
-    keep: i32,
-    statefulset: Option<&Name>,
-    credentials: &Path,
-    arguments: &ConnectArgs,
-) -> Result<(), CliError> {
+pub(super) fn check(keep: i32, arguments: &ConnectArgs) -> Result<(), CliError> {
     let connect = arguments.load()?;
-    if let Some(name) = statefulset {
-        match replicas(&Api::in_cluster(credentials, connect.patience())?, name)? {
-            Some(replicas) if replicas > keep => {}
-            found => {
-                let state = found.map_or_else(
-                    || "does not exist".to_owned(),
-                    |replicas| format!("has {}", counted(replicas, "pod")),
-                );
-                say!("StatefulSet {name} {state}, so no broker is removed.");
-                return Ok(());
-            }
-        }
-    }
     let holders = match connect::retry(connect.patience(), || find_holders(&connect, keep)) {
         Err(CliError::TimedOut(reason)) => {
             return Err(CliError::TimedOut(format!(
@@ -86,15 +65,6 @@ pub(super) fn check(
     }
     say!("No broker with an id of {keep} or more holds a replica.");
     Ok(())
-}
-
-/// `None` if the StatefulSet does not exist.
-fn replicas(api: &Api, name: &Name) -> Result<Option<i32>, CliError> {
-    match api.read(Kind::StatefulSet, name, |set: StatefulSet| Ok(set.replicas())) {
-        Ok(replicas) => Ok(Some(replicas)),
-        Err(CliError::NotFound(_)) => Ok(None),
-        Err(error) => Err(CliError::Failed(error.to_string())),
-    }
 }
 
 fn find_holders(connect: &Connect, keep: i32) -> Result<Holders, Failure> {

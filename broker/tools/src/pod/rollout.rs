@@ -14,7 +14,7 @@ use crate::say;
 const REVISION_LABEL: &str = "controller-revision-hash";
 
 #[derive(Debug, Deserialize)]
-pub(super) struct StatefulSet {
+struct StatefulSet {
     metadata: Metadata,
     spec: Spec,
     #[serde(default)]
@@ -102,10 +102,6 @@ impl Pod {
 }
 
 impl StatefulSet {
-    pub(super) fn replicas(&self) -> i32 {
-        self.spec.replicas
-    }
-
     /// Whether `status.updateRevision` is the revision of the newest spec.
     fn is_observed(&self) -> bool {
         self.status.observed_generation >= self.metadata.generation

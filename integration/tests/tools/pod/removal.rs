@@ -12,8 +12,6 @@ use kafka_protocol::messages::alter_partition_reassignments_request::{
     ReassignablePartition, ReassignableTopic,
 };
 
-use super::api_server::error;
-use super::{run, stateful_set};
 use crate::tools::input;
 
 /// Waits until the command exits with `code` and prints `text`.
@@ -28,21 +26,11 @@ fn expect(address: &str, keep: i32, code: i32, text: &str) -> Result<()> {
 }
 
 #[test]
-fn only_a_scale_down_needs_the_brokers() -> Result<()> {
-    let words = format!("check-removal --keep 3 --statefulset k -b 127.0.0.1:{}", free_port_pair());
-    let set = |replicas| stateful_set(replicas, "RollingUpdate", 2, "new");
-    for (reply, timeout, code, text) in [
-        (set(3), 30, 0, "has 3 pods, so no broker is removed"),
-        (set(0), 30, 0, "has 0 pods"),
-        (error(404, "not found"), 30, 0, "does not exist"),
-        (set(4), 3, 5, "the cluster is unavailable"),
-        (error(403, "forbidden"), 30, 1, "allows get on statefulsets"),
-        (error(500, "broken"), 1, 1, "timed out"),
-    ] {
-        let outcome = run(&format!("{words} --timeout {timeout}"), vec![reply])?;
-        let printed = format!("{}{}", outcome.output, outcome.errors);
-        assert!(outcome.code == Some(code) && printed.contains(text), "{outcome:?}");
-    }
+fn unreachable_brokers_leave_the_answer_unknown() -> Result<()> {
+    let words = format!("pod check-removal --keep 3 --timeout 1 -b 127.0.0.1:{}", free_port_pair());
+    let output = Command::new(build_kelda()).args(words.split(' ')).output()?;
+    let says_why = String::from_utf8_lossy(&output.stderr).contains("the cluster is unavailable");
+    assert!(output.status.code() == Some(5) && says_why, "{output:?}");
     Ok(())
 }
 
