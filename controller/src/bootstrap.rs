@@ -298,6 +298,19 @@ pub fn check(config: &BootstrapConfig, fs: &dyn FileSystem) -> Result<(), Contro
     Ok(())
 }
 
+/// Whether [`prepare`] would format the metadata directory. Changes nothing.
+///
+/// # Errors
+/// As [`check`].
+pub fn would_format(
+    config: &BootstrapConfig,
+    fs: &dyn FileSystem,
+) -> Result<bool, ControllerError> {
+    check_restore(config, fs)?;
+    let Survey { metadata_dir, found, is_lost, .. } = survey(config, fs, Access::Read)?;
+    Ok(is_lost || found.iter().any(|dir| dir.path == metadata_dir && dir.meta.is_none()))
+}
+
 /// Whether a survey creates missing directories and restores `meta.properties`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Access {

@@ -162,7 +162,7 @@ pub fn set_default(name: Option<&str>) -> Result<(), CliError> {
 }
 
 /// Without brokers of its own, a profile would lead to `localhost`.
-pub(crate) fn check_complete(name: &str, profile: &Properties) -> Result<(), CliError> {
+pub fn check_complete(name: &str, profile: &Properties) -> Result<(), CliError> {
     let first = profile.get("bootstrap.servers").and_then(|it| bootstrap_servers(it).next());
     first.map(drop).ok_or_else(|| {
         CliError::Usage(format!(

@@ -62,6 +62,12 @@ impl Plans {
     pub(crate) fn consent(self) -> Consent {
         Consent::of(self.execute, self.yes)
     }
+
+    /// Whether `--dry-run` was typed. Scripts rely on the exit code of the default plan, so only
+    /// this form fails wherever the change would.
+    pub(crate) fn names_dry_run(self) -> bool {
+        self.dry_run
+    }
 }
 
 impl Consent {

@@ -37,6 +37,7 @@ mod profile;
 mod progress;
 mod quota;
 mod releases;
+mod replan;
 mod restore;
 mod schema;
 mod scram;
@@ -46,6 +47,7 @@ mod topic;
 mod txn;
 mod user;
 pub mod version;
+mod writable;
 
 use clap::Subcommand;
 use kelda_client::admin::topics::{create_topic, delete_topics};

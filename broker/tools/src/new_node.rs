@@ -4,19 +4,21 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use controller::bootstrap::{InitialController, ScramUser};
+use controller::bootstrap::{BootstrapConfig, InitialController, ScramUser, would_format};
 use controller::image::Endpoint;
 use controller::{QuorumConfig, SUPPORTED_FEATURES};
 use kelda_client::error::CliError;
 use kelda_config::BrokerConfig;
 use kelda_config::bootstrap::{bootstrap_config, format};
 use protocol_compat::ids::{BrokerId, DirectoryId, from_base64};
+use storage::disk::plain::PlainFs;
 use storage::format::meta_properties::MetaProperties;
 use storage::format::names::META_PROPERTIES;
 
 use super::releases::{METADATA_VERSION, levels};
+use crate::consent::{Acts, Consent};
 use crate::node_config::load;
-use crate::{say, scram};
+use crate::{say, scram, writable};
 
 /// `metadata.version` 3.5-IV2.
 const SCRAM_SINCE: i16 = 11;
@@ -31,11 +33,13 @@ pub(super) struct Format {
     cluster_id: Option<String>,
     #[command(flatten)]
     how: NewNode,
+    #[command(flatten)]
+    acts: Acts,
 }
 
 impl Format {
     pub(super) fn run(self) -> Result<(), CliError> {
-        self.how.format(Some(&self.file), self.cluster_id)
+        self.how.run(Some(&self.file), self.cluster_id, self.acts.consent())
     }
 }
 
@@ -156,6 +160,16 @@ impl NewNode {
         file: Option<&Path>,
         cluster_id: Option<String>,
     ) -> Result<(), CliError> {
+        self.run(file, cluster_id, Consent::Given)
+    }
+
+    /// Only empty directories are formatted, so a terminal is not asked.
+    fn run(
+        self,
+        file: Option<&Path>,
+        cluster_id: Option<String>,
+        consent: Consent,
+    ) -> Result<(), CliError> {
         // Scripts format with an id of their own where the start is told another: it would be refused then.
         let meant = std::env::var("CLUSTER_ID").ok().filter(|id| !id.is_empty());
         let id = meant.or(cluster_id).map(|id| format!("kelda.cluster.id={id}"));
@@ -182,10 +196,15 @@ impl NewNode {
         }
         let mut new_dirs = config.log_dirs.clone();
         new_dirs.retain(|dir| !is_formatted(dir));
-        let formatted = format(&config, voters, chosen, self.users)
-            .map_err(|error| CliError::Failed(error.to_string()))?;
         // A replaced disk is formatted beside the directories that hold data.
-        new_dirs.retain(is_formatted);
+        let formatted = if consent.is_dry_run() {
+            dry_run(&config, voters, &mut new_dirs)?
+        } else {
+            let formatted = format(&config, voters, chosen, self.users)
+                .map_err(|error| CliError::Failed(error.to_string()))?;
+            new_dirs.retain(is_formatted);
+            formatted
+        };
         let formatted = formatted || !new_dirs.is_empty();
         let dirs = if new_dirs.is_empty() { &config.log_dirs } else { &new_dirs };
         let paths: Vec<_> = dirs.iter().map(|path| path.display().to_string()).collect();
@@ -196,13 +215,31 @@ impl NewNode {
             )));
         }
         let what = if formatted {
-            "Formatted"
+            consent.verb("Formatted", "Would format")
         } else {
             "All of the log directories are already formatted:"
         };
         say!("{what} {}", paths.join(", "));
         Ok(())
     }
+}
+
+/// Whether the metadata directory would be formatted. Keeps those of `new_dirs` that would be.
+fn dry_run(
+    config: &BrokerConfig,
+    initial_controllers: Option<Vec<InitialController>>,
+    new_dirs: &mut Vec<PathBuf>,
+) -> Result<bool, CliError> {
+    let node = BootstrapConfig { initial_controllers, ..bootstrap_config(config) };
+    let formats =
+        would_format(&node, &PlainFs).map_err(|error| CliError::Failed(error.to_string()))?;
+    node.metadata_dir().filter(|_| formats).map_or(Ok(()), writable::check)?;
+    // A new node needs all of its directories. One that has data tolerates a failed disk.
+    if formats && new_dirs.len() == config.log_dirs.len() {
+        new_dirs.iter().try_for_each(|dir| writable::check(dir))?;
+    }
+    new_dirs.retain(|dir| writable::check(dir).is_ok());
+    Ok(formats)
 }
 
 /// Where this node's controller is among the voters: its directory, once that is formatted, and its endpoints.

@@ -5,17 +5,21 @@ use std::io::{self, IsTerminal};
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use kelda_client::admin::preview::{Preview, Weight};
 use kelda_client::lines::Lines;
 use kelda_client::properties::{self, Properties};
 use kelda_client::{CliError, profiles};
 use serde_json::{Value, json};
 
+use crate::consent::{Acts, Consent};
 use crate::group::print::table;
 use crate::say;
 
 /// The endings of the names whose values are printed. Any other property may be a secret.
 const PUBLIC: &str = ".algorithm .class .controllers .id .location .mechanism .mechanisms .ms .name \
     .protocol .protocols .providers .servers .source .type .url .username";
+
+const HIDDEN: &str = "(hidden)";
 
 /// `kelda profile`.
 #[derive(Debug, Args)]
@@ -51,11 +55,15 @@ enum Action {
         /// Use no profile by default.
         #[arg(long, conflicts_with = "name")]
         none: bool,
+        #[command(flatten)]
+        acts: Acts,
     },
     /// Delete a profile.
     Delete {
         /// Profile name.
         name: String,
+        #[command(flatten)]
+        acts: Acts,
     },
 }
 
@@ -81,6 +89,8 @@ struct Set {
     /// Remove a property. Repeatable.
     #[arg(long, value_name = "NAME")]
     unset: Vec<String>,
+    #[command(flatten)]
+    acts: Acts,
 }
 
 impl fmt::Debug for Set {
@@ -100,30 +110,92 @@ impl Profiles {
             Action::List { json } => list(json)?,
             Action::Show { name, json } => {
                 let profile = profiles::read(&name)?;
-                let shown = profile.iter().map(|(name, value)| {
-                    let is_name = properties::is_repeatable(name, value);
-                    (if is_name { &**name } else { "(hidden)" }, public(name, value))
-                });
+                let shown = profile
+                    .iter()
+                    .map(|(name, value)| (shown_name(name, value), public(name, value)));
                 if json {
                     say!("{}", shown.collect::<Value>());
                 } else {
-                    shown.for_each(|(name, value)| say!("{name}={}", value.unwrap_or("(hidden)")));
+                    shown.for_each(|(name, value)| say!("{name}={}", value.unwrap_or(HIDDEN)));
                 }
             }
-            Action::Use { name, .. } => {
-                profiles::set_default(name.as_deref())?;
-                match name {
-                    Some(name) => say!("profile {name} is the default"),
-                    None => say!("no profile is the default"),
-                }
-            }
-            Action::Delete { name } => {
-                profiles::delete(&name)?;
-                say!("deleted profile {name}");
-            }
+            Action::Use { name, acts, .. } => select(name.as_deref(), acts.consent())?,
+            Action::Delete { name, acts } => delete(&name, acts.consent())?,
         }
         Ok(())
     }
+}
+
+fn select(name: Option<&str>, consent: Consent) -> Result<(), CliError> {
+    if !consent.is_dry_run() {
+        profiles::set_default(name)?;
+    } else if let Some(name) = name {
+        profiles::check_complete(name, &profiles::read(name)?)?;
+    }
+    let verb = consent.verb("is", "would be");
+    match name {
+        Some(name) => say!("profile {name} {verb} the default"),
+        None => say!("no profile {verb} the default"),
+    }
+    Ok(())
+}
+
+fn delete(name: &str, consent: Consent) -> Result<(), CliError> {
+    let preview = || {
+        // A profile that cannot be parsed can still be deleted.
+        let stored = match profiles::read(name) {
+            Err(error) if !profiles::names()?.contains(name) => return Err(error),
+            stored => stored.ok(),
+        };
+        let is_default = profiles::default()?.as_deref() == Some(name);
+        let text = format!("Profile {name} is deleted, with any password or key in it.");
+        let preview = Preview::new(name).depends_on((stored, is_default)).say(Weight::Loss, text);
+        let text = "It is the default, so commands that select no cluster will use no profile.";
+        Ok(if is_default { preview.say(Weight::Caution, text) } else { preview })
+    };
+    if consent.obtain(preview)? {
+        profiles::delete(name)?;
+    }
+    say!("{} profile {name}", consent.verb("deleted", "would delete"));
+    Ok(())
+}
+
+/// A profile before and after `kelda profile set`.
+struct Edit {
+    /// `None` for a new profile.
+    before: Option<Properties>,
+    after: Properties,
+}
+
+impl Edit {
+    /// Only a secret cannot be looked up and set again.
+    fn preview(&self, profile: &str) -> Preview {
+        let stored = self.before.iter().flatten();
+        let lost = stored.filter(|(name, value)| {
+            public(name, value).is_none() && self.after.get(*name) != Some(value)
+        });
+        lost.fold(Preview::new(profile).depends_on(&self.before), |preview, (name, value)| {
+            let text = format!("Profile {profile} loses its value of {}.", shown_name(name, value));
+            preview.say(Weight::Loss, text)
+        })
+    }
+
+    fn print(&self) {
+        let before = |name: &String| self.before.as_ref()?.get(name);
+        for (name, value) in self.after.iter().filter(|(name, it)| before(name) != Some(it)) {
+            say!("  set {}={}", shown_name(name, value), public(name, value).unwrap_or(HIDDEN));
+        }
+        for (name, value) in
+            self.before.iter().flatten().filter(|it| !self.after.contains_key(it.0))
+        {
+            say!("  unset {}", shown_name(name, value));
+        }
+    }
+}
+
+/// A damaged file may have a secret in place of a name.
+fn shown_name<'a>(name: &'a str, value: &str) -> &'a str {
+    if properties::is_repeatable(name, value) { name } else { HIDDEN }
 }
 
 fn public<'a>(name: &str, value: &'a str) -> Option<&'a str> {
@@ -139,8 +211,7 @@ fn list(json: bool) -> Result<(), CliError> {
     let (mut objects, mut rows) = (Vec::new(), Vec::new());
     for name in profiles::names()? {
         let servers = profiles::read(&name)?.remove("bootstrap.servers").unwrap_or_default();
-        let servers =
-            if properties::is_server_list(&servers) { servers } else { "(hidden)".into() };
+        let servers = if properties::is_server_list(&servers) { servers } else { HIDDEN.into() };
         let is_selected = name == selected;
         objects.push(json!({"name": name, "bootstrap_servers": servers, "selected": is_selected}));
         rows.push(vec![name, servers, if is_selected { "yes" } else { "no" }.to_owned()]);
@@ -155,26 +226,51 @@ fn list(json: bool) -> Result<(), CliError> {
 
 impl Set {
     fn run(self) -> Result<(), CliError> {
-        let name = &self.name;
-        let (verb, mut profile) = match profiles::read(name) {
-            Err(CliError::NotFound(_)) => ("created", Properties::new()),
-            stored => ("updated", stored?),
-        };
+        let (name, consent) = (&self.name, self.acts.consent());
+        let stored = self.stored()?;
         if self.secret.iter().chain(&self.unset).any(|name| name.contains('=')) {
             return Err(CliError::Usage("--secret and --unset take only a name".to_owned()));
         }
         if self.command_property.iter().any(|item| !item.contains('=')) {
             return Err(CliError::Usage("--command-property: expected NAME=VALUE".to_owned()));
         }
-        if let Some(file) = &self.command_config {
-            properties::overlay(&mut profile, anchored(properties::read(file)?));
+        let file = self.command_config.as_deref().map(properties::read).transpose()?;
+        let layers = [file.unwrap_or_default(), self.arguments()?].map(anchored);
+        let edit = consent.confirm_plan(
+            self.edit(stored, &layers)?,
+            || self.edit(self.stored()?, &layers),
+            |it| it.preview(name),
+        )?;
+        let verb = match edit.before {
+            Some(_) => consent.verb("updated", "would update"),
+            None => consent.verb("created", "would create"),
+        };
+        if consent.is_dry_run() {
+            say!("{verb} profile {name}");
+            edit.print();
+        } else {
+            say!("{verb} profile {name} in {}", profiles::write(name, &edit.after)?.display());
         }
-        properties::overlay(&mut profile, anchored(self.arguments()?));
-        if let Some(absent) = self.unset.iter().find(|it| profile.remove(*it).is_none()) {
+        Ok(())
+    }
+
+    fn stored(&self) -> Result<Option<Properties>, CliError> {
+        match profiles::read(&self.name) {
+            Err(CliError::NotFound(_)) => Ok(None),
+            stored => stored.map(Some),
+        }
+    }
+
+    fn edit(&self, before: Option<Properties>, layers: &[Properties]) -> Result<Edit, CliError> {
+        let (name, mut after) = (&self.name, before.clone().unwrap_or_default());
+        for layer in layers {
+            properties::overlay(&mut after, layer.clone());
+        }
+        if let Some(absent) = self.unset.iter().find(|it| after.remove(*it).is_none()) {
             return Err(CliError::NotFound(format!("profile {name} has no property {absent}")));
         }
-        say!("{verb} profile {name} in {}", profiles::write(name, &profile)?.display());
-        Ok(())
+        profiles::check_complete(name, &after)?;
+        Ok(Edit { before, after })
     }
 
     fn arguments(&self) -> Result<Properties, CliError> {

@@ -14,16 +14,19 @@ use kafka_protocol::messages::{
     DescribeProducersRequest, DescribeTransactionsRequest, InitProducerIdRequest,
     ListTransactionsRequest, TopicName, TransactionalId, WriteTxnMarkersRequest,
 };
+use kelda_client::admin::preview::{Preview, Weight};
 use kelda_client::client::{Client, refusal, text};
 use kelda_client::clock::wall_clock;
 use kelda_client::connect::{
     Connect, ConnectArgs, Leaders, RETRY, brokers, empty, missing, name, topics,
 };
 use kelda_client::error::CliError;
+use kelda_client::mirror::{MirrorStatus, Query};
 use protocol_compat::ErrorCode;
 use serde_json::{Value, json};
 
 use super::group::table;
+use crate::consent::{Acts, Consent};
 use crate::{say, time};
 
 /// A healthy coordinator writes the markers of a decided transaction well within this time.
@@ -76,6 +79,8 @@ enum Action {
     Terminate {
         /// The transactional id.
         id: String,
+        #[command(flatten)]
+        acts: Acts,
     },
     /// Abort a hanging transaction in one partition. The command does not verify that the
     /// transaction is hanging, and does not notify its producer.
@@ -87,6 +92,8 @@ enum Action {
         /// First offset of the transaction, as shown by `kelda txn hanging`.
         #[arg(long)]
         start_offset: i64,
+        #[command(flatten)]
+        acts: Acts,
     },
 }
 
@@ -99,9 +106,9 @@ impl Txn {
             Action::Hanging { topics, older_than, json } => {
                 hanging(connect, &topics, older_than, json)
             }
-            Action::Terminate { id } => terminate(connect, &id),
-            Action::Abort { topic, partition, start_offset } => {
-                abort(connect, &topic, partition, start_offset)
+            Action::Terminate { id, acts } => terminate(connect, &id, acts.consent()),
+            Action::Abort { topic, partition, start_offset, acts } => {
+                abort(connect, &topic, partition, start_offset, acts.consent())
             }
         }
     }
@@ -321,28 +328,62 @@ fn hanging(
     Ok(())
 }
 
-/// As a new producer with the id, which ends what the last one has left open.
-fn terminate(connect: &Connect, id: &str) -> Result<(), CliError> {
+/// The coordinator of a transactional id, and the id's state there.
+fn find(connect: &Connect, id: &str) -> Result<(Client, TransactionState), CliError> {
     for (_, mut broker) in brokers(connect.client()?, connect.timeout())? {
-        let found = coordinated(&mut broker, &[id.to_owned()])?;
-        let Some(state) = found.first() else { continue };
-        let begin = InitProducerIdRequest::default()
-            .with_transactional_id(Some(TransactionalId(text(id))))
-            .with_transaction_timeout_ms(state.transaction_timeout_ms);
-        let until = Instant::now() + connect.timeout();
-        loop {
-            let code = broker.call(&begin)?.error_code;
-            // The markers of the last transaction are still being written.
-            let is_ending = code == ErrorCode::ConcurrentTransactions as i16;
-            if !is_ending || Instant::now() > until {
-                check(code, id)?;
-                say!("terminated any open transaction of {id}");
-                return Ok(());
-            }
-            std::thread::sleep(RETRY);
+        if let Some(state) = coordinated(&mut broker, &[id.to_owned()])?.pop() {
+            return Ok((broker, state));
         }
     }
     Err(missing("txn", id, std::iter::empty()))
+}
+
+fn termination(state: &TransactionState) -> Preview {
+    let (id, producer) = (&**state.transactional_id, state.producer_id.0);
+    let open = (&*state.transaction_state == "Ongoing").then_some(state.transaction_start_time_ms);
+    let fence = format!("Producer {producer} of {id} is fenced, and fails until it restarts.");
+    let preview = Preview::new(id)
+        .depends_on((producer, state.producer_epoch, open))
+        .say(Weight::Caution, fence);
+    let Some(start) = open else { return preview };
+    let topics = Vec::from_iter(state.topics.iter().map(|it| &**it.topic)).join(", ");
+    let start = time::format(start);
+    let loss = format!("Its transaction of {start} UTC is aborted, with its records in {topics}.");
+    preview.say(Weight::Loss, loss)
+}
+
+/// As a new producer with the id, which ends what the last one has left open.
+fn terminate(connect: &Connect, id: &str, consent: Consent) -> Result<(), CliError> {
+    let (mut broker, state) =
+        consent.confirm_plan(find(connect, id)?, || find(connect, id), |it| termination(&it.1))?;
+    if consent.is_dry_run() {
+        consent.obtain(|| Ok(termination(&state)))?;
+        say!("would terminate any open transaction of {id}");
+        return Ok(());
+    }
+    let begin = InitProducerIdRequest::default()
+        .with_transactional_id(Some(TransactionalId(text(id))))
+        .with_transaction_timeout_ms(state.transaction_timeout_ms);
+    let until = Instant::now() + connect.timeout();
+    loop {
+        let code = broker.call(&begin)?.error_code;
+        // The markers of the last transaction are still being written.
+        let is_ending = code == ErrorCode::ConcurrentTransactions as i16;
+        if !is_ending || Instant::now() > until {
+            check(code, id)?;
+            say!("terminated any open transaction of {id}");
+            return Ok(());
+        }
+        std::thread::sleep(RETRY);
+    }
+}
+
+/// False also if the brokers do not list their mirrors to this user.
+fn is_mirror_copy(connect: &Connect, topic: &str) -> Result<bool, CliError> {
+    let query = Query::Status { name: None, refresh: false };
+    let mirrors: Vec<MirrorStatus> =
+        query.ask(&mut connect.client()?).ok().flatten().unwrap_or_default();
+    Ok(mirrors.iter().flat_map(|it| &it.topics).any(|it| it.name == topic && it.phase.is_copying()))
 }
 
 fn abort(
@@ -350,15 +391,44 @@ fn abort(
     topic: &str,
     partition: i32,
     start_offset: i64,
+    consent: Consent,
 ) -> Result<(), CliError> {
-    let mut leaders = Leaders::find(connect, topic, false)?;
-    let open = open_in(&mut leaders, partition)?;
-    let found = open.iter().find(|producer| producer.current_txn_start_offset == start_offset);
-    let Some(producer) = found else {
-        return Err(CliError::NotFound(format!(
-            "no open transaction in {topic}-{partition} starts at offset {start_offset}; see `kelda txn hanging`"
-        )));
+    let read_only = || {
+        CliError::Failed(format!(
+            "{topic}-{partition}: POLICY_VIOLATION: the topic is a mirror's read-only copy; abort \
+             the transaction at the source, and the mirror copies the marker"
+        ))
     };
+    let plan = || {
+        let mut leaders = Leaders::find(connect, topic, false)?;
+        let mut open = open_in(&mut leaders, partition)?.into_iter();
+        let Some(producer) = open.find(|it| it.current_txn_start_offset == start_offset) else {
+            return Err(CliError::NotFound(format!(
+                "no open transaction in {topic}-{partition} starts at offset {start_offset}; see `kelda txn hanging`"
+            )));
+        };
+        if consent != Consent::Given && is_mirror_copy(connect, topic)? {
+            return Err(read_only());
+        }
+        Ok((leaders, producer))
+    };
+    let preview = |it: &ProducerState| {
+        let (id, last) = (it.producer_id.0, time::format(it.last_timestamp));
+        let text = format!(
+            "The records of producer {id} in {topic}-{partition} are aborted, from offset \
+             {start_offset} to its last one of {last} UTC. Its transaction may still commit in other \
+             partitions."
+        );
+        // A producer that has written since the preview is not hanging.
+        let state = (id, it.producer_epoch, it.last_sequence);
+        Preview::new(topic).depends_on(state).say(Weight::Loss, text)
+    };
+    let (mut leaders, producer) = consent.confirm_plan(plan()?, plan, |it| preview(&it.1))?;
+    if consent.is_dry_run() {
+        consent.obtain(|| Ok(preview(&producer)))?;
+        say!("would abort the transaction of producer {}", producer.producer_id.0);
+        return Ok(());
+    }
     let written_to = WritableTxnMarkerTopic::default()
         .with_name(TopicName(text(topic)))
         .with_partition_indexes(vec![partition]);
@@ -374,10 +444,7 @@ fn abort(
     let mut written = answer.markers.iter().flat_map(|marker| &marker.topics);
     let written = written.next().and_then(|topic| topic.partitions.first()).ok_or_else(empty)?;
     if written.error_code == ErrorCode::PolicyViolation.code() {
-        return Err(CliError::Failed(format!(
-            "{topic}-{partition}: POLICY_VIOLATION: the topic is a mirror's read-only copy; abort \
-             the transaction at the source, and the mirror copies the marker"
-        )));
+        return Err(read_only());
     }
     check(written.error_code, &format!("{topic}-{partition}"))?;
     say!("aborted the transaction of producer {}", producer.producer_id.0);

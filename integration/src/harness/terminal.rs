@@ -18,11 +18,17 @@ pub struct Terminal {
 impl Terminal {
     /// Starts `kelda` with these arguments.
     pub fn start(arguments: &[&str]) -> Result<Self> {
+        Self::start_with(arguments, &[])
+    }
+
+    /// As [`Self::start`], with these environment variables.
+    pub fn start_with(arguments: &[&str], variables: &[(&str, &str)]) -> Result<Self> {
         let quoted = arguments.iter().map(|it| format!("'{}'", it.replace('\'', r"'\''")));
         let line = format!("exec \"$KELDA\" {}", Vec::from_iter(quoted).join(" "));
         let mut script = Command::new("script");
         script
             .args(["-qec", &line, "/dev/null"])
+            .envs(variables.iter().copied())
             .env("KELDA", build_kelda())
             .env("SHELL", "/bin/sh");
         let child = script.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();

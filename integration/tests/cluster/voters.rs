@@ -1,5 +1,6 @@
 //! Controllers join a cluster, lose their disks and leave (KIP-853).
 
+use std::cell::RefCell;
 use std::fs;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
@@ -9,6 +10,8 @@ use anyhow::ensure;
 use integration::harness::{Broker, Cluster, build_kelda, eventually, free_port_pair, wait_for};
 use integration::wire::router::create_request;
 use protocol_compat::ids::to_base64;
+
+use crate::tools::operator::Operator;
 
 fn metadata_quorum(server: &str, words: &[&str]) -> anyhow::Result<String> {
     let mut command = Command::new(build_kelda());
@@ -258,5 +261,31 @@ fn kelda_cluster_removes_and_adds_a_controller_and_keeps_a_majority() -> anyhow:
     cluster.node(2).start_again();
     kelda(&format!("add-controller {}", cluster.node(2).settings().display()))?;
     cluster.voters(|now| *now == voters);
+    Ok(())
+}
+
+#[test]
+fn a_change_of_the_voters_has_a_dry_run_and_a_removal_is_confirmed() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start_joining();
+    cluster.voters(|voters| voters.len() == 3);
+    let operator = Operator::of(&cluster.node(1).address());
+    let add = format!("cluster add-controller {}", cluster.node(2).settings().display());
+    let cluster = RefCell::new(cluster);
+    let state = || Ok(cluster.borrow_mut().voters(|_| true));
+    let cases = [
+        (&*add, 1, "already a voter"),
+        ("cluster remove-controller 3", 0, "leaves the metadata quorum"),
+    ];
+    operator.dry_runs(&cases, state)?;
+    let colleague = || {
+        eventually(|| operator.run("cluster remove-controller 2 --apply"))?;
+        cluster.borrow_mut().voters(|voters| voters.len() == 2);
+        Ok(())
+    };
+    let remove = "cluster remove-controller 3 --execute";
+    operator.confirms(remove, "voters (1, 2) tolerate 0 failures", colleague, state)?;
+    eventually(|| operator.dry_runs(&[(&add, 0, "would have 2 voters")], state))?;
+    eventually(|| operator.is_not_asked(&add))?;
+    cluster.borrow_mut().voters(|voters| voters.keys().eq(&[1, 2]));
     Ok(())
 }

@@ -3,6 +3,7 @@
 mod access;
 mod audit;
 mod clients;
+mod consent;
 mod contents;
 mod drills;
 #[cfg(feature = "kafka")]

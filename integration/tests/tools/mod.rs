@@ -14,6 +14,7 @@ mod kafka_tools;
 mod metrics;
 mod monitoring;
 mod omissions;
+pub(crate) mod operator;
 mod pod;
 mod refusals;
 mod released;

@@ -51,12 +51,27 @@ pub enum Choice {
     AllRecords,
 }
 
+/// What a run without [`Options::applies`] checks.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub enum Checks {
+    /// It verifies the objects, and reports what it finds.
+    #[default]
+    Backup,
+    /// It also fails wherever the real run would refuse.
+    All,
+    /// As [`Self::All`], but it waits for no lease, and downloads no more than the real run's plan.
+    Quick,
+}
+
 /// The operator's choices.
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct Options {
     /// Carries the plan out, instead of only reporting it.
     pub applies: bool,
+    /// Has no effect with `applies`.
+    pub checks: Checks,
     /// Continues although objects are missing or damaged.
     pub accepts_damage: bool,
     /// Replaces the plan of an unfinished restore.
@@ -71,6 +86,17 @@ pub struct Options {
     pub choice: Option<Choice>,
     /// A store and a file system in place of the configured ones.
     pub host: Option<(Store, Arc<dyn FileSystem>)>,
+}
+
+impl Options {
+    /// Whether the run only reports on the backup, and refuses nothing.
+    fn only_reports(&self) -> bool {
+        !self.applies && self.checks == Checks::Backup
+    }
+
+    fn is_quick(&self) -> bool {
+        !self.applies && self.checks == Checks::Quick
+    }
 }
 
 /// The earlier states that the bucket keeps.
@@ -122,7 +148,7 @@ pub async fn run(
 ) -> Result<(), Error> {
     let downloads = Arc::new(Downloads::of_cluster());
     let restore = Restore { downloads, ..Restore::open(config, options, now, observer)? };
-    if !options.applies {
+    if options.only_reports() {
         let plan = match restore.ownership().await?.plan {
             Some(plan) => {
                 restore.check_time(&plan)?;
@@ -142,7 +168,7 @@ pub async fn run(
     };
     restore.check_node(&plan)?;
     restore.report(&plan);
-    restore.write(&plan, node).await
+    if options.applies { restore.write(&plan, node).await } else { Ok(()) }
 }
 
 /// Lists the earlier states.
@@ -200,7 +226,7 @@ impl<'a> Restore<'a> {
     /// Fails if a broker renews its lease.
     async fn await_silence(&self, leases: &Leases) -> Result<(), Error> {
         let wait = leases.duration();
-        if wait.is_zero() {
+        if wait.is_zero() || self.options.is_quick() {
             return Ok(());
         }
         let step = format!("waiting {} s to confirm that no broker is running", wait.as_secs());
@@ -238,6 +264,9 @@ impl<'a> Restore<'a> {
         self.await_silence(&leases).await?;
         let mut plan = self.accepted_plan().await?;
         leases.watch(store, Duration::ZERO).await?;
+        if !self.options.applies {
+            return Ok(plan);
+        }
         plan.owner = match pending {
             Some(claim)
                 if !self.options.replans

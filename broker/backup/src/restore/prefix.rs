@@ -97,9 +97,12 @@ pub async fn reclaim(
         }
     }
     backup.iter().try_for_each(|claim| restore.check_cluster(claim, &cluster_id))?;
-    let wait = leases.duration().as_secs();
-    observer(Event::Step(&format!("waiting {wait} s to confirm that no broker holds a lease")));
-    if leases.await_renewal(store, leases.duration()).await?.is_some() {
+    let wait = if options.is_quick() { Duration::ZERO } else { leases.duration() };
+    if !options.is_quick() {
+        let step = format!("waiting {} s to confirm that no broker holds a lease", wait.as_secs());
+        observer(Event::Step(&step));
+    }
+    if leases.await_renewal(store, wait).await?.is_some() {
         return Err(Error::Failed(format!(
             "a running cluster holds a lease on {store}: either this cluster is not fenced, or another \
              copy of it owns the prefix"

@@ -53,8 +53,8 @@ impl Restore<'_> {
         let (store, branch, now) = (store.clone(), backup.owner.branch, self.now);
         // Otherwise the chunks are verified as they are written. Unlike a bucket, a file system may
         // return damaged bytes, and is cheap to read twice.
-        let verifies_chunks =
-            !self.options.applies || self.options.accepts_damage || store.is_directory();
+        let is_dry_run = !self.options.applies && !self.options.is_quick();
+        let verifies_chunks = is_dry_run || self.options.accepts_damage || store.is_directory();
         let downloads = Arc::clone(&self.downloads);
         let state = partitions::State {
             store,

@@ -160,7 +160,7 @@ pub async fn plan(
         groups.len()
     )];
     restore.report_findings((&backup.owner.cluster_id, &backup.brokers, time), &summary, &findings);
-    if options.applies {
+    if !options.only_reports() {
         restore.check(&findings, ending.refusal)?;
     }
     let configs = image.configs().of_topic(topic).into_iter().flatten();

@@ -15,6 +15,7 @@ use kelda_client::refusal::check;
 
 use super::progress::Bars;
 use super::session::Session;
+use crate::consent::Plans;
 use crate::say;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -28,9 +29,8 @@ pub(super) struct MoveReplica {
     partition: Place,
     /// An entry of the broker's log.dirs. The replica's current one cancels a move.
     directory: String,
-    /// Move the replica, and wait for the end. Without this flag, the command only prints the plan.
-    #[arg(long)]
-    execute: bool,
+    #[command(flatten)]
+    plans: Plans,
 }
 
 fn place(text: &str) -> Result<Place, &'static str> {
@@ -71,7 +71,7 @@ impl MoveReplica {
             say!("{name} is already in {wanted}.");
         } else if source != wanted && target.usable_bytes.is_some_and(|free| free < replica.size) {
             return Err(CliError::Failed(format!("{wanted} has no space for {size}")));
-        } else if self.execute {
+        } else if !self.plans.consent().is_dry_run() {
             self.start(session, &broker, wanted)?;
             self.wait(session, &broker, wanted, replica.size)?;
             say!("{name} is in {wanted} now.");

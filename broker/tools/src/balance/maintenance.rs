@@ -9,6 +9,7 @@ use controller::racks::{MIN_INSYNC_RACKS, MinRacks, Zone};
 use kelda_balance::{Cluster, ELECTIONS_MAX, Handover, Partition, Place, State, handover};
 use kelda_client::CliError;
 use kelda_client::admin::partition_name;
+use kelda_client::admin::preview::{Preview, Weight};
 use kelda_client::connect::RETRY;
 use protocol_compat::ids::BrokerId;
 use serde_json::json;
@@ -17,9 +18,68 @@ use super::Mode;
 use super::print::{Report, place_objects};
 use super::progress::Bars;
 use super::session::{Session, TopicIds, topic_configs, topics, unknown_broker};
+use crate::consent::Consent;
 use crate::counted;
 
 const MIN_ISR: &str = "min.insync.replicas";
+
+/// What the stop of a broker would do to the cluster as it is now.
+struct Plan {
+    id: i32,
+    state: State,
+    handover: Handover,
+    /// The partitions whose ISR would span too few racks.
+    lacking_racks: Vec<Place>,
+    /// The start of the error message.
+    refusal: String,
+}
+
+impl Plan {
+    fn read(session: &mut Session, id: i32) -> Result<Self, CliError> {
+        let cluster = session.snapshot()?.cluster;
+        let state = cluster.brokers.get(&id).ok_or_else(|| unknown_broker(id))?.state;
+        let configs = session
+            .persist(|it| Ok(topic_configs(it, topics(&cluster), &[MIN_ISR, MIN_INSYNC_RACKS])?))?;
+        let min_isr = |topic: &str| configs.get(topic)?.get(MIN_ISR)?.parse().ok();
+        let min_racks = |topic: &str| configs.get(topic)?.get(MIN_INSYNC_RACKS)?.parse().ok();
+        Ok(Self {
+            id,
+            state,
+            handover: handover(&cluster, id, |topic| min_isr(topic).unwrap_or(1)),
+            lacking_racks: without_racks(&cluster, id, min_racks).into_iter().cloned().collect(),
+            refusal: refusal(&cluster, id),
+        })
+    }
+
+    /// The partitions that would reject clients while the broker is stopped.
+    fn endangered(&self) -> BTreeSet<&Place> {
+        self.handover.blocked.iter().map(|it| &it.place).chain(&self.lacking_racks).collect()
+    }
+
+    /// Fails if a partition is endangered.
+    fn check(&self, report: &mut Report) -> Result<(), CliError> {
+        report.refuse(&self.handover.blocked, &self.refusal)?;
+        let Some(first) = self.lacking_racks.first() else { return Ok(()) };
+        Err(CliError::Failed(format!(
+            "{}: {} blocked; {}: the ISR would span fewer racks than {MIN_INSYNC_RACKS}",
+            self.refusal,
+            counted(self.lacking_racks.len(), "partition"),
+            partition_name(first)
+        )))
+    }
+
+    fn preview(&self) -> Preview {
+        let (id, endangered) = (self.id, self.endangered());
+        let preview = Preview::new(&id.to_string()).depends_on(&endangered);
+        let Some(first) = endangered.first() else { return preview };
+        let text = format!(
+            "While broker {id} is stopped, {} will be offline or reject writes, including {}.",
+            counted(endangered.len(), "partition"),
+            partition_name(first)
+        );
+        preview.say(Weight::Caution, text)
+    }
+}
 
 pub(super) fn run(
     session: &mut Session,
@@ -28,54 +88,41 @@ pub(super) fn run(
     is_forced: bool,
     report: &mut Report,
 ) -> Result<(), CliError> {
+    let consent = mode.consent();
     if mode.cancel {
-        return leave(session, id, report);
+        return leave(session, id, consent, report);
     }
-    let cluster = session.snapshot()?.cluster;
-    let before = cluster.brokers.get(&id).ok_or_else(|| unknown_broker(id))?.state;
-    let state = before.name();
-    let configs = session
-        .persist(|it| Ok(topic_configs(it, topics(&cluster), &[MIN_ISR, MIN_INSYNC_RACKS])?))?;
-    let min_isr = |topic: &str| -> Option<usize> { configs.get(topic)?.get(MIN_ISR)?.parse().ok() };
-    let plan = |cluster: &Cluster| handover(cluster, id, |topic| min_isr(topic).unwrap_or(1));
-    let refusal = refusal(&cluster, id);
-    let min_racks = |topic: &str| configs.get(topic)?.get(MIN_INSYNC_RACKS)?.parse().ok();
-    let check_racks = |cluster: &Cluster| match &without_racks(cluster, id, min_racks)[..] {
-        all @ [first, ..] if !is_forced => Err(CliError::Failed(format!(
-            "{refusal}: {} blocked; {}: the ISR would span fewer racks than {MIN_INSYNC_RACKS}",
-            counted(all.len(), "partition"),
-            partition_name(first)
-        ))),
-        _ => Ok(()),
-    };
-    let Handover { elections, blocked } = plan(&cluster);
+    let plan = Plan::read(session, id)?;
     if is_forced {
-        report.blocked(&blocked);
+        report.blocked(&plan.handover.blocked);
     } else {
-        report.refuse(&blocked, &refusal)?;
+        plan.check(report)?;
     }
-    check_racks(&cluster)?;
+    let (state, elections) = (plan.state.name(), &plan.handover.elections);
     let count = counted(elections.len(), "partition");
-    let object = json!({"id": id, "state": state, "elections": place_objects(&elections)});
+    let object = json!({"id": id, "state": state, "elections": place_objects(elections)});
     report.fact(
         "plan",
         object,
         &format!("Plan: move the leadership of {count} off broker {id} ({state})."),
     );
-    if !mode.execute {
+    let before = consent.confirm_plan(plan, || Plan::read(session, id), Plan::preview)?.state;
+    if !consent.is_dry_run() || mode.plans.names_dry_run() {
+        session.configure(id, MAINTENANCE, Some("true"), consent)??;
+    }
+    if consent.is_dry_run() {
         report.note("Add --execute to carry out this plan.");
         return Ok(());
     }
-    session.configure(id, MAINTENANCE, Some("true"))??;
     // Someone else may have put another broker into maintenance at the same time.
-    let cluster = session.snapshot()?.cluster;
-    let (Handover { elections, blocked }, racks) = (plan(&cluster), check_racks(&cluster));
-    if !is_forced && !blocked.is_empty() || racks.is_err() {
+    let plan = Plan::read(session, id)?;
+    if !is_forced && !plan.endangered().is_empty() {
         if !matches!(before, State::Maintenance { .. }) {
-            session.configure(id, MAINTENANCE, None)??;
+            session.configure(id, MAINTENANCE, None, consent)??;
         }
-        report.refuse(&blocked, &refusal).and(racks)?;
+        plan.check(report)?;
     }
+    let elections = plan.handover.elections;
     let kept = elect(session, elections, |partition| partition.leader != Some(id))?;
     if kept > 0 {
         return Err(CliError::TimedOut(format!(
@@ -121,13 +168,28 @@ fn refusal(cluster: &Cluster, id: i32) -> String {
 }
 
 /// Leaving is always safe, so topics that the caller may not describe are no obstacle.
-fn leave(session: &mut Session, id: i32, report: &mut Report) -> Result<(), CliError> {
+fn leave(
+    session: &mut Session,
+    id: i32,
+    consent: Consent,
+    report: &mut Report,
+) -> Result<(), CliError> {
     let brokers = session.persist(|admin| Ok(admin.brokers()?))?;
     let broker = brokers.iter().find(|it| it.id == id).ok_or_else(|| unknown_broker(id))?;
-    session.configure(id, MAINTENANCE, None)??;
+    session.configure(id, MAINTENANCE, None, consent)??;
     let partitions = session.observe(BTreeSet::new(), &mut TopicIds::new())?;
     let preferred = partitions.iter().filter(|(_, it)| it.replicas.first() == Some(&id));
     let (ready, behind): (Vec<_>, Vec<_>) = preferred.partition(|(_, it)| it.isr.contains(&id));
+    if consent.is_dry_run() {
+        let led_by_others = ready.iter().filter(|(_, it)| it.leader != Some(id));
+        let places = Vec::from_iter(led_by_others.map(|(place, _)| (*place).clone()));
+        let text = format!(
+            "Would end the maintenance mode of broker {id}, and return the leadership of {}.",
+            counted(places.len(), "partition")
+        );
+        report.fact("would_elect", place_objects(&places), &text);
+        return Ok(());
+    }
     let places = ready.into_iter().map(|(place, _)| place.clone()).collect();
     let waiting = behind.len() + elect(session, places, |partition| partition.leader == Some(id))?;
     report.fact("maintenance", json!(false), &format!("Broker {id} has left maintenance mode."));

@@ -24,19 +24,30 @@ use self::mover::Mover;
 use self::print::Report;
 pub(crate) use self::replication::ReplicationFactor;
 use self::session::Session;
+use crate::consent::{Consent, Plans};
 
 /// What a command does with its plan.
 #[derive(Debug, Args)]
 struct Mode {
-    /// Carry out the plan, or resume it. Without this flag, the command only prints the plan.
-    #[arg(long)]
-    execute: bool,
-    /// Undo what is in progress. Completed moves stay.
+    #[command(flatten)]
+    plans: Plans,
+    /// Undo what is in progress, unless --dry-run is given. Completed moves stay.
     #[arg(long, conflicts_with = "execute")]
     cancel: bool,
     /// Print one JSON object with the plan and the result.
     #[arg(long)]
     json: bool,
+}
+
+impl Mode {
+    /// `--cancel` acts without `--execute`, and loses nothing.
+    fn consent(&self) -> Consent {
+        if self.cancel && !self.plans.names_dry_run() {
+            Consent::Given
+        } else {
+            self.plans.consent()
+        }
+    }
 }
 
 /// The limits for moving replicas.
@@ -71,7 +82,7 @@ impl Rebalance {
         let mut mover = Mover::new(&mut session, &self.limits, &[]);
         Report::of(self.mode.json, |report| {
             if self.mode.cancel {
-                return mover.cancel(report);
+                return mover.cancel(self.mode.consent(), report);
             }
             let proposal = mover.propose()?;
             report.plan(&proposal);
@@ -84,7 +95,7 @@ impl Rebalance {
                     ));
                 }
             }
-            if self.mode.execute {
+            if !self.mode.consent().is_dry_run() {
                 mover.execute(proposal, report)?;
             } else if !proposal.is_empty() {
                 report.note("Add --execute to carry out this plan.");

@@ -20,6 +20,7 @@ use super::progress::Bars;
 use super::session::{Session, Snapshot, TopicIds, topics};
 use super::throttle::{self, Throttler};
 use super::{Limits, ReplicationFactor};
+use crate::consent::Consent;
 use crate::counted;
 
 /// The time between two looks at the moves in progress.
@@ -191,7 +192,7 @@ impl<'a> Mover<'a> {
     }
 
     /// Cancels the planned moves in progress: all, or those of the leaving brokers or the resize.
-    pub(super) fn cancel(&mut self, report: &mut Report) -> Result<(), CliError> {
+    pub(super) fn cancel(&mut self, consent: Consent, report: &mut Report) -> Result<(), CliError> {
         let (leaving, mut cancelled) = (self.leaving, 0);
         // A running command may start more moves before it notices.
         for _ in 0..PLANS_MAX {
@@ -212,6 +213,10 @@ impl<'a> Mover<'a> {
                 });
                 Ok(ongoing)
             })?;
+            if consent.is_dry_run() {
+                report.would_cancel(&Vec::from_iter(places.into_keys()));
+                return Ok(());
+            }
             if places.is_empty() {
                 break;
             }

@@ -108,6 +108,14 @@ impl Report {
         self.fact("completed", value, &format!("Completed {moves} and copied {bytes} in {took}."));
     }
 
+    pub(super) fn would_cancel(&mut self, places: &[Place]) {
+        if self.json.is_none() {
+            excerpt(&["PARTITION"], places, |it| vec![partition_name(it)]);
+        }
+        let text = format!("Would cancel {}.", counted(places.len(), "move"));
+        self.fact("would_cancel", place_objects(places), &text);
+    }
+
     pub(super) fn cancelled(&mut self, moves: usize) {
         self.fact("cancelled", json!(moves), &format!("Cancelled {}.", counted(moves, "move")));
     }

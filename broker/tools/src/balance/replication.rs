@@ -3,12 +3,14 @@
 use clap::{Args, value_parser};
 use kelda_balance::{Plan, resize};
 use kelda_client::CliError;
+use kelda_client::admin::preview::{Preview, Weight};
 use kelda_client::connect::{ConnectArgs, not_found};
 
-use super::mover::Mover;
+use super::mover::{Mover, Proposal};
 use super::print::Report;
 use super::session::{self, Session, Snapshot, TopicIds};
 use super::{Limits, Mode};
+use crate::counted;
 
 const MIN_ISR: &str = "min.insync.replicas";
 
@@ -29,25 +31,58 @@ impl ReplicationFactor {
     pub(crate) fn run(self, connect: &ConnectArgs) -> Result<(), CliError> {
         let mut session = Session::open(connect)?;
         Report::of(self.mode.json, |report| {
-            if session.observe([&*self.topic].into(), &mut TopicIds::new())?.is_empty() {
-                return Err(not_found(session.admin.bootstrap()?, &self.topic));
-            }
+            let (consent, ids) = (self.mode.consent(), self.identify(&mut session)?);
             let mut mover = Mover::new(&mut session, &self.limits, &[]).resizing(&self);
             if self.mode.cancel {
-                return mover.cancel(report);
+                return mover.cancel(consent, report);
             }
             let proposal = mover.propose()?;
             report.moves(&proposal);
             if !proposal.inherited.is_empty() {
                 report.note("Those partitions are planned again when their moves have completed.");
             }
-            if self.mode.execute {
+            if !consent.is_dry_run() {
+                let (_, proposal) = consent.confirm_plan(
+                    (ids, proposal),
+                    || Ok((self.identify(mover.session)?, mover.propose()?)),
+                    |(ids, proposal)| self.preview(proposal).depends_on(ids),
+                )?;
                 mover.execute(proposal, report)?;
             } else if !proposal.is_empty() {
                 report.note("Add --execute to carry out this plan.");
             }
             Ok(())
         })
+    }
+
+    fn identify(&self, session: &mut Session) -> Result<TopicIds, CliError> {
+        let mut ids = TopicIds::new();
+        if session.observe([&*self.topic].into(), &mut ids)?.is_empty() {
+            return Err(not_found(session.admin.bootstrap()?, &self.topic));
+        }
+        Ok(ids)
+    }
+
+    /// Only a reduction is dangerous. The choice of the replicas follows their sizes, which keep
+    /// changing, so it is not part of the confirmed state.
+    fn preview(&self, proposal: &Proposal) -> Preview {
+        let (topic, factor) = (&self.topic, usize::from(self.factor.unwrap_or_default()));
+        let own =
+            proposal.snapshot.cluster.partitions.iter().filter(|(place, _)| place.0 == *topic);
+        // A move in progress ends without the replicas that it is removing.
+        let counts =
+            own.map(|(place, it)| (place, it.replicas.len().saturating_sub(it.removing.len())));
+        let reduced = Vec::from_iter(counts.filter(|(_, count)| *count > factor));
+        let preview = Preview::new(topic).depends_on(&reduced);
+        if reduced.is_empty() {
+            return preview;
+        }
+        let text = format!(
+            "This deletes {} of topic {topic}. Each partition keeps {}.",
+            counted(reduced.iter().map(|(_, count)| count - factor).sum::<usize>(), "replica"),
+            counted(factor, "replica")
+        );
+        preview.say(Weight::Loss, text)
     }
 
     pub(super) fn plan(

@@ -19,6 +19,7 @@ use protocol_compat::ErrorCode;
 use protocol_compat::ids::Uuid;
 
 use super::throttle;
+use crate::consent::Consent;
 
 /// The `resource_type` of a broker.
 const BROKER: i8 = 4;
@@ -158,16 +159,18 @@ impl Session {
         Ok(())
     }
 
-    /// Sets or deletes a dynamic config of a broker, which may be fenced. The inner error is a
-    /// rejection.
+    /// Sets or deletes a dynamic config of a broker, which may be fenced. A dry run only validates
+    /// the change. The inner error is a rejection.
     pub(super) fn configure(
         &mut self,
         id: i32,
         name: &str,
         value: Option<&str>,
+        consent: Consent,
     ) -> Result<Result<(), Refusal>, CliError> {
         let request =
-            admin::alter_configs_request([(admin::Resource::Broker(id), [(name, value)])]);
+            admin::alter_configs_request([(admin::Resource::Broker(id), [(name, value)])])
+                .with_validate_only(consent.is_dry_run());
         self.persist(|admin| {
             let response = match admin.brokers()?.iter().find(|it| it.id == id && !it.is_fenced) {
                 Some(broker) => admin.call(&broker.address, &request)?,

@@ -1,8 +1,10 @@
 //! What a decommission does with brokers that are also voters of the metadata quorum.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use kafka_protocol::messages::RemoveRaftVoterRequest;
+use kelda_client::admin::preview::{Preview, Weight};
 use kelda_client::admin::{Quorum, QuorumMember};
 use kelda_client::connect::Failure;
 use kelda_client::refusal::check;
@@ -26,7 +28,7 @@ pub(super) struct Voters {
     removed: Vec<(i32, Uuid)>,
     /// The members of a static quorum, which cannot change.
     kept: Vec<i32>,
-    remaining: usize,
+    remaining: Vec<i32>,
 }
 
 /// Fails if the voters that remain could not elect a controller.
@@ -47,7 +49,9 @@ pub(super) fn plan(
     let (mut going, staying): (Vec<_>, Vec<_>) =
         quorum.voters.iter().copied().partition(|voter| leaving.contains(&voter.id));
     going.sort_by_key(|voter| (is_up(voter), voter.id == quorum.leader));
-    let mut voters = Voters { removed: Vec::new(), kept: Vec::new(), remaining: staying.len() };
+    let mut remaining = Vec::from_iter(staying.iter().map(|voter| voter.id));
+    remaining.sort_unstable();
+    let mut voters = Voters { removed: Vec::new(), kept: Vec::new(), remaining };
     // In a static quorum, the followers may have directory ids, but the leader has none.
     let is_dynamic = response.current_voters.iter().all(|it| !it.replica_directory_id.is_nil());
     for QuorumMember { id, .. } in going {
@@ -98,7 +102,7 @@ fn count_running(
 impl Voters {
     pub(super) fn describe(&self, report: &mut Report) {
         for (id, _) in &self.removed {
-            let remaining = crate::counted(self.remaining, "voter");
+            let remaining = crate::counted(self.remaining.len(), "voter");
             report.note(&format!("Node {id} leaves the metadata quorum, which keeps {remaining}."));
         }
         for id in &self.kept {
@@ -107,6 +111,19 @@ impl Voters {
                  process.roles=controller."
             ));
         }
+    }
+
+    /// Adds the removals to a preview.
+    pub(super) fn warn(&self, preview: Preview) -> Preview {
+        let removed = BTreeMap::from_iter(self.removed.iter().copied());
+        let remaining = Vec::from_iter(self.remaining.iter().map(i32::to_string)).join(", ");
+        let tolerated = crate::counted(self.remaining.len().saturating_sub(1) / 2, "failure");
+        removed.keys().fold(preview.depends_on((&removed, &remaining)), |preview, id| {
+            let text = format!(
+                "Node {id} loses its vote. The remaining voters ({remaining}) tolerate {tolerated}."
+            );
+            preview.say(Weight::Caution, text)
+        })
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -17,6 +17,7 @@ use std::path::PathBuf;
 use clap::Args;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use indicatif::{ProgressBar, ProgressFinish};
+use kelda_client::admin::preview::{Preview, Weight};
 use kelda_client::admin::{Cluster, Place};
 use kelda_client::connect::{self, Connect, ConnectArgs};
 use kelda_client::consumer::{EARLIEST, Reader};
@@ -31,13 +32,15 @@ use tokio::runtime::{Builder, Runtime};
 
 use self::inventory::Inventory;
 use self::report::{Cause, Fault, Orphan, Problem, Report};
+use crate::consent::Acts;
 use crate::topic::usage::EARLIEST_LOCAL;
-use crate::{counted, node_config};
+use crate::{counted, node_config, say};
 
 /// The segments that are checked at the same time.
 const CONCURRENT: usize = 16;
 
 #[derive(Debug, Args)]
+#[command(mut_group("Acts", |it| it.requires("delete_orphans")))]
 pub(crate) struct Verify {
     /// A broker's server.properties, which names the object store. Default: only the environment.
     file: Option<PathBuf>,
@@ -53,6 +56,8 @@ pub(crate) struct Verify {
     /// Delete the orphans whose deletion the metadata records, unless there is a problem.
     #[arg(long)]
     delete_orphans: bool,
+    #[command(flatten)]
+    acts: Acts,
     /// Print a JSON object.
     #[arg(long)]
     json: bool,
@@ -77,13 +82,18 @@ fn place(partition: &TopicIdPartition) -> Place {
 impl Verify {
     pub(crate) fn run(self) -> Result<(), CliError> {
         let (store, connect, runtime) = (self.open()?, self.connect.load()?, runtime()?);
-        let mut report = self.compare(&runtime, &store, &connect)?;
-        // An orphan may be the last copy of the records that a problem concerns.
-        let deletion = match self.delete_orphans && report.problems.is_empty() {
+        let (consent, compare) = (self.acts.consent(), || self.compare(&runtime, &store, &connect));
+        let mut report =
+            consent.confirm_plan(compare()?, compare, |it| self.preview(&store, it))?;
+        let count = self.deletable(&report).len();
+        let deletion = match count > 0 && !consent.is_dry_run() {
             true => runtime.block_on(delete(&store, &mut report.orphans)),
             false => Ok(()),
         };
         report.print(&store, self.json);
+        if consent.is_dry_run() && !self.json {
+            say!("Would remove {}.", counted(count, "orphan"));
+        }
         deletion.map_err(failed)?;
         match report.problems.len() {
             0 => Ok(()),
@@ -92,6 +102,25 @@ impl Verify {
                 Err(CliError::Unhealthy(format!("found {}{kept}", counted(count, "problem"))))
             }
         }
+    }
+
+    /// The keys of the orphans that the command deletes.
+    fn deletable<'a>(&self, report: &'a Report) -> Vec<&'a str> {
+        // An orphan may be the last copy of the records that a problem concerns.
+        let deletes = self.delete_orphans && report.problems.is_empty();
+        let orphans = report.orphans.iter().filter(|it| deletes && it.cause == Cause::Deleted);
+        orphans.map(|it| it.key.as_str()).collect()
+    }
+
+    fn preview(&self, store: &Store, report: &Report) -> Preview {
+        let keys = self.deletable(report);
+        let preview = Preview::new("orphans").depends_on(&keys);
+        if keys.is_empty() {
+            return preview;
+        }
+        let text = format!("This deletes {} from {store}.", counted(keys.len(), "object"));
+        let rows = keys.into_iter().map(|key| vec![key.to_owned()]);
+        preview.with_table(&["key"], rows).say(Weight::Loss, text)
     }
 
     fn open(&self) -> Result<Store, CliError> {

@@ -1,16 +1,19 @@
 //! `kelda cluster features`: shows and raises the feature levels of a cluster.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use clap::Args;
 use kafka_protocol::messages::update_features_request::FeatureUpdateKey;
 use kafka_protocol::messages::{ApiVersionsRequest, UpdateFeaturesRequest};
 use kelda_client::CliError;
+use kelda_client::admin::preview::{Preview, Weight};
 use kelda_client::client::{CLIENT_ID, Client, text};
 use kelda_client::connect::ConnectArgs;
 use kelda_client::refusal::check;
 use serde_json::{Value, json};
 
+use crate::consent::{Consent, Plans};
 use crate::group::table;
 use crate::releases::{level_name, levels};
 use crate::say;
@@ -19,7 +22,7 @@ use crate::say;
 const UPGRADE: i8 = 1;
 
 #[derive(Debug, Args)]
-#[command(group = clap::ArgGroup::new("change"))]
+#[command(group = clap::ArgGroup::new("change"), mut_group("Plans", |it| it.requires("change")))]
 pub(super) struct Features {
     /// Raise all features to the levels of this Kafka release, such as 4.4.
     #[arg(long, group = "change", value_name = "VERSION")]
@@ -27,9 +30,8 @@ pub(super) struct Features {
     /// Raise one feature, such as kraft.version=1. Repeatable.
     #[arg(long, group = "change", value_name = "NAME=LEVEL", value_parser = feature)]
     set: Vec<(String, i16)>,
-    /// Raise the levels. Without this flag, the controller only validates the change.
-    #[arg(long, requires = "change")]
-    execute: bool,
+    #[command(flatten)]
+    plans: Plans,
     /// Print the levels as a JSON array.
     #[arg(long, conflicts_with = "change")]
     json: bool,
@@ -57,45 +59,57 @@ fn describe(client: &mut Client) -> Result<BTreeMap<String, [i16; 2]>, CliError>
     Ok(features.collect())
 }
 
+/// A feature whose level changes.
+#[derive(Debug)]
+struct Raise {
+    name: String,
+    from: i16,
+    to: i16,
+}
+
+impl fmt::Display for Raise {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { name, from, to } = self;
+        write!(formatter, "{name} from {} to {}", level_name(name, *from), level_name(name, *to))
+    }
+}
+
 impl Features {
     pub(super) fn run(self) -> Result<(), CliError> {
         let of_release = self.release.as_deref().map(levels).transpose()?;
-        let client = &mut self.connect.load()?.client()?;
-        let current = describe(client)?;
-        let level = |name: &str| current.get(name).map_or(0, |[level, _]| *level);
-        let mut wanted = self.set;
-        if of_release.is_none() && wanted.is_empty() {
-            print(&current, self.json);
+        let (connect, consent) = (self.connect.load()?, self.plans.consent());
+        if of_release.is_none() && self.set.is_empty() {
+            print(&describe(&mut connect.client()?)?, self.json);
             return Ok(());
         }
-        let raised = of_release.into_iter().flatten().filter(|(name, to)| *to > level(name));
-        wanted.extend(raised.map(|(name, to)| (name.to_owned(), to)));
-        wanted.retain(|(name, to)| *to != level(name) || !current.contains_key(name));
-        if wanted.is_empty() {
+        // A connection may not outlast the wait for an answer, so each plan has its own.
+        let plan = || {
+            let mut client = connect.client()?;
+            let current = describe(&mut client)?;
+            let raise = |name: &str, to: i16| {
+                let from = current.get(name).map_or(0, |[level, _]| *level);
+                Raise { name: name.to_owned(), from, to }
+            };
+            let released = of_release.iter().flatten().map(|(name, to)| raise(name, *to));
+            let named = self.set.iter().map(|(name, to)| raise(name, *to));
+            let mut raises = Vec::from_iter(named.chain(released.filter(|it| it.to > it.from)));
+            raises.retain(|it| it.to != it.from || !current.contains_key(&it.name));
+            if consent != Consent::Given && !raises.is_empty() {
+                update(&mut client, &raises, Consent::DryRun)?;
+            }
+            Ok((client, raises))
+        };
+        let (mut client, raises) = consent.confirm_plan(plan()?, plan, |(_, it)| preview(it))?;
+        if raises.is_empty() {
             say!("no level needs to be raised");
             return Ok(());
         }
-        let keys = wanted.iter().map(|(name, to)| {
-            let key = FeatureUpdateKey::default().with_feature(text(name));
-            key.with_max_version_level(*to).with_upgrade_type(UPGRADE)
-        });
-        let request = UpdateFeaturesRequest::default().with_feature_updates(keys.collect());
-        let response = client.call(&request.with_validate_only(!self.execute))?;
-        check(response.error_code, response.error_message.as_deref())?;
-        response
-            .results
-            .iter()
-            .try_for_each(|it| check(it.error_code, it.error_message.as_deref()))?;
-        let verb = if self.execute { "raised" } else { "would raise" };
-        for (name, to) in &wanted {
-            say!(
-                "{verb} {name} from {} to {}",
-                level_name(name, level(name)),
-                level_name(name, *to)
-            );
+        if !consent.is_dry_run() {
+            update(&mut client, &raises, consent)?;
         }
-        if !self.execute {
-            if wanted.iter().any(|(name, _)| name == "kraft.version") {
+        raises.iter().for_each(|it| say!("{} {it}", consent.verb("raised", "would raise")));
+        if consent.is_dry_run() {
+            if raises.iter().any(|it| it.name == "kraft.version") {
                 say!("kraft.version=1 makes the quorum dynamic, which cannot be undone");
             }
             say!(
@@ -104,6 +118,32 @@ impl Features {
         }
         Ok(())
     }
+}
+
+fn preview(raises: &[Raise]) -> Preview {
+    let preview = Preview::new("features").depends_on(raises);
+    if raises.is_empty() {
+        return preview;
+    }
+    let warning =
+        "Older releases may then no longer start, and some levels cannot be lowered again.";
+    raises
+        .iter()
+        .fold(preview, |preview, it| preview.say(Weight::Plain, format!("Raise {it}.")))
+        .say(Weight::Caution, warning)
+}
+
+/// In a dry run, the controller only validates the change.
+fn update(client: &mut Client, raises: &[Raise], consent: Consent) -> Result<(), CliError> {
+    let keys = raises.iter().map(|it| {
+        let key = FeatureUpdateKey::default().with_feature(text(&it.name));
+        key.with_max_version_level(it.to).with_upgrade_type(UPGRADE)
+    });
+    let request = UpdateFeaturesRequest::default().with_feature_updates(keys.collect());
+    let response = client.call(&request.with_validate_only(consent.is_dry_run()))?;
+    check(response.error_code, response.error_message.as_deref())?;
+    let mut results = response.results.iter();
+    Ok(results.try_for_each(|it| check(it.error_code, it.error_message.as_deref()))?)
 }
 
 fn print(features: &BTreeMap<String, [i16; 2]>, json: bool) {

@@ -1,23 +1,27 @@
 //! `kelda log`: dumps, verifies and repairs the files of a log directory without a broker.
 
 pub(super) mod dump;
+mod previews;
 mod restored;
 mod set_aside;
 
 use std::fmt::Display;
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::{Args, Subcommand};
 use kelda_client::error::CliError;
+use rustix::process::{Flock, FlockType, fcntl_getlk};
 use storage::dirs::DirError;
 use storage::disk::FileSystem;
 use storage::disk::plain::PlainFs;
-use storage::format::names::{LOG_SUFFIX, META_PROPERTIES, parse_file_name};
+use storage::format::names::{LOCK, LOG_SUFFIX, META_PROPERTIES, parse_file_name};
 use storage::log::{Inspection, OfflineDir};
 use uuid::Uuid;
 
 use self::dump::DumpOptions;
+use crate::consent::{Acts, Consent, Plans};
 use crate::progress::Progress;
 use crate::{counted, owner, say};
 
@@ -48,6 +52,8 @@ enum Command {
     MarkRestored {
         /// The log directory that holds __cluster_metadata-0.
         path: PathBuf,
+        #[command(flatten)]
+        acts: Acts,
     },
     /// Verify every file. The exit code is 1 if any is damaged.
     Verify {
@@ -58,9 +64,8 @@ enum Command {
     Repair {
         /// A log directory, a partition directory or one of its files.
         path: PathBuf,
-        /// Change the files. Without this flag the command is a dry run.
-        #[arg(long)]
-        apply: bool,
+        #[command(flatten)]
+        plans: Plans,
         /// Let a controller that lost metadata vote without catching up. This can lose committed
         /// metadata: use it only when a majority of the voters lost theirs.
         #[arg(long)]
@@ -85,13 +90,27 @@ impl Log {
     pub(super) fn run(self) -> Result<(), CliError> {
         match self.command {
             Command::Dump { path, options } => dump(&path, &options),
-            Command::MarkRestored { path } => restored::mark(&path),
+            Command::MarkRestored { path, acts } => restored::mark(&path, acts.consent()),
             Command::Verify { path } => verify(&Target::open(&path, false)?),
             Command::SetAside(command) => command.run(),
-            Command::Repair { path, apply, without_journal: true, .. } => {
-                abandon_journal(&path, apply)
-            }
-            Command::Repair { path, apply, force_vote, .. } => {
+            Command::Repair { path, plans, force_vote, without_journal } => {
+                let consent = plans.consent();
+                if plans.names_dry_run() {
+                    Target::of_stopped_broker(&path)?;
+                }
+                if without_journal {
+                    return abandon_journal(&path, consent);
+                }
+                if consent == Consent::Ask {
+                    consent.obtain(|| {
+                        let target = Target::of_stopped_broker(&path)?;
+                        if !force_vote {
+                            return previews::repair(&target);
+                        }
+                        force_vote_in(&target, false).map(|(dir, it)| previews::metadata(dir, &it))
+                    })?;
+                }
+                let apply = !consent.is_dry_run();
                 let target = Target::open(&path, apply)?;
                 if force_vote { allow_vote(&target, apply) } else { repair(&target, apply) }
             }
@@ -101,6 +120,7 @@ impl Log {
 
 /// The partition directories that a path selects, and their log directory.
 struct Target {
+    root: PathBuf,
     log_dir: OfflineDir,
     partitions: Vec<PathBuf>,
     /// The path names the whole log directory.
@@ -110,7 +130,8 @@ struct Target {
 }
 
 impl Target {
-    fn open(given: &Path, locks: bool) -> Result<Self, CliError> {
+    /// Changes nothing, and prints nothing.
+    fn read(given: &Path) -> Result<Self, CliError> {
         let mut path = std::path::absolute(given).map_err(failed)?;
         // A partition directory may be a link that leads out of its log directory.
         let holder = path.parent().filter(|_| path.is_file()).unwrap_or(&path);
@@ -120,7 +141,7 @@ impl Target {
         let dir = path.parent().filter(|_| path.is_file()).unwrap_or(&path);
         let is_log_dir = is_log_dir(dir);
         let root = dir.parent().filter(|_| !is_log_dir).unwrap_or(dir);
-        let mut log_dir = OfflineDir::read(Arc::new(PlainFs), root).map_err(failed)?;
+        let log_dir = OfflineDir::read(Arc::new(PlainFs), root).map_err(failed)?;
         let mut partitions = log_dir.partitions().map_err(failed)?;
         partitions.extend(Some(root.join(METADATA_DIR)).filter(|dir| dir.exists()));
         if !is_log_dir {
@@ -131,19 +152,45 @@ impl Target {
             }
             partitions = vec![dir.to_owned()];
         }
-        let mut needed_replay = log_dir.needs_replay().map_err(failed)?;
+        let needed_replay = log_dir.needs_replay().map_err(failed)?;
+        Ok(Self { root: root.to_owned(), log_dir, partitions, is_log_dir, needed_replay })
+    }
+
+    /// As [`Self::read`], but fails if a broker holds the directory's lock.
+    fn of_stopped_broker(given: &Path) -> Result<Self, CliError> {
+        let target = Self::read(given)?;
+        let holder = |file: File| fcntl_getlk(&file, &Flock::from(FlockType::WriteLock)).ok()?;
+        match File::open(target.root.join(LOCK)).ok().and_then(holder) {
+            Some(_) => Err(lock_error(DirError::Locked { path: target.root })),
+            None => Ok(target),
+        }
+    }
+
+    fn open(given: &Path, locks: bool) -> Result<Self, CliError> {
+        let mut target = Self::read(given)?;
+        let root = &target.root;
         let mut unreplayed = set_aside::unreplayed(root);
         if locks {
             owner::switch_to(root)?;
-            log_dir = OfflineDir::lock(Arc::new(PlainFs), root).map_err(|error| match error {
-                DirError::Locked { .. } => failed(format!("{error}: stop the broker first")),
-                error => failed(error),
-            })?;
+            target.log_dir = OfflineDir::lock(Arc::new(PlainFs), root).map_err(lock_error)?;
             let before = std::mem::replace(&mut unreplayed, set_aside::unreplayed(root));
-            needed_replay |= unreplayed.len() < before.len();
+            target.needed_replay |= unreplayed.len() < before.len();
         }
         set_aside::warn_of_unreplayed(&unreplayed);
-        Ok(Self { log_dir, partitions, is_log_dir, needed_replay })
+        Ok(target)
+    }
+
+    /// The broker would take an empty log for the replica, and delete a moved one. So a repair
+    /// creates a missing partition directory only if the path names it.
+    fn check_repairable(&self, dir: &Path) -> Result<(), CliError> {
+        if self.is_log_dir && !dir.exists() {
+            return Err(failed(format!(
+                "{} is missing. If it was moved to another log directory or its topic was deleted, \
+                 start the broker. If it is lost, run the repair with this path",
+                dir.display()
+            )));
+        }
+        Ok(())
     }
 
     /// Visits every partition, also after an error. Returns for how many `visit` returned true.
@@ -160,6 +207,13 @@ impl Target {
     }
 }
 
+fn lock_error(error: DirError) -> CliError {
+    match error {
+        DirError::Locked { .. } => failed(format!("{error}: stop the broker first")),
+        error => failed(error),
+    }
+}
+
 fn is_log_dir(dir: &Path) -> bool {
     dir.join(META_PROPERTIES).exists() || dir.join(METADATA_DIR).exists()
 }
@@ -168,7 +222,7 @@ fn require_journal(target: &Target) -> Result<(), CliError> {
     target.log_dir.missing_journal().map_err(failed)?.map_or(Ok(()), |text| Err(failed(text)))
 }
 
-fn abandon_journal(path: &Path, apply: bool) -> Result<(), CliError> {
+fn abandon_journal(path: &Path, consent: Consent) -> Result<(), CliError> {
     let target = Target::open(path, false)?;
     if !target.is_log_dir {
         return Err(CliError::Usage("--without-journal needs the path of a log directory".into()));
@@ -182,9 +236,10 @@ fn abandon_journal(path: &Path, apply: bool) -> Result<(), CliError> {
          another intact replica. The others stay offline until `kelda log repair --apply` gives up \
          the records that only the journal had."
     );
-    if !apply {
+    if consent.is_dry_run() {
         return Err(failed("dry run, nothing was changed: add --apply"));
     }
+    consent.obtain(|| previews::without_journal(&Target::of_stopped_broker(path)?))?;
     owner::switch_to(path)?;
     let marked = OfflineDir::abandon_journal(Arc::new(PlainFs), path).map_err(failed)?;
     say!("marked {} as damaged", counted(marked, "log"));
@@ -247,14 +302,7 @@ fn repair(target: &Target, apply: bool) -> Result<(), CliError> {
             let steps = controller::repair::repair(&PlainFs, dir, apply).map_err(failed)?;
             return Ok(print_lines(dir, &steps));
         }
-        if target.is_log_dir && !dir.exists() {
-            // The broker would take an empty log here for the replica, and delete a moved one.
-            return Err(failed(format!(
-                "{} is missing. If it was moved to another log directory or its topic was deleted, \
-                 start the broker. If it is lost, run the repair with this path",
-                dir.display()
-            )));
-        }
+        target.check_repairable(dir)?;
         let (found, originals) = if apply {
             target.log_dir.repair(dir, Uuid::new_v4()).map_err(failed)?
         } else {
@@ -291,11 +339,17 @@ fn repair(target: &Target, apply: bool) -> Result<(), CliError> {
     Ok(())
 }
 
-fn allow_vote(target: &Target, apply: bool) -> Result<(), CliError> {
+/// The metadata log's directory, and the steps that let its node vote.
+fn force_vote_in(target: &Target, apply: bool) -> Result<(&Path, Vec<String>), CliError> {
     let dir = target.partitions.iter().find(|dir| dir.ends_with(METADATA_DIR));
     let dir = dir
         .ok_or_else(|| CliError::Usage(format!("--force-vote needs the path of {METADATA_DIR}")))?;
-    print_lines(dir, &controller::repair::force_vote(&PlainFs, dir, apply).map_err(failed)?);
+    Ok((dir, controller::repair::force_vote(&PlainFs, dir, apply).map_err(failed)?))
+}
+
+fn allow_vote(target: &Target, apply: bool) -> Result<(), CliError> {
+    let (dir, steps) = force_vote_in(target, apply)?;
+    print_lines(dir, &steps);
     if !apply {
         say!("dry run, nothing was changed: add --apply");
     }

@@ -1,6 +1,7 @@
 //! `kelda mirror`. The brokers do the work, so an interrupted command leaves its operation running.
 
 mod operations;
+mod previews;
 mod print;
 
 use std::collections::BTreeMap;
@@ -15,6 +16,7 @@ use kelda_client::mirror::{Filter, MirrorStatus, Operation, Query};
 use kelda_client::refusal::check;
 
 use crate::balance::parse_rate;
+use crate::consent::{Acts, Consent, Plans};
 use crate::say;
 use crate::time::parse_duration;
 
@@ -32,7 +34,12 @@ enum Action {
     /// Try the source from every broker, and list what a mirror would copy. Changes nothing.
     Check(Definition),
     /// Check the source, and start to copy it.
-    Create(Definition),
+    Create {
+        #[command(flatten)]
+        definition: Definition,
+        #[command(flatten)]
+        acts: Acts,
+    },
     /// Show the lag, the groups and the problems of one mirror or of all. Exits with 6 on a problem.
     Status {
         /// The mirror.
@@ -54,17 +61,31 @@ enum Action {
         /// Accept a source with another cluster id, such as a restored one.
         #[arg(long, value_name = "ID", allow_hyphen_values = true)]
         cluster_id: Option<String>,
+        #[command(flatten)]
+        acts: Acts,
     },
     /// Stop all requests to the source, and cancel a promotion or a verification.
-    Pause(Named),
+    Pause {
+        #[command(flatten)]
+        named: Named,
+        #[command(flatten)]
+        acts: Acts,
+    },
     /// Continue after a pause or a restore.
-    Resume(Named),
+    Resume {
+        #[command(flatten)]
+        named: Named,
+        #[command(flatten)]
+        acts: Acts,
+    },
     /// Compare the copy with the source, including all records. A partition that differs stops.
     Verify {
         #[command(flatten)]
         named: Named,
         #[command(flatten)]
         patience: Patience,
+        #[command(flatten)]
+        acts: Acts,
     },
     /// Make the topics writable once they have all of the source's records, or change nothing.
     Promote {
@@ -82,14 +103,15 @@ enum Action {
         /// Promote although this cluster's retention then deletes records that the source keeps.
         #[arg(long)]
         allow_expiry: bool,
+        #[command(flatten)]
+        acts: Acts,
     },
     /// Show what would be lost without the source; with --apply, make the topics writable.
     Failover {
         #[command(flatten)]
         named: Named,
-        /// Fail over.
-        #[arg(long)]
-        apply: bool,
+        #[command(flatten)]
+        plans: Plans,
     },
     /// Show the topics that are not being copied; with --apply, set aside what the source lacks, and copy.
     Resync {
@@ -99,9 +121,8 @@ enum Action {
         /// that have stopped, and those that existed here before the mirror.
         #[arg(long, value_name = "REGEX")]
         topics: Option<String>,
-        /// Resync.
-        #[arg(long)]
-        apply: bool,
+        #[command(flatten)]
+        plans: Plans,
         #[command(flatten)]
         patience: Patience,
     },
@@ -124,9 +145,37 @@ enum Action {
         /// End a return, and make the topics writable here. It can start again later.
         #[arg(long, conflicts_with = "prepare")]
         cancel: bool,
+        #[command(flatten)]
+        acts: Acts,
     },
     /// Delete a mirror whose topics are promoted or failed over. The topics stay.
-    Delete(Named),
+    Delete {
+        #[command(flatten)]
+        named: Named,
+        #[command(flatten)]
+        acts: Acts,
+    },
+}
+
+impl Action {
+    /// What the flags allow, and whether the controller validates a change before it is made. The
+    /// default plans of `failover` and `resync` need neither the controller nor the right to alter.
+    fn consent(&self) -> (Consent, bool) {
+        match self {
+            Self::Check(_) | Self::Status { .. } => (Consent::DryRun, false),
+            Self::Failover { plans, .. } | Self::Resync { plans, .. } => {
+                (plans.consent(), plans.names_dry_run() || plans.consent() == Consent::Ask)
+            }
+            Self::Create { acts, .. }
+            | Self::Alter { acts, .. }
+            | Self::Pause { acts, .. }
+            | Self::Resume { acts, .. }
+            | Self::Verify { acts, .. }
+            | Self::Promote { acts, .. }
+            | Self::Return { acts, .. }
+            | Self::Delete { acts, .. } => (acts.consent(), acts.consent() != Consent::Given),
+        }
+    }
 }
 
 #[derive(Debug, Args)]
@@ -183,6 +232,14 @@ fn filter(pattern: Option<&str>) -> Result<Filter, CliError> {
     Ok(Some(Box::new(move |name: &str| regex.is_match(name).unwrap_or(false))))
 }
 
+/// Makes operations on the topics that match. An invalid pattern fails before any connection.
+fn with_filter(
+    pattern: Option<&str>,
+    make: impl Fn(Filter) -> Operation,
+) -> Result<impl Fn() -> Result<Operation, CliError>, CliError> {
+    filter(pattern).map(|_| move || filter(pattern).map(&make))
+}
+
 impl Definition {
     /// The settings that the arguments give, over the defaults of a new mirror if it `is_new`.
     fn settings(&self, is_new: bool) -> Result<SettingsChange, CliError> {
@@ -212,11 +269,25 @@ impl Definition {
 struct Session {
     cluster: Cluster,
     name: String,
+    consent: Consent,
+    /// Whether [`Self::validate`] asks the controller.
+    validates: bool,
 }
 
 impl Session {
+    /// Makes a change. A dry run only validates it.
     fn change(&mut self, change: &Change) -> Result<(), CliError> {
-        let response = self.cluster.call_any(&change.request(&self.name))?;
+        self.send(change, self.consent.is_dry_run())
+    }
+
+    /// Fails if the controller would reject a change, so that nobody confirms it in vain.
+    fn validate(&mut self, change: &Change) -> Result<(), CliError> {
+        if self.validates { self.send(change, true) } else { Ok(()) }
+    }
+
+    fn send(&mut self, change: &Change, validate_only: bool) -> Result<(), CliError> {
+        let request = change.request(&self.name).with_validate_only(validate_only);
+        let response = self.cluster.call_any(&request)?;
         let row = response.responses.first().ok_or_else(kelda_client::connect::empty)?;
         if row.error_code == protocol_compat::ErrorCode::ResourceNotFound.code() {
             return Err(self.not_found());
@@ -265,6 +336,83 @@ impl Session {
         }
         print::findings(&findings)
     }
+
+    fn create(&mut self, settings: SettingsChange) -> Result<(), CliError> {
+        self.check(&settings)?;
+        self.change(&Change::Create { settings })?;
+        let name = &self.name;
+        if self.consent.is_dry_run() {
+            say!("Would create mirror {name}.");
+        } else {
+            say!(
+                "Created mirror {name}. `kelda mirror status {name} --wait` shows the progress of the copy."
+            );
+        }
+        Ok(())
+    }
+
+    fn alter(&mut self, settings: &SettingsChange) -> Result<(), CliError> {
+        let (consent, change) = (self.consent, Change::Alter { settings: settings.clone() });
+        self.validate(&change)?;
+        if consent.obtain(|| Ok(previews::alter(&self.status(false)?.settings, settings)))? {
+            self.change(&change)?;
+            say!("Altered mirror {}.", self.name);
+        } else {
+            say!("Would alter mirror {}: {}", self.name, serde_json::json!(settings));
+        }
+        if settings.topics.is_some() && self.status(false)?.has_failed_over {
+            errln!(
+                "kelda: the mirror has failed over, so it copies the new selection only after a resync"
+            );
+        }
+        Ok(())
+    }
+
+    fn pause(&mut self, is_paused: bool) -> Result<(), CliError> {
+        let mut settings = SettingsChange::default();
+        settings.paused = Some(is_paused);
+        self.change(&Change::Alter { settings })?;
+        let (done, would) =
+            if is_paused { ("Paused", "Would pause") } else { ("Resumed", "Would resume") };
+        say!("{} mirror {}.", self.consent.verb(done, would), self.name);
+        Ok(())
+    }
+
+    fn delete(&mut self) -> Result<(), CliError> {
+        let (consent, status) = (self.consent, self.status(false)?);
+        self.validate(&Change::Delete)?;
+        let preview = |it: &MirrorStatus| previews::delete(it, &held_groups(it));
+        let status = consent.confirm_plan(status, || self.status(false), preview)?;
+        if consent.is_dry_run() {
+            consent.obtain(|| Ok(preview(&status)))?;
+            say!("Would delete mirror {}.", self.name);
+            return Ok(());
+        }
+        self.change(&Change::Delete)?;
+        let late =
+            status.differences.iter().filter(|it| matches!(it.cause, Cause::LateRecords { .. }));
+        print::lines("Warning", &Difference::lines(late));
+        if status.partitions().any(|(_, it)| it.is_closing) {
+            errln!(
+                "kelda: a cancelled return may have left transactions open, which the source aborts after 15 minutes"
+            );
+        }
+        let held = held_groups(&status).join(", ");
+        if !held.is_empty() {
+            errln!(
+                "kelda: the offsets of these groups no longer follow the source: {}",
+                kelda_client::escape::line(&held)
+            );
+        }
+        say!("Deleted mirror {}.", self.name);
+        Ok(())
+    }
+}
+
+/// The groups whose offsets follow the source.
+fn held_groups(status: &MirrorStatus) -> Vec<&str> {
+    let following = status.following_groups.keys().map(String::as_str);
+    status.groups_at(GroupHome::Source).into_iter().chain(following).collect()
 }
 
 impl Mirror {
@@ -274,28 +422,16 @@ impl Mirror {
     /// The reason for the failure, with its exit code.
     pub fn run(self) -> Result<(), CliError> {
         let connect = self.connect.load()?;
+        let (consent, validates) = self.action.consent();
         let open = |name: &str| {
-            Ok::<_, CliError>(Session {
-                cluster: Cluster::connect(&connect)?,
-                name: name.to_owned(),
-            })
-        };
-        let pause = |name: &str, is_paused, done| {
-            let mut settings = SettingsChange::default();
-            settings.paused = Some(is_paused);
-            open(name)?.alter(&Change::Alter { settings }, done)
+            let cluster = Cluster::connect(&connect)?;
+            Ok::<_, CliError>(Session { cluster, name: name.to_owned(), consent, validates })
         };
         match self.action {
             Action::Check(it) => open(&it.named.name)?.check(&it.settings(true)?),
-            Action::Create(it) => {
-                let (name, settings) = (&it.named.name, it.settings(true)?);
-                let mut session = open(name)?;
-                session.check(&settings)?;
-                session.change(&Change::Create { settings })?;
-                say!(
-                    "Created mirror {name}. `kelda mirror status {name} --wait` shows the progress of the copy."
-                );
-                Ok(())
+            Action::Create { definition, .. } => {
+                let settings = definition.settings(true)?;
+                open(&definition.named.name)?.create(settings)
             }
             Action::Status { name, json, wait, patience } => {
                 let mut session = open(name.as_deref().unwrap_or_default())?;
@@ -308,75 +444,44 @@ impl Mirror {
                 };
                 print::status(&mirrors, json)
             }
-            Action::Alter { definition, cluster_id } => {
+            Action::Alter { definition, cluster_id, .. } => {
                 let mut settings = definition.settings(false)?;
                 settings.cluster_id = cluster_id.map(Some);
                 if settings == SettingsChange::default() {
                     return Err(CliError::Usage("name a setting to change: see --help".to_owned()));
                 }
-                let (mut session, selects) =
-                    (open(&definition.named.name)?, settings.topics.is_some());
-                session.alter(&Change::Alter { settings }, "Altered")?;
-                if selects && session.status(false)?.has_failed_over {
-                    errln!(
-                        "kelda: the mirror has failed over, so it copies the new selection only after a resync"
-                    );
-                }
-                Ok(())
+                open(&definition.named.name)?.alter(&settings)
             }
-            Action::Pause(it) => pause(&it.name, true, "Paused"),
-            Action::Resume(it) => pause(&it.name, false, "Resumed"),
-            Action::Verify { named, patience } => {
+            Action::Pause { named, .. } => open(&named.name)?.pause(true),
+            Action::Resume { named, .. } => open(&named.name)?.pause(false),
+            Action::Verify { named, patience, .. } => {
                 open(&named.name)?.verify(Operation::verify().with_patience(patience.give_up_after))
             }
-            Action::Promote { named, topics, quiet, give_up_after, allow_expiry } => {
-                let operation =
-                    Operation::promote(filter(topics.as_deref())?, quiet, give_up_after)
-                        .allowing_expiry(allow_expiry);
-                open(&named.name)?.promote(operation, topics.is_none())
+            Action::Promote { named, topics, quiet, give_up_after, allow_expiry, .. } => {
+                let make = with_filter(topics.as_deref(), |filter| {
+                    Operation::promote(filter, quiet, give_up_after).allowing_expiry(allow_expiry)
+                })?;
+                open(&named.name)?.promote(&make, topics.is_none())
             }
-            Action::Failover { named, apply } => open(&named.name)?.fail_over(apply),
-            Action::Resync { named, topics, apply, patience } => {
-                let operation = Operation::resync(filter(topics.as_deref())?);
-                open(&named.name)?.resync(operation.with_patience(patience.give_up_after), apply)
+            Action::Failover { named, .. } => open(&named.name)?.fail_over(),
+            Action::Resync { named, topics, patience, .. } => {
+                let make = with_filter(topics.as_deref(), |filter| {
+                    Operation::resync(filter).with_patience(patience.give_up_after)
+                })?;
+                open(&named.name)?.resync(&make)
             }
             Action::Return { named, topics, cancel: true, patience, .. } => {
                 let operation = Operation::cancel_return(filter(topics.as_deref())?);
                 open(&named.name)?.cancel_return(operation.with_patience(patience.give_up_after))
             }
             Action::Return { named, topics, translate, patience, prepare, .. } => {
-                let operation = Operation::go_back(filter(topics.as_deref())?, !prepare, translate);
-                open(&named.name)?
-                    .go_back(operation.with_patience(patience.give_up_after), !prepare)
+                let make = with_filter(topics.as_deref(), |filter| {
+                    Operation::go_back(filter, !prepare, translate)
+                        .with_patience(patience.give_up_after)
+                })?;
+                open(&named.name)?.go_back(&make, !prepare)
             }
-            Action::Delete(Named { name }) => {
-                let mut session = open(&name)?;
-                let status = session.status(false)?;
-                let following = status.following_groups.keys().map(String::as_str);
-                let held = Vec::from_iter(
-                    status.groups_at(GroupHome::Source).into_iter().chain(following),
-                )
-                .join(", ");
-                session.change(&Change::Delete)?;
-                let late = status
-                    .differences
-                    .iter()
-                    .filter(|it| matches!(it.cause, Cause::LateRecords { .. }));
-                print::lines("Warning", &Difference::lines(late));
-                if status.partitions().any(|(_, it)| it.is_closing) {
-                    errln!(
-                        "kelda: a cancelled return may have left transactions open, which the source aborts after 15 minutes"
-                    );
-                }
-                if !held.is_empty() {
-                    errln!(
-                        "kelda: the offsets of these groups no longer follow the source: {}",
-                        kelda_client::escape::line(&held)
-                    );
-                }
-                say!("Deleted mirror {name}.");
-                Ok(())
-            }
+            Action::Delete { named, .. } => open(&named.name)?.delete(),
         }
     }
 }

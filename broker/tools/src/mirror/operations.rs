@@ -5,11 +5,12 @@ use std::time::{Duration, Instant};
 
 use controller::mirror::{Cause, Change, Difference, GroupHome, Severity};
 use indicatif::{HumanCount, HumanDuration, ProgressBar, ProgressFinish, ProgressStyle};
+use kelda_client::admin::preview::Preview;
 use kelda_client::error::CliError;
 use kelda_client::escape;
 use kelda_client::mirror::{Activity, Failure, MirrorStatus, Operation, Step};
 
-use super::{Session, print};
+use super::{Session, previews, print};
 use crate::{counted, say};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -54,49 +55,84 @@ impl Progress {
     }
 }
 
-/// The last status, and `None` if a dry run has ended the operation.
-type Ended = (MirrorStatus, Option<Result<(), Failure>>);
+/// Makes the operation of a command. A confirmation needs a second one.
+pub(super) type Make<'a> = &'a dyn Fn() -> Result<Operation, CliError>;
+
+/// An operation that has ended, or is about to submit a change.
+struct Run {
+    operation: Operation,
+    start: Instant,
+    status: MirrorStatus,
+    /// The change to submit, or `None` after a success.
+    next: Result<Option<Change>, Failure>,
+}
+
+impl Run {
+    fn change(&self) -> Option<&Change> {
+        self.next.as_ref().ok()?.as_ref()
+    }
+}
 
 impl Session {
-    /// `confirm` sees the first change before it is sent, and may end the operation.
-    fn drive(
-        &mut self,
-        operation: &mut Operation,
-        confirm: impl FnOnce(&mut Self, &Operation, &MirrorStatus) -> Result<bool, CliError>,
-    ) -> Result<Ended, CliError> {
-        let (start, mut progress, mut confirm) = (Instant::now(), Progress::new(), Some(confirm));
+    /// Runs an operation up to its first change, which it does not submit.
+    fn begin(&mut self, operation: Operation) -> Result<Run, CliError> {
+        self.advance(operation, Instant::now())
+    }
+
+    fn advance(&mut self, mut operation: Operation, start: Instant) -> Result<Run, CliError> {
+        let mut progress = Progress::new();
         loop {
             let asked = Instant::now();
             let status = self.status_of(&operation.query(&self.name))?;
-            match operation.step(&status, asked - start) {
+            let next = match operation.step(&status, asked - start) {
                 Ok(Step::Wait(activity, left)) => {
                     progress.show((activity, left), &status);
                     // The status of many partitions costs the brokers time.
                     std::thread::sleep(POLL_INTERVAL.max(asked.elapsed() * 3).min(LINE_INTERVAL));
+                    continue;
                 }
-                Ok(Step::Submit(change)) => {
-                    if let Some(confirm) = confirm.take()
-                        && !progress.bar.suspend(|| confirm(self, operation, &status))?
-                    {
-                        return Ok((status, None));
-                    }
-                    self.change(&change)?;
-                }
-                ended => return Ok((status, Some(ended.map(drop)))),
-            }
+                Ok(Step::Submit(change)) => Ok(Some(change)),
+                ended => ended.map(|_| None),
+            };
+            return Ok(Run { operation, start, status, next });
         }
     }
 
-    /// As [`Self::drive`]. A failure becomes an error, after the problems that explain it.
-    fn run(
+    /// Has the controller validate the first change of `run`, and a terminal confirm it.
+    fn approve(
         &mut self,
-        operation: &mut Operation,
-        confirm: impl FnOnce(&mut Self, &Operation, &MirrorStatus) -> Result<bool, CliError>,
-    ) -> Result<Option<MirrorStatus>, CliError> {
-        match self.drive(operation, confirm)? {
-            (status, Some(Err(failure))) => Err(self.explain(&status, &failure)),
-            (status, ended) => Ok(ended.map(|_| status)),
+        run: Run,
+        mut again: impl FnMut(&mut Self) -> Result<Run, CliError>,
+        preview: impl Fn(&Operation, &MirrorStatus) -> Preview,
+    ) -> Result<Run, CliError> {
+        let Some(change) = run.change() else { return Ok(run) };
+        self.validate(change)?;
+        let consent = self.consent;
+        let preview = |it: &Run| preview(&it.operation, &it.status).depends_on(it.change());
+        consent.confirm_plan(run, || again(self), preview)
+    }
+
+    /// Submits the changes of `run` until it has ended.
+    fn drive(&mut self, mut run: Run) -> Result<Run, CliError> {
+        while let Some(change) = run.change() {
+            self.change(change)?;
+            run = self.advance(run.operation, run.start)?;
         }
+        Ok(run)
+    }
+
+    /// As [`Self::drive`]. A failure becomes an error, after the problems that explain it.
+    fn finish(&mut self, run: Run) -> Result<Run, CliError> {
+        let run = self.drive(run)?;
+        match &run.next {
+            Err(failure) => Err(self.explain(&run.status, failure)),
+            Ok(_) => Ok(run),
+        }
+    }
+
+    /// Whether a dry run ends here, before a change.
+    fn stops_at(&self, run: &Run) -> bool {
+        self.consent.is_dry_run() && run.change().is_some()
     }
 
     fn explain(&self, status: &MirrorStatus, failure: &Failure) -> CliError {
@@ -127,41 +163,53 @@ impl Session {
     }
 
     /// The status that follows shows the problems, so only a wait that ends without one fails here.
-    pub(super) fn await_copy(&mut self, mut operation: Operation) -> Result<(), CliError> {
-        match self.drive(&mut operation, |_, _, _| Ok(true))? {
-            (status, Some(Err(Failure::NoProgress(_)))) if !status.problems().is_empty() => Ok(()),
-            (status, Some(Err(failure))) => Err(self.explain(&status, &failure)),
-            _ => Ok(()),
+    pub(super) fn await_copy(&mut self, operation: Operation) -> Result<(), CliError> {
+        let Run { status, next, .. } = self.begin(operation)?;
+        match next {
+            Err(Failure::NoProgress(_)) if !status.problems().is_empty() => Ok(()),
+            Err(failure) => Err(self.explain(&status, &failure)),
+            Ok(_) => Ok(()),
         }
     }
 
-    pub(super) fn verify(&mut self, mut operation: Operation) -> Result<(), CliError> {
-        let Some(status) = self.run(&mut operation, |_, _, _| Ok(true))? else { return Ok(()) };
+    pub(super) fn verify(&mut self, operation: Operation) -> Result<(), CliError> {
+        let copied = |status: &MirrorStatus| {
+            let partitions = status.partitions().filter(|(topic, _)| topic.phase.is_copying());
+            counted(partitions.count(), "partition")
+        };
+        let run = self.begin(operation)?;
+        if self.stops_at(&run) {
+            self.validate(&Change::Verify)?;
+            say!("Would verify {}, and stop those that differ.", copied(&run.status));
+            return Ok(());
+        }
+        let status = self.finish(run)?.status;
         print::omissions(&status, |_| true);
-        let count = status.partitions().filter(|(topic, _)| topic.phase.is_copying()).count();
         say!(
             "Verified {}: the source has no other record at any of their offsets, and no record or selected topic is missing.",
-            counted(count, "partition")
+            copied(&status)
         );
         Ok(())
     }
 
-    pub(super) fn promote(
-        &mut self,
-        mut operation: Operation,
-        is_whole: bool,
-    ) -> Result<(), CliError> {
+    pub(super) fn promote(&mut self, make: Make<'_>, is_whole: bool) -> Result<(), CliError> {
+        let run = self.begin(make()?)?;
+        let run = self.approve(run, |it| it.begin(make()?), previews::promote)?;
+        if self.stops_at(&run) {
+            let topics = run.operation.topics();
+            print::omissions(&run.status, |name| is_whole || topics.contains(name));
+            say!("Would promote {} once the source gets no more records.", previews::names(topics));
+            return Ok(());
+        }
         // The comparison covers only topics that are being copied, so it is taken before the cut.
-        let mut before = None;
-        let ended = self.run(&mut operation, |session, _, status| {
-            before = Some(status.clone());
+        let before = run.change().map(|_| run.status.clone());
+        if before.is_some() {
             errln!(
                 "Promoting. Ctrl-C does not cancel this; `kelda mirror pause {}` does.",
-                session.name
+                self.name
             );
-            Ok(true)
-        })?;
-        let Some(status) = ended else { return Ok(()) };
+        }
+        let Run { operation, status, .. } = self.finish(run)?;
         if let Some(mut before) = before {
             before.differences.retain(|it| !it.cause.is_expiry());
             before.differences.extend_from_slice(operation.expiring());
@@ -185,7 +233,8 @@ impl Session {
         Ok(())
     }
 
-    pub(super) fn fail_over(&mut self, applies: bool) -> Result<(), CliError> {
+    pub(super) fn fail_over(&mut self) -> Result<(), CliError> {
+        let (consent, applies) = (self.consent, !self.consent.is_dry_run());
         // The report needs neither the source nor the controller.
         let before = self.fresh_status()?;
         let is_copying = before.topics.iter().any(|it| it.phase.is_copying());
@@ -211,13 +260,14 @@ impl Session {
                 self.name
             );
         }
+        self.validate(&Change::Failover)?;
         if !applies {
             say!("Nothing has changed. Repeat the command with --apply.");
             return Ok(());
         }
-        let Some(status) = self.run(&mut Operation::fail_over(), |_, _, _| Ok(true))? else {
-            return Ok(());
-        };
+        consent.confirm_plan(before, || self.fresh_status(), previews::fail_over)?;
+        let run = self.begin(Operation::fail_over())?;
+        let status = self.finish(run)?.status;
         print::lines("Problem", &status.problems());
         let held =
             status.differences.iter().filter(|it| matches!(it.cause, Cause::HeldByOther { .. }));
@@ -246,26 +296,34 @@ impl Session {
         }
     }
 
-    pub(super) fn resync(
-        &mut self,
-        mut operation: Operation,
-        applies: bool,
-    ) -> Result<(), CliError> {
-        let ended = self.run(&mut operation, |session, operation, status| {
-            print::resync_plan(status, operation.topics());
-            if !applies {
-                say!("These topics would become read-only copies, and their records that the source lacks would be set aside, or stay in the bucket.");
-                say!("Nothing has changed. Repeat the command with --apply.");
-                return Ok(false);
+    pub(super) fn resync(&mut self, make: Make<'_>) -> Result<(), CliError> {
+        let run = self.begin(make()?)?;
+        if run.change().is_some() {
+            print::resync_plan(&run.status, run.operation.topics());
+            if self.validates || !self.consent.is_dry_run() {
+                self.check_idle_groups(run.operation.topics())?;
             }
-            session.check_idle_groups(operation.topics())?;
-            errln!("Resyncing. Ctrl-C does not cancel this; `kelda mirror failover {} --apply` does.", session.name);
-            Ok(true)
-        })?;
-        let own = ended
-            .iter()
-            .flat_map(|it| &it.topics)
-            .filter(|it| operation.topics().contains(&it.name));
+        }
+        let again = |session: &mut Self| {
+            let run = session.begin(make()?)?;
+            session.check_idle_groups(run.operation.topics()).map(|()| run)
+        };
+        let run = self.approve(run, again, previews::resync)?;
+        if self.stops_at(&run) {
+            say!(
+                "These topics would become read-only copies, and their records that the source lacks would be set aside, or stay in the bucket."
+            );
+            say!("Nothing has changed. Repeat the command with --apply.");
+            return Ok(());
+        }
+        if run.change().is_some() {
+            errln!(
+                "Resyncing. Ctrl-C does not cancel this; `kelda mirror failover {} --apply` does.",
+                self.name
+            );
+        }
+        let Run { operation, status, .. } = self.finish(run)?;
+        let own = status.topics.iter().filter(|it| operation.topics().contains(&it.name));
         let tiered = Vec::from_iter(own.filter(|it| it.is_tiered).map(|it| it.name.as_str()));
         if !tiered.is_empty() {
             say!(
@@ -273,12 +331,11 @@ impl Session {
                 print::some_of(&tiered)
             );
         }
-        match (&ended, operation.topics().len()) {
-            (None, _) => {}
-            (_, 0) => say!(
+        match operation.topics().len() {
+            0 => say!(
                 "No topic needs a resync. --topics also selects those that were promoted or failed over."
             ),
-            (_, count) => say!(
+            count => say!(
                 "Resynced {}. `kelda log set-aside` lists what each broker has set aside.",
                 counted(count, "topic")
             ),
@@ -307,8 +364,14 @@ impl Session {
         Ok(())
     }
 
-    pub(super) fn cancel_return(&mut self, mut operation: Operation) -> Result<(), CliError> {
-        self.run(&mut operation, |_, _, _| Ok(true))?;
+    pub(super) fn cancel_return(&mut self, operation: Operation) -> Result<(), CliError> {
+        let run = self.begin(operation)?;
+        if let Some(change) = run.change().filter(|_| self.consent.is_dry_run()) {
+            self.validate(change)?;
+            say!("Would cancel the return of {}.", previews::names(run.operation.topics()));
+            return Ok(());
+        }
+        let operation = self.finish(run)?.operation;
         let topics = counted(operation.topics().len(), "topic");
         say!(
             "Cancelled the return of {topics}: producers can write here, and no transaction is left open at the source."
@@ -316,22 +379,29 @@ impl Session {
         Ok(())
     }
 
-    pub(super) fn go_back(
-        &mut self,
-        mut operation: Operation,
-        is_final: bool,
-    ) -> Result<(), CliError> {
+    pub(super) fn go_back(&mut self, make: Make<'_>, is_final: bool) -> Result<(), CliError> {
         let (mut late, mut notes) = (Vec::new(), Vec::new());
-        let (status, ended) = self.drive(&mut operation, |session, operation, status| {
+        let run = self.begin(make()?)?;
+        let preview = |operation: &_, status: &_| previews::go_back(operation, status, is_final);
+        let run = self.approve(run, |it| it.begin(make()?), preview)?;
+        if run.change().is_some() {
+            let Run { operation, status, .. } = &run;
             if !operation.left_out().is_empty() {
                 let names = Vec::from_iter(operation.left_out().iter().map(String::as_str));
-                errln!("Leaving out what can return only with --translate: {}", print::some_of(&names));
+                errln!(
+                    "Leaving out what can return only with --translate: {}",
+                    print::some_of(&names)
+                );
             }
-            if is_final {
-                errln!("Returning. Ctrl-C does not cancel this; `kelda mirror return {} --cancel` does.", session.name);
+            if is_final && !self.consent.is_dry_run() {
+                errln!(
+                    "Returning. Ctrl-C does not cancel this; `kelda mirror return {} --cancel` does.",
+                    self.name
+                );
             }
             let is_named = |it: &&Difference| {
-                matches!(it.cause, Cause::ChangedHere { .. } | Cause::SchemasStay) && it.concerns(|name| operation.topics().contains(name))
+                matches!(it.cause, Cause::ChangedHere { .. } | Cause::SchemasStay)
+                    && it.concerns(|name| operation.topics().contains(name))
             };
             notes = Difference::lines(status.differences.iter().filter(is_named));
             let expired = status.topics_with(|it| *it == Cause::ExpiredAfterCut).into_iter();
@@ -339,13 +409,22 @@ impl Session {
             notes.extend(expired.map(|it| format!("retention has deleted records of topic {it} after the cut, which neither side has")));
             let own = status.topics.iter().filter(|it| operation.topics().contains(&it.name));
             late.extend(own.filter(|it| it.late_records.is_some()).map(|it| it.name.clone()));
-            Ok(true)
-        })?;
+        }
+        if self.stops_at(&run) {
+            print::lines("Note", &notes);
+            let verb = if is_final { "return" } else { "start to write back" };
+            say!("Would {verb} {}.", previews::names(run.operation.topics()));
+            return match Vec::from_iter(run.operation.left_out().iter().cloned()) {
+                left_out if left_out.is_empty() => Ok(()),
+                left_out => Err(self.explain(&run.status, &Failure::NeedsTranslation(left_out))),
+            };
+        }
+        let Run { operation, status, next, .. } = self.drive(run)?;
         let names = |all: &mut dyn Iterator<Item = &String>| {
             print::some_of(&Vec::from_iter(all.map(String::as_str)))
         };
         print::lines("Note", &notes);
-        if let Some(Err(failure)) = ended {
+        if let Err(failure) = next {
             if operation.has_returned_others() {
                 say!("Returned only these topics: {}", names(&mut operation.topics().iter()));
             }
@@ -373,12 +452,6 @@ impl Session {
             "Returned {}: the source has all records and group offsets. Start the clients there; this cluster mirrors it again.",
             counted(operation.topics().len(), "topic")
         );
-        Ok(())
-    }
-
-    pub(super) fn alter(&mut self, change: &Change, done: &str) -> Result<(), CliError> {
-        self.change(change)?;
-        say!("{done} mirror {}.", self.name);
         Ok(())
     }
 }

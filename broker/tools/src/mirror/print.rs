@@ -217,6 +217,16 @@ pub(super) fn way_back(mirror: &MirrorStatus) {
     }
 }
 
+/// The records that this cluster has written after the cut.
+pub(super) fn written_here(topic: &TopicStatus) -> u64 {
+    topic.partitions.iter().filter_map(|it| u64::try_from(it.high_watermark - it.cut?).ok()).sum()
+}
+
+/// The records that the copy is known to lack.
+pub(super) fn known_loss(mirror: &MirrorStatus) -> u64 {
+    mirror.lag().max(mirror.lag_at_outage.unwrap_or(0))
+}
+
 /// Why each of these topics is resynced.
 pub(super) fn resync_plan(mirror: &MirrorStatus, names: &BTreeSet<String>) {
     let topics = BTreeMap::from_iter(mirror.topics.iter().map(|it| (&it.name, it)));
@@ -224,13 +234,9 @@ pub(super) fn resync_plan(mirror: &MirrorStatus, names: &BTreeSet<String>) {
         let Some(topic) = topics.get(name) else {
             return "it is a topic of this cluster".to_owned();
         };
-        let written = topic
-            .partitions
-            .iter()
-            .filter_map(|it| u64::try_from(it.high_watermark - it.cut?).ok());
         match topic.partitions.iter().find(|it| it.state == CopyState::Stopped) {
             _ if !topic.phase.is_copying() => {
-                format!("this cluster has written {}", counted(written.sum::<u64>(), "record"))
+                format!("this cluster has written {}", counted(written_here(topic), "record"))
             }
             Some(it) => {
                 format!("partition {}: {}", it.partition, it.problem.as_deref().unwrap_or_default())
@@ -263,7 +269,7 @@ pub(super) fn loss(mirror: &MirrorStatus, unset: &[&str]) {
         &["PARTITION", "CUT", "SOURCE END", "LOST", "BEHIND", "ABORTED TRANSACTIONS"],
         &Vec::from_iter(rows),
     );
-    let known = mirror.lag().max(mirror.lag_at_outage.unwrap_or(0));
+    let known = known_loss(mirror);
     say!(
         "Every record from the cut on is lost: {} known, and all that the source has accepted within the time under BEHIND.",
         counted(known, "record")

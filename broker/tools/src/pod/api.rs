@@ -112,6 +112,8 @@ struct Status {
 #[derive(Serialize)]
 struct DeleteOptions<'a> {
     preconditions: Preconditions<'a>,
+    #[serde(rename = "dryRun", skip_serializing_if = "Option::is_none")]
+    dry_run: Option<[&'a str; 1]>,
 }
 
 #[derive(Serialize)]
@@ -232,11 +234,18 @@ impl Api {
 
     /// Deletes an object, with its own grace period. If the object has changed or was replaced since
     /// it was read, the failure is a passing one. Returns false if the object no longer exists.
-    pub(super) fn delete(&self, kind: Kind, object: &Metadata) -> Result<bool, Failure> {
+    /// In a dry run, the API server only checks the request.
+    pub(super) fn delete(
+        &self,
+        kind: Kind,
+        object: &Metadata,
+        is_dry_run: bool,
+    ) -> Result<bool, Failure> {
         let action = Action { verb: "delete", kind, name: Some(&object.name) };
         let preconditions =
             Preconditions { uid: &object.uid, resource_version: &object.resource_version };
-        let body = serde_json::to_vec(&DeleteOptions { preconditions })
+        let dry_run = is_dry_run.then_some(["All"]);
+        let body = serde_json::to_vec(&DeleteOptions { preconditions, dry_run })
             .map_err(|error| CliError::Failed(format!("{action}: {error}")))?;
         match self.send("DELETE", action, "", Some(&body)) {
             Err(Failure::Lasting(CliError::NotFound(_))) => Ok(false),

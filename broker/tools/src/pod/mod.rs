@@ -14,6 +14,7 @@ use kelda_client::connect::ConnectArgs;
 
 use self::api::{Api, Kind, Name};
 use self::lookup::{AddressType, Node, Service};
+use crate::consent::Acts;
 use crate::say;
 
 /// `kelda pod`.
@@ -64,6 +65,8 @@ enum Action {
         /// The StatefulSet.
         #[arg(long, value_name = "NAME")]
         statefulset: Name,
+        #[command(flatten)]
+        acts: Acts,
         #[command(flatten)]
         server: ApiArgs,
     },
@@ -117,8 +120,8 @@ impl Pod {
             Action::NodePort { service, server } => {
                 server.open()?.read(Kind::Service, &service, Service::node_port)?.to_string()
             }
-            Action::ReplaceStuck { statefulset, server } => {
-                return rollout::replace_stuck(&server.open()?, &statefulset);
+            Action::ReplaceStuck { statefulset, acts, server } => {
+                return rollout::replace_stuck(&server.open()?, &statefulset, acts.consent());
             }
             Action::CheckRemoval { keep, connect } => return removal::check(keep, &connect),
         };

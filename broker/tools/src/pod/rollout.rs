@@ -5,10 +5,12 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use kelda_client::CliError;
+use kelda_client::admin::preview::{Preview, Weight};
 use kelda_client::connect::Failure;
 use serde::Deserialize;
 
 use super::api::{Api, Kind, Metadata, Name};
+use crate::consent::Consent;
 use crate::say;
 
 const REVISION_LABEL: &str = "controller-revision-hash";
@@ -130,25 +132,49 @@ impl StatefulSet {
     }
 }
 
-pub(super) fn replace_stuck(api: &Api, name: &Name) -> Result<(), CliError> {
+/// `None` if the StatefulSet has no rolling update.
+fn stuck_pods(api: &Api, name: &Name) -> Result<Option<Vec<Metadata>>, Failure> {
+    let set: StatefulSet = api.get(Kind::StatefulSet, name)?;
+    if set.rolled_ordinals().is_empty() {
+        return Ok(None);
+    }
+    if !set.is_observed() {
+        return Err(Failure::Passing(format!(
+            "the controller has not yet observed generation {} of StatefulSet {name}",
+            set.metadata.generation
+        )));
+    }
+    let pods: Vec<Pod> = api.list(Kind::Pod, &set.spec.selector.match_labels)?;
+    Ok(Some(pods.into_iter().filter(|pod| set.is_stuck(pod)).map(|pod| pod.metadata).collect()))
+}
+
+fn preview(name: &Name, pods: &[Metadata]) -> Preview {
+    pods.iter().fold(Preview::new(&name.to_string()), |preview, pod| {
+        let text = format!("This deletes pod {}, which is outdated and not ready.", pod.name);
+        preview.depends_on(&pod.uid).say(Weight::Caution, text)
+    })
+}
+
+pub(super) fn replace_stuck(api: &Api, name: &Name, consent: Consent) -> Result<(), CliError> {
+    let mut confirmed = None;
+    if consent == Consent::Ask {
+        let plan = || Ok(api.persist(|| stuck_pods(api, name))?.unwrap_or_default());
+        confirmed = Some(consent.confirm_plan(plan()?, plan, |pods| preview(name, pods))?);
+    }
+    let is_confirmed = |pod: &&Metadata| {
+        confirmed.as_ref().is_none_or(|all| all.iter().any(|it| it.uid == pod.uid))
+    };
+    let (done, tense) = (consent.verb("Deleted", "Would delete"), consent.verb("was", "is"));
     let mut has_deleted = false;
     // Each attempt reads everything again, so a pod that has become ready meanwhile stays.
     api.persist(|| {
-        let set: StatefulSet = api.get(Kind::StatefulSet, name)?;
-        if set.rolled_ordinals().is_empty() {
+        let Some(pods) = stuck_pods(api, name)? else {
             say!("StatefulSet {name} has no rolling update, so no pod is deleted.");
             return Ok(());
-        }
-        if !set.is_observed() {
-            return Err(Failure::Passing(format!(
-                "the controller has not yet observed generation {} of StatefulSet {name}",
-                set.metadata.generation
-            )));
-        }
-        let pods: Vec<Pod> = api.list(Kind::Pod, &set.spec.selector.match_labels)?;
-        for pod in pods.iter().filter(|pod| set.is_stuck(pod)) {
-            if api.delete(Kind::Pod, &pod.metadata)? {
-                say!("Deleted pod {}, which was outdated and not ready.", pod.metadata.name);
+        };
+        for pod in pods.iter().filter(is_confirmed) {
+            if api.delete(Kind::Pod, pod, consent.is_dry_run())? {
+                say!("{done} pod {}, which {tense} outdated and not ready.", pod.name);
                 has_deleted = true;
             }
         }

@@ -1,21 +1,27 @@
 //! `kelda restore`: rebuilds a node of a lost cluster, or one topic, from the backup in the bucket.
 
+mod node;
 mod topic;
 
 use std::cell::Cell;
+use std::iter::once;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::Args;
 use controller::bootstrap::{BootstrapConfig, ScramUser};
-use kelda_backup::restore::{self, Choice, Event, Options};
+use kelda_backup::restore::{self, Checks, Choice, Event, Options};
+use kelda_client::admin::Cluster;
 use kelda_client::connect::ConnectArgs;
 use kelda_client::error::CliError;
 use kelda_client::escape;
 use kelda_config::BrokerConfig;
 use kelda_config::bootstrap::bootstrap_config;
+use kelda_config::tiered::TieredConfig;
 use protocol_compat::ids::{BrokerId, Timestamp};
 
+use self::node::{Node, Task};
+use crate::consent::{Consent, Plans};
 use crate::new_node::FirstVoters;
 use crate::node_config::load;
 use crate::{owner, say, scram, time};
@@ -33,10 +39,8 @@ pub struct Restore {
     /// Override a setting of the file or the environment. Repeatable.
     #[arg(long = "override", value_name = "NAME=VALUE")]
     overrides: Vec<String>,
-    /// Carry the plan out. For a node, take the bucket over and write its log directories. Default:
-    /// only show the plan.
-    #[arg(long)]
-    apply: bool,
+    #[command(flatten)]
+    plans: Plans,
     /// The ids of all new brokers, separated by commas. Default: those of the backup.
     #[arg(long, value_name = "IDS", value_delimiter = ',', value_parser = clap::value_parser!(i32).range(0..))]
     brokers: Vec<i32>,
@@ -61,7 +65,7 @@ pub struct Restore {
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     at: Option<i64>,
     /// List the earlier states and the deleted topics that the bucket keeps.
-    #[arg(long, conflicts_with_all = ["apply", "at", "topic", "take_over", "accept_damage"])]
+    #[arg(long, conflicts_with_all = ["Plans", "at", "topic", "take_over", "accept_damage"])]
     #[arg(conflicts_with_all = NODE_FLAGS)]
     list: bool,
     /// Restore only this topic, into the running cluster.
@@ -125,7 +129,10 @@ impl Restore {
     pub fn run(self) -> Result<(), CliError> {
         let config = load(self.file.as_deref(), &self.overrides)?;
         let mut options = Options::default();
-        options.applies = self.apply;
+        let (consent, checks_all) = (self.plans.consent(), self.plans.names_dry_run());
+        let applies = !consent.is_dry_run();
+        options.applies = applies;
+        options.checks = if checks_all { Checks::All } else { Checks::Backup };
         options.accepts_damage = self.accept_damage;
         options.choice = (self.consistent.then_some(Choice::Consistent))
             .or_else(|| self.all_records.then_some(Choice::AllRecords));
@@ -149,54 +156,42 @@ impl Restore {
             let new_name = self.new_name.as_ref().unwrap_or(name);
             controller::decide::names::validate(new_name).map_err(CliError::Usage)?;
             let plan = block_on(restore::topic::plan(&config, name, &options, now, &observer))?;
-            if !self.apply {
+            if checks_all {
+                topic::check_cluster(
+                    &mut Cluster::connect(&self.connect.load()?)?,
+                    &plan,
+                    new_name,
+                )?;
+            }
+            if !applies {
                 say!("Nothing was changed. To restore the topic, run this command with --apply.");
                 return Ok(());
             }
             return topic::restore(plan, new_name, &self.connect.load()?);
         }
 
-        let formats = self.apply && !self.take_over && !self.reclaim;
+        let task = match (self.take_over, self.reclaim) {
+            (true, _) => Task::TakeOver,
+            (_, true) => Task::Reclaim,
+            _ => Task::Restore,
+        };
+        let formats = task == Task::Restore && (applies || checks_all);
         let initial_controllers = if formats { self.voters.of(&config)? } else { None };
-        let node = BootstrapConfig { initial_controllers, ..bootstrap_config(&config) };
+        let bootstrap = BootstrapConfig { initial_controllers, ..bootstrap_config(&config) };
+        let node = Node { task, config: &config, bootstrap, now };
         if let Some(dir) = config.log_dirs.first().filter(|_| owner::is_shared_by(&config.log_dirs))
         {
             owner::switch_to(dir)?;
         }
-        if self.reclaim {
-            block_on(restore::reclaim(&config, &node, &options, now, &observer))?;
-            match self.apply {
-                true => say!("The cluster holds a lease on its prefix again."),
-                false => {
-                    say!("Nothing was changed. To lift the fence, run this command with --apply.")
-                }
-            }
-            return Ok(());
+        // A read-only node takes nothing from the bucket's owner, and fills only empty directories.
+        let is_drill = TieredConfig::of(&config.settings).is_some_and(|it| it.is_read_only);
+        if consent == Consent::Ask && !is_drill {
+            errln!("reading the backup");
+            (options.applies, options.checks) = (false, Checks::Quick);
+            options.applies = consent.obtain(|| node.preview(&options))?;
         }
-        if self.take_over {
-            block_on(restore::take_over(&config, &node, &options, now, &observer))?;
-            if self.apply {
-                say!(
-                    "The prefix goes to this cluster once `kelda log mark-restored` has run on each of its \
-                     nodes, and node {} has started.",
-                    config.node_id
-                );
-            } else {
-                say!(
-                    "Nothing was changed. To take the prefix over, run this command with --apply."
-                );
-            }
-            return Ok(());
-        }
-        block_on(restore::run(&config, &node, &options, now, &observer))?;
-        if self.apply {
-            say!(
-                "Restored node {}. Start the nodes once all of them are restored.",
-                config.node_id
-            );
-        } else {
-            say!("Nothing was changed. To restore, run this command with --apply on every node.");
-        }
+        node.run(&options, &observer)?;
+        node.print_result(applies);
         Ok(())
     }
 }
@@ -211,17 +206,26 @@ fn print(event: Event<'_>, printed: &Cell<Instant>) {
             printed.set(Instant::now());
             errln!("{what} {done} of {all} partitions");
         }
+        event => plan_lines(&event).iter().for_each(|line| say!("{line}")),
+    }
+}
+
+/// What an event says about the plan.
+fn plan_lines(event: &Event<'_>) -> Vec<String> {
+    match event {
         Event::Plan(cluster, brokers, backup) => {
             let brokers = Vec::from_iter(brokers.iter().map(ToString::to_string)).join(", ");
-            say!("Cluster {cluster}, on brokers {brokers}");
-            if backup.0 > 0 {
-                say!("Last backup: {} UTC. Later losses cannot be listed.", time::format(backup.0));
-            }
+            let last = (backup.0 > 0).then(|| {
+                format!(
+                    "Last backup: {} UTC. Later losses cannot be listed.",
+                    time::format(backup.0)
+                )
+            });
+            once(format!("Cluster {cluster}, on brokers {brokers}")).chain(last).collect()
         }
-        Event::Section(heading, lines) => {
-            say!("{heading}:");
-            lines.iter().for_each(|line| say!("  {line}"));
-        }
-        _ => {}
+        Event::Section(heading, lines) => once(format!("{heading}:"))
+            .chain(lines.iter().map(|line| format!("  {line}")))
+            .collect(),
+        _ => Vec::new(),
     }
 }

@@ -24,9 +24,13 @@ const CREATE_TIMEOUT_MS: i32 = 30_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Can be repeated after an interruption.
-pub(super) fn restore(mut plan: TopicPlan, name: &str, connect: &Connect) -> Result<(), CliError> {
-    let mut cluster = Cluster::connect(connect)?;
+/// Fails if the cluster cannot take the topic. Returns the number of running brokers, and the id
+/// of the plan if a restore of the topic is in progress.
+pub(super) fn check_cluster(
+    cluster: &mut Cluster,
+    plan: &TopicPlan,
+    name: &str,
+) -> Result<(usize, Option<String>), CliError> {
     let request = MetadataRequest::default().with_topics(Some(Vec::new()));
     let metadata = cluster.call_any(&request)?;
     let cluster_id = metadata.cluster_id.as_deref().unwrap_or_default();
@@ -37,11 +41,19 @@ pub(super) fn restore(mut plan: TopicPlan, name: &str, connect: &Connect) -> Res
             escape::line(cluster_id)
         )));
     }
-    let id = match cluster.topic_configs([name], &[PLAN_CONFIG])?.remove(name) {
-        Some(configs) => {
-            let id = configs.get(PLAN_CONFIG).and_then(|it| it.value.clone()).ok_or_else(|| {
-                CliError::Failed(format!("topic {name} exists: pass --as with another name"))
-            })?;
+    let id = cluster.topic_configs([name], &[PLAN_CONFIG])?.remove(name).map(|configs| {
+        configs.get(PLAN_CONFIG).and_then(|it| it.value.clone()).ok_or_else(|| {
+            CliError::Failed(format!("topic {name} exists: pass --as with another name"))
+        })
+    });
+    Ok((metadata.brokers.len(), id.transpose()?))
+}
+
+/// Can be repeated after an interruption.
+pub(super) fn restore(mut plan: TopicPlan, name: &str, connect: &Connect) -> Result<(), CliError> {
+    let mut cluster = Cluster::connect(connect)?;
+    let id = match check_cluster(&mut cluster, &plan, name)? {
+        (_, Some(id)) => {
             errln!(
                 "continuing the restore in progress with its first plan: for another plan, such as \
                  one with --accept-damage, delete topic {name} and start again"
@@ -49,7 +61,7 @@ pub(super) fn restore(mut plan: TopicPlan, name: &str, connect: &Connect) -> Res
             block_on(plan.resume(&id, name))?;
             id
         }
-        None => create(&mut cluster, &plan, name, metadata.brokers.len())?,
+        (brokers, None) => create(&mut cluster, &plan, name, brokers)?,
     };
     let incomplete = RefCell::new(BTreeSet::new());
     // A retry would block the thread on which the objects are verified.

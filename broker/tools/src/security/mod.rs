@@ -2,10 +2,8 @@
 
 mod files;
 mod plan;
+mod writes;
 
-use std::fs::{self, DirBuilder, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
@@ -15,14 +13,14 @@ use kelda_tls::ca::{self, Authority};
 use protocol_compat::ids::to_base64;
 
 use self::plan::{Node, Plan};
+use self::writes::{PUBLIC, SECRET, Writes};
+use crate::consent::Acts;
 use crate::say;
 
 /// The super user for operators.
 const ADMIN: &str = "admin";
 /// Records the nodes, so that later runs need not repeat them.
 const PLAN_FILE: &str = "nodes.json";
-const SECRET: u32 = 0o600;
-const PUBLIC: u32 = 0o644;
 
 #[derive(Debug, Args)]
 pub(super) struct Security {
@@ -64,6 +62,8 @@ struct Init {
     /// Replace the certificates of the nodes, the admin and each --client.
     #[arg(long)]
     renew: bool,
+    #[command(flatten)]
+    acts: Acts,
 }
 
 impl Security {
@@ -75,6 +75,19 @@ impl Security {
 
 impl Init {
     fn run(self) -> Result<(), CliError> {
+        let consent = self.acts.consent();
+        let (writes, steps) =
+            consent.confirm_plan(self.prepare()?, || self.prepare(), |(it, _)| it.preview())?;
+        writes.write(consent)?;
+        if !consent.is_dry_run() {
+            say!("");
+            steps.lines().for_each(|line| say!("{line}"));
+        }
+        Ok(())
+    }
+
+    /// The files to write, and the operator's next steps.
+    fn prepare(&self) -> Result<(Writes, String), CliError> {
         let root =
             std::path::absolute(&self.directory).map_err(|it| failed(&self.directory, &it))?;
         let (mut plan, is_new) = (self.plan(&root)?, !root.join(PLAN_FILE).exists());
@@ -95,47 +108,47 @@ impl Init {
                 root.display()
             )));
         }
-        let authority = authority(&root)?;
+        let mut writes = Writes::default();
+        let authority = authority(&root, &mut writes)?;
         if self.renew {
             self.check_renewable(&root, &plan, &authority)?;
         }
         let write = if plan.nodes.len() > known || self.renew && !self.alt_names.is_empty() {
-            replace
+            Writes::replace
         } else {
-            create
+            Writes::create
         };
-        write(&root.join(PLAN_FILE), &plan.to_json(), PUBLIC)?;
+        write(&mut writes, &root.join(PLAN_FILE), &plan.to_json(), PUBLIC);
         for (index, node) in plan.nodes.iter().enumerate() {
             let name = Plan::node_name(index);
             let directory = root.join(&name);
-            create(&directory.join("ca.pem"), &authority.certificate_pem(), PUBLIC)?;
+            writes.create(&directory.join("ca.pem"), &authority.certificate_pem(), PUBLIC);
             if self.renew || !directory.join("keystore.pem").exists() {
                 let identity = authority
                     .issue_for_days(&format!("CN={name}"), &plan.hosts(node), self.days)
                     .map_err(|error| not_issued(&name, &error))?;
-                replace(&directory.join("keystore.pem"), &identity.keystore_pem(), SECRET)?;
+                writes.replace(&directory.join("keystore.pem"), &identity.keystore_pem(), SECRET);
             }
             let properties = files::server(&plan, index, &directory);
-            create(&directory.join("server.properties"), &properties, SECRET)?;
+            writes.create(&directory.join("server.properties"), &properties, SECRET);
         }
         let others = self.clients.iter().map(String::as_str).filter(|name| *name != ADMIN);
         for name in std::iter::once(ADMIN).chain(others) {
             let directory = root.join("clients").join(name);
             let trusted = authority.certificate_pem();
-            create(&directory.join("ca.pem"), &trusted, PUBLIC)?;
-            create(&directory.join("kcat.conf"), &files::kcat(&plan, &directory), PUBLIC)?;
-            if self.renew || !directory.join("client.properties").exists() {
+            writes.create(&directory.join("ca.pem"), &trusted, PUBLIC);
+            writes.create(&directory.join("kcat.conf"), &files::kcat(&plan, &directory), PUBLIC);
+            if self.renew || !writes.has(&directory.join("client.properties")) {
                 let identity = authority
                     .issue_client(&format!("CN={name}"), self.days)
                     .map_err(|error| not_issued(name, &error))?;
-                replace(&directory.join("keystore.pem"), &identity.keystore_pem(), SECRET)?;
+                writes.replace(&directory.join("keystore.pem"), &identity.keystore_pem(), SECRET);
                 let properties = files::client(&plan, name, &identity, &trusted);
                 let path = directory.join("client.properties");
                 let old = if path.exists() { read(&path)? } else { String::new() };
-                replace(&path, &files::with_additions(properties, &old), SECRET)?;
+                writes.replace(&path, &files::with_additions(properties, &old), SECRET);
             }
         }
-        say!("");
         let steps = if !added.is_empty() {
             files::steps_for_brokers(&plan, &root, &added)
         } else if self.renew {
@@ -145,8 +158,7 @@ impl Init {
         } else {
             files::steps_for_clients(&root, &self.clients)
         };
-        steps.lines().for_each(|line| say!("{line}"));
-        Ok(())
+        Ok((writes, steps))
     }
 
     /// A key store from another CA cannot be generated again.
@@ -209,7 +221,7 @@ fn not_issued(name: &str, error: &ca::Error) -> CliError {
 }
 
 /// Loads the directory's CA, or creates one.
-fn authority(root: &Path) -> Result<Authority, CliError> {
+fn authority(root: &Path, writes: &mut Writes) -> Result<Authority, CliError> {
     let (certificate, key) = (root.join("ca.pem"), root.join("ca.key"));
     if [&certificate, &key, &root.join(PLAN_FILE)].iter().any(|path| path.exists()) {
         return Authority::from_pem(&read(&certificate)?, &read(&key)?)
@@ -218,8 +230,8 @@ fn authority(root: &Path) -> Result<Authority, CliError> {
     // A unique name lets peers report a certificate from another cluster's CA as unknown.
     let name = format!("Kelda CA {:08x}", uuid::Uuid::new_v4().as_fields().0);
     let authority = Authority::new(&name).map_err(|error| failed(&certificate, &error))?;
-    replace(&key, &authority.key_pem(), SECRET)?;
-    replace(&certificate, &authority.certificate_pem(), PUBLIC)?;
+    writes.replace(&key, &authority.key_pem(), SECRET);
+    writes.replace(&certificate, &authority.certificate_pem(), PUBLIC);
     Ok(authority)
 }
 
@@ -246,35 +258,4 @@ fn failed(path: &Path, error: &dyn std::error::Error) -> CliError {
 
 fn read(path: &Path) -> Result<String, CliError> {
     kelda_client::lines::read_small_file(path).map_err(|error| failed(path, &error))
-}
-
-/// Writes a file unless it exists.
-fn create(path: &Path, text: &str, mode: u32) -> Result<(), CliError> {
-    if path.exists() { Ok(()) } else { replace(path, text, mode) }
-}
-
-/// Writes a file through a rename, so that a running node never reloads half of it. An existing
-/// file keeps its owner and its mode, because the node may run as another user.
-fn replace(path: &Path, text: &str, mode: u32) -> Result<(), CliError> {
-    let temporary = path.with_extension(format!("{}.tmp", uuid::Uuid::new_v4().simple()));
-    let write = || -> io::Result<()> {
-        DirBuilder::new().recursive(true).mode(0o700).create(path.parent().unwrap_or(path))?;
-        let mut file =
-            OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary)?;
-        if let Ok(old) = path.metadata() {
-            // Only root may give a file away. Another user's file then has the default mode.
-            if fchown(&file, Some(old.uid()), Some(old.gid())).is_ok() {
-                file.set_permissions(old.permissions())?;
-            }
-        }
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(&temporary, path)
-    };
-    write().map_err(|error| {
-        let _ = fs::remove_file(&temporary);
-        failed(path, &error)
-    })?;
-    say!("Wrote {}", path.display());
-    Ok(())
 }

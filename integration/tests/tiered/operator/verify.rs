@@ -126,6 +126,8 @@ fn only_orphans_with_a_recorded_deletion_are_deleted_and_only_on_request() -> Re
     );
     let run = node.verify("--delete-orphans --override kelda.remote.storage.read.only=true")?;
     assert!(run.code == 2 && late.exists(), "{run:?}");
+    let run = node.verify("--delete-orphans --dry-run")?;
+    assert!(run.code == 0 && run.out.contains("Would remove 1 orphan") && late.exists(), "{run:?}");
     assert_eq!(
         orphans("--delete-orphans")?,
         ["deleted true", "no_topic false", "unrecorded false"]

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use anyhow::{Context, Result, ensure};
-use integration::harness::build_kelda;
+use integration::harness::{Terminal, build_kelda};
 use kelda_tls::ca::Authority;
 use kelda_tls::rustls::{ServerConfig, ServerConnection, StreamOwned};
 use serde_json::{Value, json};
@@ -85,14 +85,27 @@ impl ApiServer {
             .env_remove("NO_PROXY")
             .env_remove("no_proxy")
             .output()?;
+        let [printed, errors] = [output.stdout, output.stderr].map(String::from_utf8);
+        self.stop(output.status.code(), printed?, errors?)
+    }
+
+    /// As [`Self::run`], on a terminal, where the command must ask. The output is the screen.
+    pub(super) fn answer(self, words: &str, answer: &str) -> Result<Outcome> {
+        let (port, credentials) = (self.address.port().to_string(), self.credentials.path());
+        let line = format!("pod {words} --credentials {}", credentials.display());
+        let variables =
+            [("KUBERNETES_SERVICE_HOST", "127.0.0.1"), ("KUBERNETES_SERVICE_PORT", &port)];
+        let mut terminal = Terminal::start_with(&Vec::from_iter(line.split(' ')), &variables)?;
+        terminal.question()?.context("the command did not ask")?;
+        let (code, screen) = terminal.answer(answer)?;
+        self.stop(Some(code), screen, String::new())
+    }
+
+    fn stop(self, code: Option<i32>, output: String, errors: String) -> Result<Outcome> {
         // A connection without a byte ends the server's thread.
         drop(TcpStream::connect(self.address)?);
-        Ok(Outcome {
-            code: output.status.code(),
-            output: String::from_utf8(output.stdout)?,
-            errors: String::from_utf8(output.stderr)?,
-            requests: self.thread.join().ok().context("the server's thread panicked")?,
-        })
+        let requests = self.thread.join().ok().context("the server's thread panicked")?;
+        Ok(Outcome { code, output, errors, requests })
     }
 }
 

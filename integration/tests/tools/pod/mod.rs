@@ -173,3 +173,38 @@ fn the_strategy_on_delete_leaves_all_pods_alone() -> Result<()> {
     assert_eq!((outcome.code, lines(&outcome)), (Some(0), vec![GET_SET]), "{outcome:?}");
     Ok(())
 }
+
+#[test]
+fn a_dry_run_lets_the_api_server_check_the_deletion_only() -> Result<()> {
+    for (reply, code, text) in
+        [((200, json!({})), 0, "Would delete pod k-0"), (error(403, "forbidden"), 1, "")]
+    {
+        let replies =
+            vec![stateful_set(1, "RollingUpdate", 2, "new"), pods(&[("old", "False")]), reply];
+        let outcome = run("replace-stuck --statefulset k --dry-run", replies)?;
+        assert!(outcome.code == Some(code) && outcome.output.contains(text), "{outcome:?}");
+        let deletions = Vec::from_iter(outcome.requests[2..].iter().map(|it| &it.body["dryRun"]));
+        assert_eq!(deletions, [&json!(["All"])]);
+    }
+    Ok(())
+}
+
+#[test]
+fn a_terminal_deletes_only_the_pods_that_it_has_confirmed() -> Result<()> {
+    let set = stateful_set(2, "RollingUpdate", 2, "new");
+    let (one, both) = (pods(&[("old", "False"), ("old", "True")]), pods(&[("old", "False"); 2]));
+    for (answer, lists, code, deleted) in [
+        ("n", vec![&one], 1, vec![]),
+        ("y", vec![&one, &both], 1, vec![]),
+        ("y", vec![&one, &one, &both], 0, vec!["DELETE /api/v1/namespaces/space/pods/k-0"]),
+    ] {
+        let replies = lists.into_iter().flat_map(|list| [set.clone(), list.clone()]);
+        let server = ApiServer::start(replies.chain([(200, json!({}))]).collect())?;
+        let outcome = server.answer("replace-stuck --statefulset k", answer)?;
+        let mut requests = lines(&outcome);
+        requests.retain(|it| it.starts_with("DELETE"));
+        assert_eq!((outcome.code, requests), (Some(code), deleted), "{outcome:?}");
+        assert!(outcome.output.contains("This deletes pod k-0"), "{outcome:?}");
+    }
+    Ok(())
+}
