@@ -278,14 +278,14 @@ fn a_change_of_the_voters_has_a_dry_run_and_a_removal_is_confirmed() -> anyhow::
     ];
     operator.dry_runs(&cases, state)?;
     let colleague = || {
-        eventually(|| operator.run("cluster remove-controller 2 --apply"))?;
+        operator.run("cluster remove-controller 2 --apply")?;
         cluster.borrow_mut().voters(|voters| voters.len() == 2);
         Ok(())
     };
     let remove = "cluster remove-controller 3 --execute";
     operator.confirms(remove, "voters (1, 2) tolerate 0 failures", colleague, state)?;
     eventually(|| operator.dry_runs(&[(&add, 0, "would have 2 voters")], state))?;
-    eventually(|| operator.is_not_asked(&add))?;
+    operator.is_not_asked(&add)?;
     cluster.borrow_mut().voters(|voters| voters.keys().eq(&[1, 2]));
     Ok(())
 }
