@@ -30,10 +30,12 @@ async function load(url) {
  * @returns {Promise<void>}
  */
 async function update(live) {
-  const next = (await load(live.dataset.tail ?? location.href)).getElementById(live.id);
+  const page = await load(live.dataset.tail ?? location.href);
+  const next = page.getElementById(live.id);
   if (!next) throw new Error("the page has failed");
   if (live.dataset.tail === undefined) return live.replaceChildren(...next.childNodes);
   live.dataset.tail = next.dataset.tail;
+  document.getElementById("notices")?.replaceChildren(...page.querySelectorAll("#notices > *"));
   live.prepend(...next.children);
   // A record that the user has opened stays.
   [...live.querySelectorAll(":scope > :not([open])")].slice(TAIL_RECORDS_MAX).forEach((row) => row.remove());
@@ -55,6 +57,17 @@ async function keepCurrent(live) {
 }
 
 /**
+ * Shows the notices that the page does not have yet.
+ * @param {Element[]} added
+ * @returns {void}
+ */
+function addNotices(added) {
+  const notices = document.getElementById("notices");
+  const known = new Set([...(notices?.children ?? [])].map((notice) => notice.textContent));
+  notices?.append(...added.filter((notice) => !known.has(notice.textContent)));
+}
+
+/**
  * Adds the results of the next page, and returns whether the search should go on.
  * @param {HTMLElement} records
  * @param {HTMLElement} more
@@ -62,10 +75,8 @@ async function keepCurrent(live) {
  */
 async function searchOnce(records, more) {
   const page = await load(more.dataset.search ?? "");
-  const [next, notices] = [page.getElementById(more.id), document.getElementById("notices")];
-  const known = new Set([...(notices?.children ?? [])].map((notice) => notice.textContent));
-  const added = [...page.querySelectorAll("#notices > *, .problem")];
-  notices?.append(...added.filter((notice) => !known.has(notice.textContent)));
+  const next = page.getElementById(more.id);
+  addNotices([...page.querySelectorAll("#notices > *, .problem")]);
   if (!next) return false;
   records.append(...(page.getElementById(records.id)?.children ?? []));
   more.replaceChildren(...next.childNodes);
@@ -90,29 +101,49 @@ async function search(records, more, stop) {
 }
 
 /**
+ * @param {string} url
+ * @returns {Promise<{records: object[], next?: string, notices: string[], has_gaps: boolean, is_backward: boolean}>}
+ */
+async function exportedPage(url) {
+  const response = await fetch(url);
+  const page = await response.json();
+  if (!response.ok) throw new Error(page.message);
+  return page;
+}
+
+/**
  * @param {HTMLElement} button
  * @returns {Promise<string>} what was saved
  */
 async function save(button) {
   /** @type {string[]} */
   const lines = [];
-  let [url, size] = [button.dataset.save, 0];
+  let [url, size, hasGaps, isBackward] = [button.dataset.save, 0, false, false];
+  /** @type {(text: string) => void} */
+  const warn = (text) =>
+    addNotices([Object.assign(document.createElement("p"), { className: "notice warn", textContent: text.replaceAll("`", "") })]);
   while (url && button.ariaBusy === "true" && lines.length < SAVED_RECORDS_MAX && size < SAVED_CHARACTERS_MAX) {
-    const response = await fetch(url);
-    /** @type {{records: object[], next?: string, message?: string}} */
-    const page = await response.json();
-    if (!response.ok) throw new Error(page.message);
+    const page = await exportedPage(url).catch((error) => {
+      if (lines.length === 0) throw error;
+      warn(`Save stopped early: ${error.message}`);
+    });
+    if (!page) break;
     const added = page.records.map((record) => `${JSON.stringify(record)}\n`);
     lines.push(...added);
     size += added.reduce((sum, line) => sum + line.length, 0);
+    page.notices.forEach(warn);
     button.textContent = `Stop at ${lines.length} records`;
-    url = page.next;
+    [url, hasGaps, isBackward] = [page.next, hasGaps || page.has_gaps, page.is_backward];
   }
+  // A replay must keep the order of each partition.
+  if (isBackward) lines.reverse();
   const link = document.createElement("a");
   link.href = URL.createObjectURL(new Blob(lines, { type: "application/jsonl" }));
   link.download = button.dataset.name ?? "";
   link.click();
-  return `Saved ${url ? "the first" : "all"} ${lines.length} records`;
+  const records = `${lines.length} record${lines.length === 1 ? "" : "s"}`;
+  if (url) return `Saved only ${records}: the rest was not read`;
+  return hasGaps ? `Saved only ${records}: see the notice` : `Saved all ${records}`;
 }
 
 const element = document.querySelector("[data-refresh], [data-tail]");

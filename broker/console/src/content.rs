@@ -32,7 +32,7 @@ impl Content {
     }
 
     /// `None` for binary content. The limit may have split the last character.
-    fn text(&self) -> Option<&str> {
+    pub(crate) fn text(&self) -> Option<&str> {
         let text = match std::str::from_utf8(&self.head) {
             Ok(text) => text,
             Err(error) if self.is_cut() && error.error_len().is_none() => {
@@ -51,15 +51,21 @@ impl Content {
     }
 }
 
-/// The first characters, on one line.
+/// The first characters, on one line. An ellipsis stands for the rest.
 pub(crate) fn preview(content: Option<&Content>) -> Markup {
     const CHARS: usize = 200;
     html! {
         @match content.map(|it| (it, it.text())) {
             None => { i.muted { "null" } }
             Some((_, Some(""))) => { i.muted { "empty" } }
-            Some((_, Some(text))) => { (escape::line(&text[..text.floor_char_boundary(CHARS)])) }
-            Some((content, None)) => { i.muted { "hex " } (content.hex(CHARS / 3, " ")) }
+            Some((content, Some(text))) => {
+                (escape::line(&text[..text.floor_char_boundary(CHARS)]))
+                @if content.is_cut() || content.size > CHARS { "…" }
+            }
+            Some((content, None)) => {
+                i.muted { "hex " } (content.hex(CHARS / 3, " "))
+                @if content.is_cut() || content.size > CHARS / 3 { "…" }
+            }
         }
     }
 }

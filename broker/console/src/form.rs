@@ -17,11 +17,12 @@ pub(crate) fn text(input: &Query, name: &str, label: &str, hint: &str) -> Markup
 
 /// A password never returns to the browser.
 pub(crate) fn password(name: &str, label: &str) -> Markup {
-    labelled(
-        label,
-        "",
-        &html! { input type="password" name=(name) autocomplete="new-password" required; },
-    )
+    secret(name, label, true)
+}
+
+pub(crate) fn secret(name: &str, label: &str, is_required: bool) -> Markup {
+    let control = html! { input type="password" name=(name) autocomplete="new-password" required[is_required]; };
+    labelled(label, "", &control)
 }
 
 pub(crate) fn area(input: &Query, name: &str, label: &str, hint: &str, rows: u8) -> Markup {

@@ -34,6 +34,8 @@ pub(crate) struct Frame {
     pub(crate) may_act: bool,
     /// The result of the action that led here.
     pub(crate) done: Option<&'static str>,
+    /// Whether that action's form was sent more than once.
+    pub(crate) is_repeated: bool,
 }
 
 impl Frame {
@@ -76,7 +78,7 @@ impl Frame {
                     }
                     main {
                         p.notice.warn id="stale" hidden { "Updates are failing. Retrying…" }
-                        @if let Some(done) = self.done { p.notice.good role="status" { (done) } }
+                        @if let Some(text) = self.done { (done(text, self.is_repeated)) }
                         (body)
                     }
                     footer {
@@ -85,6 +87,15 @@ impl Frame {
                     }
                 }
             }
+        }
+    }
+}
+
+/// The result of an action.
+pub(crate) fn done(text: &str, is_repeated: bool) -> Markup {
+    html! {
+        p.notice.good role="status" {
+            (text) @if is_repeated { " The form was sent more than once, and acted only the first time." }
         }
     }
 }

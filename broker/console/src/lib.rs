@@ -17,14 +17,17 @@ mod format;
 mod html;
 mod listing;
 mod login;
+mod marks;
 mod pages;
 mod problem;
 mod query;
+mod record_json;
 mod registry;
 mod search;
 mod server;
 mod sessions;
 mod threads;
+mod tickets;
 
 use std::io;
 use std::net::SocketAddr;
@@ -35,6 +38,8 @@ use std::time::Duration;
 #[doc(hidden)]
 pub use self::threads::Threads;
 pub use access::unknown_host;
+use controller::acl::AclOperation;
+use kafka_protocol::messages::ApiKey;
 use kelda_client::registry::Transport;
 pub use server::routes;
 
@@ -73,6 +78,33 @@ pub trait Backend: Send + Sync {
     fn for_actions(&self, _is_local: bool) -> Option<Arc<dyn Backend>> {
         None
     }
+
+    /// Tells before a request whether the ACLs allow it. The request is still authorized itself.
+    ///
+    /// # Errors
+    /// The reason of the denial, for the user.
+    fn check_permission(
+        &self,
+        _user: &str,
+        _client: SocketAddr,
+        _permission: Permission<'_>,
+    ) -> Result<(), String> {
+        Ok(())
+    }
+}
+
+/// What an action needs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Permission<'a> {
+    /// An operation on the cluster, for a request of this API.
+    Cluster(ApiKey, AclOperation),
+    /// An operation on a topic.
+    Topic(ApiKey, AclOperation, &'a str),
+    /// An operation on a group.
+    Group(ApiKey, AclOperation, &'a str),
+    /// A change of a subject in the schema registry.
+    Subject(AclOperation, &'a str),
 }
 
 /// How clients authenticate on a broker's listeners.

@@ -22,6 +22,8 @@ const TIME_MAX: Duration = Duration::from_millis(600);
 const BATCH_BYTES_MAX: usize = 32 << 20;
 /// The content on one page. Each record gets an equal share.
 const PAGE_BYTES_MAX: usize = 1 << 20;
+/// A page of an exact search ends with the record that reaches this size.
+const EXACT_PAGE_BYTES: usize = 4 << 20;
 const HEADERS_MAX: usize = 32;
 /// A backward search reads windows of offsets, which grow by this factor.
 const WINDOW_GROWTH: i64 = 4;
@@ -53,6 +55,14 @@ pub(crate) struct Hit {
     pub(crate) header_count: usize,
 }
 
+impl Hit {
+    fn size_bytes(&self) -> usize {
+        let headers = self.headers.iter().flat_map(|(name, value)| value.iter().chain([name]));
+        let parts = self.key.iter().chain(&self.value).map(|it| &it.raw);
+        parts.chain(headers).map(|it| it.size + size_of::<Content>()).sum()
+    }
+}
+
 /// Fetches partitions from these offsets. A partition that fails is left out.
 pub(crate) type Fetch<'a> = dyn FnMut(&[(i32, i64)]) -> Result<Vec<PartitionData>, Problem> + 'a;
 
@@ -63,6 +73,8 @@ pub(crate) struct Search<'a> {
     pub(crate) filter: &'a Filter,
     pub(crate) decoder: Decoder,
     pub(crate) limit: usize,
+    /// Whether hits keep all their bytes and headers, and are not decoded. The budget bounds them.
+    pub(crate) is_exact: bool,
     pub(crate) budget: Budget,
     /// Why batches were skipped.
     pub(crate) errors: Vec<String>,
@@ -207,11 +219,12 @@ impl Search<'_> {
 
     /// Interleaves the partitions by time, and leaves what does not fit to the next page.
     fn merge(&mut self, mut found: BTreeMap<i32, VecDeque<Hit>>) -> Vec<Hit> {
-        let mut page = Vec::new();
+        let (mut page, mut size_bytes) = (Vec::new(), 0);
         let rank = |hit: &Hit| if self.is_backward { !hit.timestamp } else { hit.timestamp };
-        while page.len() < self.limit {
+        while page.len() < self.limit && !(self.is_exact && size_bytes >= EXACT_PAGE_BYTES) {
             let queues = found.values_mut().filter(|hits| !hits.is_empty());
             let Some(next) = queues.min_by_key(|hits| hits.front().map(rank)) else { break };
+            size_bytes += next.front().map_or(0, Hit::size_bytes);
             page.extend(next.pop_front());
         }
         for hit in found.values().filter_map(VecDeque::front) {
@@ -263,6 +276,9 @@ impl Search<'_> {
 
     /// The most that a hit keeps of a key or a value.
     fn share(&self, side: Side) -> usize {
+        if self.is_exact {
+            return usize::MAX;
+        }
         PAGE_BYTES_MAX / self.limit.max(1) / if side == Side::Key { 4 } else { 1 }
     }
 
@@ -272,6 +288,9 @@ impl Search<'_> {
         data: &[u8],
         joined: Option<Vec<u8>>,
     ) -> Option<Decoded<Content>> {
+        if self.is_exact {
+            return None;
+        }
         let Decoded { id, is_plain, json } = self.decode(side, data, joined)?;
         let json = json.map(|(format, it)| (format, Content::new(it.as_bytes(), self.share(side))));
         Some(Decoded { id, is_plain, json })
@@ -303,7 +322,8 @@ impl Search<'_> {
     fn hit(&mut self, partition: i32, record: &Record) -> Hit {
         let share = self.share(Side::Value);
         let small = |bytes: &Bytes| Content::new(bytes, share / HEADERS_MAX);
-        let headers = record.headers.iter().take(HEADERS_MAX);
+        let headers =
+            record.headers.iter().take(if self.is_exact { usize::MAX } else { HEADERS_MAX });
         Hit {
             partition,
             offset: record.offset.0,
@@ -370,7 +390,16 @@ mod tests {
         let (budget, errors) = (Budget::start(), Vec::new());
         let (filter, decoder) =
             (Box::leak(Box::new(Filter::new(text, "").unwrap())), Decoder::default());
-        Search { remaining, is_backward, filter, decoder, limit: 20, budget, errors }
+        Search {
+            remaining,
+            is_backward,
+            filter,
+            decoder,
+            limit: 20,
+            is_exact: false,
+            budget,
+            errors,
+        }
     }
 
     #[test]
@@ -444,6 +473,15 @@ mod tests {
                 "{value}"
             );
         }
+    }
+
+    #[test]
+    fn an_exact_search_cuts_nothing_and_has_smaller_pages() {
+        let mut search = search(BTreeMap::from([(0, 0..7)]), false, "");
+        search.is_exact = true;
+        let page = search.run(&mut |wanted| Ok(fetch(wanted, 1, 1 << 20))).unwrap();
+        assert!(page.iter().all(|hit| hit.value.as_ref().unwrap().raw.whole().is_some()));
+        assert_eq!((page.len(), search.remaining[&0].start), (4, 4));
     }
 
     #[test]

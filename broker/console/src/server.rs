@@ -18,11 +18,12 @@ use tokio::sync::oneshot;
 
 use crate::access::{self, User};
 use crate::html::{self, Frame};
-use crate::pages::{self, Mode, View, Visit, actions};
+use crate::pages::{self, Mode, Permits, View, Visit, actions};
 use crate::problem::Problem;
-use crate::query::{DONE, Query};
+use crate::query::{AGAIN, DONE, Query};
 use crate::sessions::Sessions;
 use crate::threads::Threads;
+use crate::tickets::{Claim, Tickets};
 use crate::{Backend, Logins, Settings, Visitor, login};
 
 const PAGES_MAX: usize = 4;
@@ -62,6 +63,7 @@ struct Console {
     backend: Arc<dyn Backend>,
     settings: Settings,
     sessions: Mutex<Sessions>,
+    tickets: Arc<Tickets>,
     pages: Threads,
     actions: Threads,
     logins: Threads,
@@ -70,7 +72,8 @@ struct Console {
 /// The routes under `/console`.
 pub fn routes(backend: Arc<dyn Backend>, settings: Settings) -> Router {
     let [pages, actions, logins] = [PAGES_MAX, ACTIONS_MAX, LOGINS_MAX].map(Threads::new);
-    let console = Console { backend, settings, sessions: Mutex::default(), pages, actions, logins };
+    let (sessions, tickets) = (Mutex::default(), Arc::new(Tickets::new()));
+    let console = Console { backend, settings, sessions, tickets, pages, actions, logins };
     let paths = ["/console", "/console/", "/console/{*rest}"].into_iter();
     paths
         .fold(Router::new(), |all, path| all.route(path, any(handle)))
@@ -86,9 +89,17 @@ async fn handle(State(console): State<Arc<Console>>, request: Request) -> Respon
         }
         None => {
             let (node_id, path) = (console.settings.node_id, path.to_owned());
-            let done = actions::result_of(query_of(request.uri()).get(DONE));
-            let mut frame =
-                Frame { node_id, path, user: None, has_login_form: false, may_act: false, done };
+            let query = query_of(request.uri());
+            let (done, is_repeated) = (actions::result_of(query.get(DONE)), query.has(AGAIN));
+            let mut frame = Frame {
+                node_id,
+                path,
+                user: None,
+                has_login_form: false,
+                may_act: false,
+                done,
+                is_repeated,
+            };
             let is_json = wants_json(request.uri());
             console.respond(&mut frame, request).await.unwrap_or_else(|it| match is_json {
                 true => json_error(&it),
@@ -106,12 +117,20 @@ fn page(frame: &Frame, status: StatusCode, title: &str, body: &Markup) -> Respon
     (status, Html(frame.around(title, body).into_string())).into_response()
 }
 
+fn response_of(frame: &Frame, view: View) -> Response {
+    match view {
+        View::Page { status, title, body } => page(frame, status, &title, &body),
+        View::Redirect(to) => Redirect::to(&to).into_response(),
+        View::Json(text) => ([(header::CONTENT_TYPE, "application/json")], text).into_response(),
+    }
+}
+
 fn query_of(uri: &Uri) -> Query {
     Query::new(uri.path(), uri.query().unwrap_or_default().as_bytes())
 }
 
 fn wants_json(uri: &Uri) -> bool {
-    query_of(uri).get("format") == "json"
+    matches!(query_of(uri).get("format"), "json" | "export")
 }
 
 fn json_error(problem: &Problem) -> Response {
@@ -255,21 +274,27 @@ impl Console {
             User::Anonymous => address.ip().to_string(),
             _ => format!("User:{}", user.name()),
         };
+        // A repeated submission waits here, without a thread. The job owns the claim, because it
+        // continues when a browser abandons the first request of a double click.
+        let claim = match mode {
+            Mode::Act => Some(actions::claim(&self.tickets, user.name(), &query).await),
+            Mode::Read | Mode::OfferActions => None,
+        };
+        if let Some(Claim::Repeated(Ok(done))) = claim {
+            return Ok(response_of(&frame, actions::result(&query, done, true)?));
+        }
+        let tickets = Arc::clone(&self.tickets);
         let job = move || -> Result<Response, Problem> {
             let registry = backend.schema_registry(user.name(), address);
+            let (judge, name) = (Arc::clone(&backend), user.name().to_owned());
+            let permits: Permits = Box::new(move |it| judge.check_permission(&name, address, it));
             let connect = move |broker: &str| backend.connect(user.name(), address, broker);
-            let visit = &mut Visit::new(bootstrap, mode, registry, connect)?;
+            let visit = &mut Visit::new(bootstrap, mode, registry, permits, connect)?;
             let view = match query.path.starts_with(actions::PREFIX) {
-                true => actions::render(visit, &query, mode == Mode::Act),
+                true => actions::render(visit, &query, &tickets, claim),
                 false => pages::render(visit, &query),
             };
-            Ok(match view? {
-                View::Page { status, title, body } => page(&frame, status, &title, &body),
-                View::Redirect(to) => Redirect::to(&to).into_response(),
-                View::Json(text) => {
-                    ([(header::CONTENT_TYPE, "application/json")], text).into_response()
-                }
-            })
+            Ok(response_of(&frame, view?))
         };
         on_thread(if mode == Mode::Act { &self.actions } else { &self.pages }, owner, job).await?
     }

@@ -1,5 +1,6 @@
 //! Connects the web console to this broker: its settings, its logins and its requests.
 
+mod permission;
 mod registry;
 
 use std::io;
@@ -11,7 +12,7 @@ use std::time::Duration;
 use axum::Router;
 use kelda_client::registry::Transport;
 use kelda_config::BrokerConfig;
-use kelda_console::{Backend, Logins, Settings};
+use kelda_console::{Backend, Logins, Permission, Settings};
 
 use self::registry::{Access, External};
 use super::http_security::{events, failure_delay};
@@ -140,6 +141,19 @@ impl Backend for Broker {
             _ => false,
         };
         is_allowed.then(|| Arc::new(Self { power: Power::Change, ..self.clone() }) as _)
+    }
+
+    fn check_permission(
+        &self,
+        user: &str,
+        client: SocketAddr,
+        permission: Permission<'_>,
+    ) -> Result<(), String> {
+        if matches!(permission, Permission::Subject(..)) && self.external.is_some() {
+            return Err(registry::EXTERNAL_CHANGE.to_owned());
+        }
+        let shared = self.shared.upgrade().ok_or("The broker has stopped.")?;
+        permission::check(&shared, user, client, permission)
     }
 
     fn schema_registry(

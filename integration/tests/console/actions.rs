@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use super::browser::{Browser, MARKUP};
 use super::node::{Node, Pki, password};
+use super::once::covers_every_action;
 use super::{contains_all, log_in, page};
 use crate::tools::input::run;
 
@@ -31,9 +32,9 @@ const CASES: &[Case] = &[
         ["/topics/sales", "+Partition 2"]),
     Case("config?topic=sales&name=segment.bytes", &[("value", "64MiB")], AT_ONCE, "IncrementalAlterConfigs",
         ["/topics/sales/configs?q=segment.bytes", "+67108864"]),
-    Case("config?topic=orders&name=retention.ms", &[("value", "30d")], ["orders", "from 7 d (604800000) to 30 d"],
+    Case("config?topic=orders&name=retention.ms", &[("value", "30d")], ["orders", "Records stay longer"],
         "IncrementalAlterConfigs", ["/topics/orders/configs", "+2592000000"]),
-    Case("config?broker=2&name=log.cleaner.backoff.ms", &[("value", "17s")], ["2", "to 17 s"], "IncrementalAlterConfigs",
+    Case("config?broker=2&name=log.cleaner.backoff.ms", &[("value", "17s")], AT_ONCE, "IncrementalAlterConfigs",
         ["/brokers/2?q=backoff", "+17000"]),
     Case("config?group=billing&name=consumer.session.timeout.ms", &[("value", "50s")], AT_ONCE, "IncrementalAlterConfigs",
         ["/groups/configs?id=billing", "+50000"]),
@@ -55,11 +56,11 @@ const CASES: &[Case] = &[
     Case("schema/delete?subject=sales-value", &[], ["sales-value", "softly"], "SchemaRegistry", ["/schemas", "-sales-value"]),
     Case("schema/delete?subject=sales-value&version=1", &[], ["sales-value", "permanently"], "SchemaRegistry",
         ["/schemas?deleted=1", "-sales-value"]),
-    Case("topic/delete?topic=sales", &[], ["sales", "loses its records"], "DeleteTopics", ["/topics", "-sales"]),
+    Case("topic/delete?topic=sales", &[], ["sales", "loses 1 record in 3 partitions"], "DeleteTopics", ["/topics", "-sales"]),
     Case("acl/create", &[("principal", "carol"), ("resource", "orders"), ("READ", "on")], AT_ONCE, "CreateAcls",
         ["/acls", "+User:carol"]),
     Case("acl/delete?principal=User:carol&resource=orders&host=*&type=2&pattern=3&operation=3&permission=3", &[],
-        ["User:carol", "applies at once"], "DeleteAcls", ["/acls", "-User:carol"]),
+        ["User:carol", "1 ACL at once"], "DeleteAcls", ["/acls", "-User:carol"]),
     Case("user/create", &[("user", "carol"), ("password", "first"), ("repeated", "first")], AT_ONCE,
         "AlterUserScramCredentials", ["/users", "+carol"]),
     Case("user/password?user=carol", &[("password", "second"), ("repeated", "second"), ("confirm", "carol")], AT_ONCE,
@@ -140,20 +141,9 @@ fn prepare(
     browser.evaluate("[...new FormData(document.querySelector('form.action'))]")
 }
 
-/// Sends a form from the page at `from`, as a script of that page could.
-fn forge(browser: &Browser, from: &str, to: &str, fields: &Value) -> Result<()> {
-    browser.open(from)?;
-    let script = "((action, fields) => {
-        const form = Object.assign(document.createElement('form'), {method: 'post', action});
-        for (const [name, value] of fields) form.append(Object.assign(document.createElement('textarea'), {name, value}));
-        document.body.append(form);
-        HTMLFormElement.prototype.submit.call(form);
-    })";
-    browser.evaluate(&format!("{script}({}, {fields})", json!(to))).map(drop)
-}
-
 #[test]
 fn an_action_needs_the_setting_this_origin_and_the_acls() -> Result<()> {
+    covers_every_action(CASES.iter().map(|case| case.0))?;
     let (nodes, browser) = (start()?, Browser::start()?);
     let [on, off, local] =
         [0, 1, 2].map(|at: usize| format!("http://{}/console", nodes[at].address("admin")));
@@ -183,8 +173,15 @@ fn an_action_needs_the_setting_this_origin_and_the_acls() -> Result<()> {
                 (&foreign, &on, "Cross-site request"),
                 (&format!("{local}/quotas"), &local, "Not allowed"),
             ] {
-                forge(&browser, from, &format!("{to}/actions/{path}"), &fields)?;
+                browser.open(from)?;
+                browser.send_form(&json!([format!("{to}/actions/{path}"), fields]))?;
                 browser.shows(&[refusal])?;
+            }
+            // The link already denies it, unless the permission depends on a name in the form.
+            if !["topic/create", "schema/register"].contains(link) {
+                browser.open(&format!("{local}/actions/{link}"))?;
+                let text = browser.shows(&["Not allowed", "which User:alice lacks"])?;
+                ensure!(!text.contains("To confirm"), "{text}");
             }
             ensure!(!eventually(is_done)?, "a refused action took effect");
             prepare(&browser, &on, case)?;
@@ -276,6 +273,7 @@ fn invalid_input_returns_to_its_form_and_changes_nothing() -> Result<()> {
     };
     kelda("produce t", b"a\n")?;
     kelda("consume t -e -g g", b"")?;
+    kelda("user create u", b"first")?;
     for (path, body, shown) in [
         ("topic/create", "name=a+b", "INVALID_TOPIC"),
         ("topic/create", "name=t", "TOPIC_ALREADY_EXISTS"),
@@ -293,10 +291,12 @@ fn invalid_input_returns_to_its_form_and_changes_nothing() -> Result<()> {
         ("topic/produce", "topic=t&value=x&value_format=int64", "not valid int64"),
         ("topic/produce", "topic=t&value=x&partition=1", "partitions are 0 to 0"),
         ("topic/produce", "topic=__consumer_offsets&key=k&value=x", "only brokers write"),
+        ("config", "broker=1&name=ssl.key.password&value=canary&reset=1", "Either enter"),
+        ("user/password", "user=u&password=canary&repeated=other&confirm=u", "passwords differ"),
         ("config", "topic=t&name=cleanup.policy&value=never", "INVALID_CONFIG"),
         ("group/reset", "group=g&way=shift&at=x", "Enter a number"),
         ("reassignment/start", "topic=t&partition=0&replicas=1,1", "each once"),
-        ("user/create", "user=u&password=canary&repeated=other", "passwords differ"),
+        ("user/create", "user=v&password=canary&repeated=other", "passwords differ"),
         ("quota/set", "new_ip=192.0.2.1&new_quota=producer_byte_rate&value=1", "has no quota"),
     ] {
         let (status, page) = post(&node, path, body, ("Accept", "*/*"))?;
@@ -320,12 +320,12 @@ fn a_preview_names_the_inherited_value_and_who_loses_access() -> Result<()> {
     node.start()?;
     let kelda = |words: &str| run(&format!("kelda {words} -b {}", node.address("PLAINTEXT")), b"");
     kelda("topic create t -c retention.ms=forever")?;
-    kelda("config set --broker 1 log.cleaner.backoff.ms=90s")?;
-    kelda("config set --cluster log.cleaner.backoff.ms=30s")?;
+    kelda("config set --broker 1 message.max.bytes=2MiB")?;
+    kelda("config set --cluster message.max.bytes=3MiB")?;
     let acl = "type=TOPIC&permission=ALLOW&READ=on&resource=t&principal";
     for (path, body, shown) in [
         ("config", "topic=t&name=retention.ms&reset=on", "7 d"),
-        ("config", "broker=1&scope=cluster&name=log.cleaner.backoff.ms&value=1s", "30 s"),
+        ("config", "broker=1&scope=cluster&name=message.max.bytes&value=1KiB", "3 MiB"),
         ("acl/create", &format!("{acl}=carol"), "locks out all other"),
         ("acl/create", &format!("{acl}=*"), "allows every client"),
     ] {

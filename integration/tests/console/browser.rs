@@ -120,12 +120,56 @@ impl Browser {
         self.evaluate(&format!("{}.{script}", json!(fields))).map(drop)
     }
 
-    /// Clicks the button of an action's form, and waits for the next page.
-    pub(crate) fn submit(&self) -> Result<()> {
+    /// Does something that loads a page, and waits for that page.
+    fn leave(&self, step: impl FnOnce() -> Result<()>) -> Result<()> {
         self.evaluate("window.isOld = true")?;
-        self.on_element("//form[contains(@class, 'action')]//button", "click", &json!({}))?;
+        step()?;
         let is_new = "!window.isOld && document.readyState == 'complete'";
         eventually(|| (self.evaluate(is_new)? == true).then_some(()).context("no new page"))
+    }
+
+    /// Clicks the button of an action's form, and waits for the next page.
+    pub(crate) fn submit(&self) -> Result<()> {
+        self.leave(|| {
+            self.on_element("//form[contains(@class, 'action')]//button", "click", &json!({}))
+        })
+    }
+
+    /// Sends an action's form twice at once, as a double click on a slow link does, and waits for
+    /// the page of the second request. Returns the form's URL and fields.
+    pub(crate) fn submit_twice(&self) -> Result<Value> {
+        let form = "document.querySelector('form.action')";
+        let sent = self.evaluate(&format!("[{form}.action, [...new FormData({form})]]"))?;
+        let script = "(form => {
+            const body = new URLSearchParams([...new FormData(form)].map(([name, value]) => [name, value.replace(/\\r?\\n/g, '\\r\\n')]));
+            fetch(form.action, {method: 'POST', body, keepalive: true, redirect: 'manual'});
+            form.querySelector('button').click();
+        })";
+        self.leave(|| self.evaluate(&format!("{script}({form})")).map(drop)).map(|()| sent)
+    }
+
+    /// Sends a form, given as its URL and fields, from the current page. Waits for the next page.
+    pub(crate) fn send_form(&self, form: &Value) -> Result<()> {
+        let script = "(([action, fields]) => {
+            const form = Object.assign(document.createElement('form'), {method: 'post', action});
+            for (const [name, value] of fields) form.append(Object.assign(document.createElement('textarea'), {name, value}));
+            document.body.append(form);
+            HTMLFormElement.prototype.submit.call(form);
+        })";
+        self.leave(|| self.evaluate(&format!("{script}({form})")).map(drop))
+    }
+
+    /// `command` is `back` or `refresh`.
+    pub(crate) fn navigate(&self, command: &str) -> Result<()> {
+        self.call(&format!("/{command}"), &json!({})).map(drop)
+    }
+
+    /// All that the page shows, or the reason why that is unknown.
+    pub(crate) fn text(&self) -> String {
+        match self.evaluate("document.body.innerText") {
+            Ok(text) => text.as_str().unwrap_or_default().to_owned(),
+            Err(error) => error.to_string(),
+        }
     }
 
     /// Allows downloads, and returns their directory.
@@ -137,8 +181,7 @@ impl Browser {
     /// Waits, without reloading, until the page shows all of these texts. Returns all that it shows.
     pub(crate) fn shows(&self, parts: &[&str]) -> Result<String> {
         eventually(|| {
-            let text = self.evaluate("document.body.innerText")?;
-            let text = text.as_str().unwrap_or_default().to_owned();
+            let text = self.text();
             crate::console::contains_all(&text, parts).map(|()| text)
         })
     }

@@ -99,5 +99,5 @@ fn a_search_crosses_all_partitions_without_a_click_and_its_records_can_be_saved(
     browser.shows(&["Saved all 2 records"])?;
     let saved = eventually(|| Ok(std::fs::read_to_string(directory.join("t.jsonl"))?))?;
     assert_eq!(saved.lines().count(), 2);
-    contains_all(&saved, &["needle", r#""format":"int64","json":"14""#])
+    contains_all(&saved, &["needle", r#""key_base64":"AAAAAAAAAA4=""#])
 }

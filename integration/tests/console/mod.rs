@@ -5,7 +5,9 @@ mod actions;
 mod browser;
 mod filters;
 mod history;
+mod once;
 mod records;
+mod save;
 mod schemas;
 mod tour;
 
@@ -61,6 +63,15 @@ fn offsets(admin: &str, cookie: &str, topic: &str, query: &str) -> Result<Vec<i6
         next = found["next"].as_str().map(|next| next.replacen("/console", "", 1));
     }
     Ok(offsets)
+}
+
+/// The hidden fields of a page, as the body of a form.
+fn hidden_fields(page: &str) -> String {
+    let fields = page.split("type=\"hidden\" name=\"").skip(1).filter_map(|rest| {
+        let (name, rest) = rest.split_once("\" value=\"")?;
+        Some(format!("{name}={}", encode(rest.split('"').next()?)))
+    });
+    Vec::from_iter(fields).join("&")
 }
 
 fn contains_all(text: &str, parts: &[&str]) -> Result<()> {

@@ -15,10 +15,7 @@ use crate::html::{self, badge};
 use crate::query::Query;
 
 /// `actions` fills the last column.
-pub(super) fn table(
-    acls: &[AccessControlEntry],
-    actions: impl Fn(&AccessControlEntry) -> Markup,
-) -> Markup {
+fn table(acls: &[AccessControlEntry], actions: impl Fn(&AccessControlEntry) -> Markup) -> Markup {
     let rows = html! {
         @for acl in acls {
             @let permission = Permission::from_code(acl.permission_type);

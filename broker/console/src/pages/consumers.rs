@@ -38,16 +38,6 @@ struct Scan<'a> {
     lags: BTreeMap<StrBytes, BTreeMap<Place, Lag>>,
 }
 
-/// The groups for the preview of a deletion. Further ones are on the topic's page.
-pub(super) fn affected(
-    visit: &mut Visit,
-    topic: &str,
-    partitions: &[(Place, Partition)],
-    bounds: &[Numbers; 2],
-) -> Markup {
-    of_topic(visit, &Query::new(&html::topic_path(topic, ""), &[]), topic, partitions, bounds)
-}
-
 pub(super) fn of_topic(
     visit: &mut Visit,
     query: &Query,

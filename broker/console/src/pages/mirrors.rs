@@ -36,6 +36,9 @@ fn mirror(status: &MirrorStatus) -> Markup {
         h2 { "Mirror " (status.name) @if status.settings.paused { " (paused)" } }
         @for problem in status.problems().iter().take(PROBLEMS_MAX) { p.notice.warn { (problem) } }
         @for note in status.notes().iter().take(PROBLEMS_MAX) { p.muted { "Note: " (note) } }
+        @if status.problems().len().max(status.notes().len()) > PROBLEMS_MAX {
+            p.muted { (html::prose("`kelda mirror status` lists further problems and notes.")) }
+        }
         (html::table(&["Topic", "Phase", ">Lag", ">Behind"], &rows))
         @if topics.len() > ROWS_MAX {
             p.muted { (html::prose(&format!("`kelda mirror status` lists all {} topics.", topics.len()))) }

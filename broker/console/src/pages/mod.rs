@@ -20,7 +20,7 @@ mod visit;
 use axum::http::StatusCode;
 use maud::Markup;
 
-pub(crate) use self::visit::{Mode, Visit};
+pub(crate) use self::visit::{Mode, Permits, Visit};
 use crate::problem::Problem;
 use crate::query::Query;
 

@@ -1,4 +1,4 @@
-//! The record browser: by offset or time, with filters, a live tail, and JSON.
+//! The record browser: by offset or time, with filters, a live tail, JSON and an export.
 
 use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};
@@ -13,20 +13,21 @@ use kelda_client::client::text;
 use kelda_client::consumer::{EARLIEST, LATEST};
 use kelda_client::encoding::Encoding;
 use kelda_client::filter::Filter;
-use kelda_client::{CliError, escape};
+use kelda_client::{CliError, escape, time};
 use maud::{Markup, html};
 use protocol_compat::ErrorCode;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::visit::by_broker;
+use super::visit::{Numbers, by_broker};
 use super::{Rendered, View, Visit, page, topics};
 use crate::content::{self, preview};
 use crate::decoder::{Decoded, Decoder, Side};
 use crate::format::{self, count};
-use crate::html;
+use crate::marks::{Mark, Marks};
 use crate::problem::Problem;
 use crate::query::{Query, link};
 use crate::search::{Budget, Hit, Part, Search};
+use crate::{html, record_json};
 
 const RECORDS_MAX: usize = 50;
 const PARTITIONS_MAX: usize = 100;
@@ -34,6 +35,8 @@ const PARTITIONS_MAX: usize = 100;
 const FETCH_BYTES: i32 = 8 << 20;
 /// Without `min_bytes`, a Fetch waits only for remote records. This is below the request timeout.
 const REMOTE_WAIT_MS: i32 = 2_000;
+/// The parameter that shows aborted and open records.
+pub(super) const UNCOMMITTED: &str = "uncommitted";
 const STARTS: [(&str, &str); 4] =
     [("", "Newest"), ("oldest", "Oldest"), ("offset", "From offset"), ("time", "From time")];
 
@@ -93,19 +96,31 @@ fn parse_partitions(text: &str) -> Result<RangeInclusive<i32>, Problem> {
     }
 }
 
-/// Milliseconds since the epoch, or an ISO 8601 time, in UTC unless it has an offset.
+/// A time or an age as the commands read it, or else any other ISO 8601 time.
 fn parse_time(text: &str) -> Result<i64, Problem> {
     let in_utc = || Offset::UTC.to_timestamp(text.parse::<civil::DateTime>().ok()?).ok();
-    let time = || text.parse::<Timestamp>().ok().or_else(in_utc).map(Timestamp::as_millisecond);
-    text.parse().ok().or_else(time).filter(|ms| *ms >= 0).ok_or_else(|| {
-        Problem::invalid("Enter a time such as `2026-12-17 06:21`, or milliseconds since 1970.")
+    time::parse_instant(text).or_else(|reason| {
+        let time = text.parse::<Timestamp>().ok().or_else(in_utc).map(Timestamp::as_millisecond);
+        // The commands refuse a number that is ambiguous.
+        let time = time.filter(|ms| *ms >= 0 && text.parse::<i64>().is_err());
+        time.ok_or_else(|| Problem::invalid(format!("Invalid time: {reason}.")))
     })
+}
+
+/// Whether the request reads as a read_committed consumer. `format=json` does so only on request.
+fn is_committed(query: &Query) -> Result<bool, Problem> {
+    match ["committed", UNCOMMITTED].map(|name| !query.get(name).is_empty()) {
+        [true, true] => Err(Problem::invalid("Give either `committed` or `uncommitted`.")),
+        [false, false] => Ok(query.get("format") != "json"),
+        [is_committed, _] => Ok(is_committed),
+    }
 }
 
 /// One page of records.
 struct Found {
     topic: String,
     hits: Vec<Hit>,
+    marks: Marks,
     /// The link to the next page.
     next: Option<String>,
     /// The share of the selected offsets that this page and those before it have covered.
@@ -117,17 +132,51 @@ struct Found {
     is_backward: bool,
     /// Whether the search ended before the page was full.
     is_partial: bool,
+    /// Whether the page has a notice about records that it could not read.
+    has_gaps: bool,
+}
+
+impl Found {
+    fn mark(&self, hit: &Hit) -> Option<Mark> {
+        self.marks.of(hit.partition, hit.offset)
+    }
+}
+
+/// One page of a file that the button Save assembles. Each notice says why the file is incomplete,
+/// or why a replay would differ from the topic.
+fn export(visit: &mut Visit, found: &Found) -> Rendered {
+    if found.hits.iter().any(|hit| found.mark(hit).is_some()) {
+        visit.note(
+            "The file has aborted or open records, which `kelda produce` would write as ordinary \
+             ones."
+                .to_owned(),
+        );
+    }
+    let records =
+        Vec::from_iter(found.hits.iter().map(|it| record_json::exported(&found.topic, it)));
+    let page = json!({
+        "records": records,
+        "next": found.next,
+        "notices": visit.notices,
+        "has_gaps": found.has_gaps,
+        "is_backward": found.is_backward,
+    });
+    Ok(View::Json(page.to_string()))
 }
 
 pub(super) fn browse(visit: &mut Visit, query: &Query, topic: &str) -> Rendered {
     let partitions = visit.topic(topic)?;
     let found = find(visit, query, topic, &partitions);
-    if query.get("format") == "json" {
-        let Found { hits, next, .. } = found?;
-        let records: Vec<_> = hits.iter().map(to_json).collect();
-        return Ok(View::Json(
-            json!({"records": records, "next": next, "notices": visit.notices}).to_string(),
-        ));
+    match query.get("format") {
+        "json" => {
+            let found = found?;
+            let records = found.hits.iter().map(|it| record_json::shown(it, found.mark(it)));
+            let (records, next) = (Vec::from_iter(records), &found.next);
+            let page = json!({"records": records, "next": next, "notices": visit.notices});
+            return Ok(View::Json(page.to_string()));
+        }
+        "export" => return export(visit, &found?),
+        _ => {}
     }
     let is_live = !query.get("live").is_empty();
     let results = match found {
@@ -140,8 +189,11 @@ pub(super) fn browse(visit: &mut Visit, query: &Query, topic: &str) -> Rendered 
         Err(problem) if problem.status.as_u16() == 400 => html::problem(&problem),
         Err(problem) => return Err(problem),
     };
-    let kept = ["partition", "q", "where", "committed", "key_format", "value_format"]
+    let kept = ["partition", "q", "where", UNCOMMITTED, "key_format", "value_format"]
         .map(|name| (name, query.get(name)));
+    let committed = if query.get(UNCOMMITTED).is_empty() { "1" } else { "" };
+    // A file starts with the first page, whichever one is shown.
+    let file = query.with(&[("format", "export"), ("cursor", ""), ("skip", ""), ("limit", "")]);
     let controls = html! {
         input type="search" name="where" value=(query.get("where")) aria-label="Field filter"
             placeholder="value.customer.id = 42" spellcheck="false"
@@ -149,7 +201,7 @@ pub(super) fn browse(visit: &mut Visit, query: &Query, topic: &str) -> Rendered 
         input name="partition" value=(query.get("partition")) placeholder="All partitions"
             aria-label="Partition";
         (html::select(query, "from", &STARTS))
-        input name="at" value=(query.get("at")) placeholder="17 or 2026-12-17 06:21"
+        input name="at" value=(query.get("at")) placeholder="17, 2h or 2026-12-17 06:21"
             aria-label="Offset or time";
         @for (side, label) in Side::BOTH.into_iter().zip(["Key", "Value"]) {
             @let labels = FORMATS.map(|(_, name)| format!("{label}: {name}"));
@@ -157,7 +209,7 @@ pub(super) fn browse(visit: &mut Visit, query: &Query, topic: &str) -> Rendered 
             @let options = FORMATS.iter().zip(&labels).map(|((name, _), label)| (*name, &**label));
             (html::select(query, format_parameter(side), &Vec::from_iter([("", &*automatic)].into_iter().chain(options))))
         }
-        (html::checkbox(query, "committed", "Only committed"))
+        (html::checkbox(query, UNCOMMITTED, "Show aborted and open"))
     };
     let body = html! {
         (topics::heading(visit, topic, &partitions, "Records"))
@@ -170,9 +222,9 @@ pub(super) fn browse(visit: &mut Visit, query: &Query, topic: &str) -> Rendered 
                         "Live tail"
                     }
                 }
-                a.button href=(query.with(&[("format", "json")])) { "JSON" }
+                a.button href=(query.with(&[("format", "json"), ("committed", committed)])) { "JSON" }
                 @if !is_live {
-                    button id="save" hidden data-save=(query.with(&[("format", "json")])) data-name={ (topic) ".jsonl" } { "Save" }
+                    button id="save" hidden data-save=(file) data-name={ (topic) ".jsonl" } { "Save" }
                 }
             }
         }
@@ -203,7 +255,8 @@ fn find(
     partitions.drain(..skipped);
     partitions.truncate(PARTITIONS_MAX);
     let next_skip = Some(skipped + partitions.len()).filter(|it| *it < selected);
-    if selected > PARTITIONS_MAX {
+    let is_exact = query.get("format") == "export";
+    if selected > PARTITIONS_MAX && !is_exact {
         let effect = if query.get("live").is_empty() {
             "and merges only those by time"
         } else {
@@ -214,14 +267,16 @@ fn find(
              as `100-199` as the partition."
         ));
     }
+    let remarks = visit.notices.len();
     if let Some(((_, index), _)) = partitions.iter().find(|(_, it)| it.leader.is_none()) {
         visit.note(format!("Offline partitions, such as partition {index}, are left out."));
     }
-    let is_committed = !query.get("committed").is_empty();
-    let ends = visit.offsets(&partitions, LATEST, is_committed);
+    let is_committed = is_committed(query)?;
+    let ends = ends(visit, &partitions, is_committed);
     let starts = visit.offsets(&partitions, EARLIEST, is_committed);
     let range = |(place, end): (&Place, &i64)| Some((place.1, *starts.get(place)?..*end));
     let mut remaining: BTreeMap<_, _> = ends.iter().filter_map(range).collect();
+    note_missing(visit, &partitions, |place| remaining.contains_key(&place.1));
     let since = parse_cursor(query.get("since"))?;
     // A partition without a leader keeps its place in the live tail.
     let kept = since.iter().map(|(partition, offset)| (*partition, *offset..*offset));
@@ -236,6 +291,7 @@ fn find(
         }
         "time" => {
             let offsets = visit.offsets(&partitions, parse_time(at)?, is_committed);
+            note_missing(visit, &partitions, |place| offsets.contains_key(place));
             let offset = |place: &Place| offsets.get(place).copied().filter(|it| *it >= 0);
             partitions
                 .iter()
@@ -252,7 +308,11 @@ fn find(
         remaining.iter().map(|(at, range)| length(range, *lowest.get(at).unwrap_or(&0))).sum();
     let mut highest = Cursor::new();
     let side = if is_backward { &mut highest } else { &mut lowest };
-    side.extend(parse_cursor(query.get("cursor"))?);
+    let resumed = parse_cursor(query.get("cursor"))?;
+    if resumed.iter().any(|(at, offset)| remaining.get(at).is_some_and(|it| *offset < it.start)) {
+        visit.note("Some records were deleted since the previous page was read.".to_owned());
+    }
+    side.extend(resumed);
     for (partition, range) in &mut remaining {
         range.end = range.end.min(*highest.get(partition).unwrap_or(&i64::MAX));
         range.start = range.start.max(*lowest.get(partition).unwrap_or(&0)).min(range.end);
@@ -264,9 +324,18 @@ fn find(
     let limit = limit.clamp(1, RECORDS_MAX);
     let (budget, errors) = (Budget::start(), Vec::new());
     let decoder = Decoder::new(visit.registry.as_ref(), topic, formats);
-    let mut search = Search { remaining, is_backward, filter, decoder, limit, budget, errors };
+    let mut search =
+        Search { remaining, is_backward, filter, decoder, limit, is_exact, budget, errors };
     let unread = search.remaining.clone();
-    let hits = search.run(&mut |wanted| fetch(visit, topic, &partitions, is_committed, wanted))?;
+    let mut marks = Marks::default();
+    let hits = search.run(&mut |wanted| {
+        let fetched = fetch(visit, topic, &partitions, is_committed, wanted)?;
+        if !is_committed && fetched.iter().filter(|data| marks.add(data)).count() > 0 {
+            // The same request gets the same batches, as far as they are stable.
+            fetch(visit, topic, &partitions, true, wanted)?.iter().for_each(|it| marks.settle(it));
+        }
+        Ok(fetched)
+    })?;
     let has_more = search.remaining.values().any(|range| !range.is_empty());
     if has_more && search.remaining == unread {
         if visit.notices.is_empty() {
@@ -279,12 +348,6 @@ fn find(
         let detail = format!("No records could be read. {}", visit.notices.join(" "));
         return Err(CliError::Failed(detail).into());
     }
-    if has_more && partitions.len() > 1 && !hits.is_empty() && search.budget.is_spent() {
-        visit.note(
-            "The search reached its limit, so later pages may have records from this period."
-                .to_owned(),
-        );
-    }
     let needs_schemas =
         filter.has_conditions() || (search.is_filtered() && visit.registry.is_some());
     if let Some(failure) = &search.decoder.failure {
@@ -293,6 +356,14 @@ fn find(
         visit.note(format!("The filter may miss records that are not decoded: {reason}"));
     }
     search.errors.into_iter().for_each(|error| visit.note(error));
+    let has_gaps = visit.notices.len() > remarks;
+    if has_more && partitions.len() > 1 && !hits.is_empty() && search.budget.is_spent() && !is_exact
+    {
+        visit.note(
+            "The search reached its limit, so later pages may have records from this period."
+                .to_owned(),
+        );
+    }
     let next = match has_more {
         true => Some(query.with(&[("cursor", &cursor(&search.remaining, is_backward))])),
         false => next_skip.map(|skip| query.with(&[("cursor", ""), ("skip", &skip.to_string())])),
@@ -304,11 +375,47 @@ fn find(
         is_partial: next.is_some() && hits.len() < limit,
         progress: (skipped as f64 + (1.0 - unread) * partitions.len() as f64) / selected as f64,
         has_more,
+        has_gaps,
         hits,
+        marks,
         next,
         ends,
         is_backward,
     })
+}
+
+/// The last stable offsets or the high watermarks. A difference between them leaves a notice.
+fn ends(visit: &mut Visit, partitions: &[(Place, Partition)], is_committed: bool) -> Numbers {
+    // In this order, records that arrive in between make no difference.
+    let high_watermarks = visit.offsets(partitions, LATEST, false);
+    if !is_committed {
+        return high_watermarks;
+    }
+    let stable = visit.offsets(partitions, LATEST, true);
+    let held = stable.iter().filter(|(place, end)| high_watermarks.get(*place) > Some(*end));
+    let held = Vec::from_iter(held.map(|(place, _)| place.1.to_string()));
+    if !held.is_empty() {
+        visit.note(format!(
+            "An open transaction hides its records, and all later ones, in partition {}.",
+            kelda_client::admin::examples(held)
+        ));
+    }
+    stable
+}
+
+/// Leaves a notice if a partition that has a leader is left out.
+fn note_missing(
+    visit: &mut Visit,
+    partitions: &[(Place, Partition)],
+    is_known: impl Fn(&Place) -> bool,
+) {
+    if let Some((place, _)) = partitions.iter().find(|it| it.1.leader.is_some() && !is_known(&it.0))
+    {
+        visit.note(format!(
+            "Partitions without offsets, such as partition {}, are left out.",
+            place.1
+        ));
+    }
 }
 
 fn fetch(
@@ -356,8 +463,10 @@ fn results(query: &Query, found: &Found) -> Markup {
     html! {
         @if !found.hits.is_empty() || found.is_partial {
             (list(query, found, None))
+        } @else if found.has_gaps {
+            (html::empty("No records to show", "The partitions may have others: see the notice above."))
         } @else if is_everything {
-            (html::no_rows(query, "No records", "Write some with `kelda produce TOPIC`, or wait for them with the live tail."))
+            (html::no_rows(query, if is_committed(query).unwrap_or(true) { "No committed records" } else { "No records" }, "Write some with `kelda produce TOPIC`, or wait for them with the live tail."))
         } @else {
             (html::no_rows(query, "No further records", "The partitions have no records from this position on."))
         }
@@ -369,6 +478,7 @@ fn results(query: &Query, found: &Found) -> Markup {
                         @if is_search {
                             " · " progress value=(format!("{:.3}", found.progress)) {}
                             @if found.next.is_some() { (format!("{:.0}% searched", (found.progress * 100.0).floor())) }
+                            @else if found.has_gaps { "The search has ended, but could not read all records" }
                             @else { "The search is complete" }
                         }
                     }
@@ -395,7 +505,7 @@ fn list(query: &Query, found: &Found, tail: Option<&str>) -> Markup {
                 span { "Key" } span { "Value" } span.number { "Size" }
             }
             div id="records" data-tail=[tail] {
-                @for hit in &found.hits { (record(query, &found.topic, hit)) }
+                @for hit in &found.hits { (record(query, &found.topic, hit, found.mark(hit))) }
                 @if found.has_more && !query.get("since").is_empty() {
                     p.gap { "The live tail skipped some records here" }
                 }
@@ -427,9 +537,10 @@ fn full(part: Option<&Part>, subject: &str) -> Markup {
     }
 }
 
-fn record(query: &Query, topic: &str, hit: &Hit) -> Markup {
+fn record(query: &Query, topic: &str, hit: &Hit, mark: Option<Mark>) -> Markup {
     let (key, value) = (hit.key.as_ref(), hit.value.as_ref());
-    let alone = html::record_path(topic, (hit.partition, hit.offset), &formats(query));
+    let kept = [&formats(query)[..], &[(UNCOMMITTED, query.get(UNCOMMITTED))]].concat();
+    let alone = html::record_path(topic, (hit.partition, hit.offset), &kept);
     let size: usize = key.iter().chain(&value).map(|it| it.raw.size).sum();
     html! {
         details open[query.get("limit") == "1"] {
@@ -438,7 +549,12 @@ fn record(query: &Query, topic: &str, hit: &Hit) -> Markup {
                 span.number { (count(hit.offset)) }
                 span.muted { (format::time(hit.timestamp)) }
                 span.mono { (preview(key.map(Part::shown))) }
-                span.mono { (preview(value.map(Part::shown))) }
+                span.mono {
+                    @if let Some(mark) = mark {
+                        (html::badge(if mark == Mark::Aborted { "bad" } else { "warn" }, mark.name())) " "
+                    }
+                    (preview(value.map(Part::shown)))
+                }
                 span.number.muted { (format::bytes(size as f64)) }
             }
             dl {
@@ -457,32 +573,6 @@ fn record(query: &Query, topic: &str, hit: &Hit) -> Markup {
     }
 }
 
-fn to_json(hit: &Hit) -> Value {
-    let headers = hit.headers.iter().map(|(name, value)| {
-        json!({"key": content::to_json(Some(name)), "value": content::to_json(value.as_ref())})
-    });
-    let mut record = json!({
-        "partition": hit.partition,
-        "offset": hit.offset,
-        "timestamp": hit.timestamp,
-        "key": content::to_json(hit.key.as_ref().map(|it| &it.raw)),
-        "value": content::to_json(hit.value.as_ref().map(|it| &it.raw)),
-        "headers": headers.collect::<Vec<_>>(),
-    });
-    for (side, part) in Side::BOTH.into_iter().zip([&hit.key, &hit.value]) {
-        if let Some(Decoded { id, json, .. }) = part.as_ref().and_then(|it| it.decoded.as_ref()) {
-            record["decoded"][side.name()] = match json {
-                Ok((kind, text)) => {
-                    let text = content::to_json(Some(text));
-                    json!({"schema_id": id, "format": kind, "json": text})
-                }
-                Err(reason) => json!({"schema_id": id, "error": reason}),
-            };
-        }
-    }
-    record
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -493,8 +583,19 @@ mod tests {
         {
             assert_eq!(parse_time(text).ok(), Some(60_000), "{text}");
         }
-        for text in ["", "-2", "yesterday", "1969-01-01", "9999-12-31 23:59:59"] {
+        assert_eq!(parse_time("19700101T000100").ok(), Some(60_000));
+        for text in ["", "yesterday", "8,760h"] {
             assert!(parse_time(text).is_err(), "{text}");
         }
+    }
+
+    #[test]
+    fn only_json_reads_uncommitted_records_by_default() {
+        let committed = |query: &str| is_committed(&Query::new("", query.as_bytes())).ok();
+        for query in ["", "committed=1", "format=export", "format=json&committed=1"] {
+            assert_eq!(committed(query), Some(true), "{query}");
+        }
+        assert_eq!(["format=json", "uncommitted=1"].map(committed), [Some(false); 2]);
+        assert_eq!(committed("committed=1&uncommitted=1"), None);
     }
 }

@@ -5,6 +5,7 @@ use std::io;
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
+use axum::http::StatusCode;
 use kafka_protocol::messages::ListOffsetsRequest;
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::protocol::Request;
@@ -14,9 +15,9 @@ use kelda_client::client::{ClientError, name_of};
 use kelda_client::connect::{Connect, topics};
 use maud::Markup;
 
-use crate::html;
 use crate::problem::{DENIED, Problem};
 use crate::registry::Source;
+use crate::{Permission, html};
 
 const REQUEST_TIMEOUT_SECONDS: u64 = 3;
 const ACTION_TIMEOUT_SECONDS: u64 = 20;
@@ -28,6 +29,9 @@ const NOTICES_MAX: usize = 5;
 
 /// Numbers by partition.
 pub(super) type Numbers = BTreeMap<Place, i64>;
+
+/// [`crate::Backend::check_permission`] for one user.
+pub(crate) type Permits = Box<dyn Fn(Permission<'_>) -> Result<(), String>>;
 
 /// What a request may do.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -45,6 +49,7 @@ pub(crate) struct Visit {
     /// The registered brokers, by id.
     pub(super) brokers: Vec<Broker>,
     pub(super) registry: Option<Source>,
+    permits: Permits,
     failed: BTreeSet<i32>,
     pub(super) notices: Vec<String>,
 }
@@ -54,6 +59,7 @@ impl Visit {
         bootstrap: String,
         mode: Mode,
         registry: Option<Source>,
+        permits: Permits,
         connect: impl Fn(&str) -> io::Result<UnixStream> + Send + Sync + 'static,
     ) -> Result<Self, Problem> {
         // The user decides when to retry a page.
@@ -78,9 +84,16 @@ impl Visit {
             cluster,
             brokers,
             registry,
+            permits,
             failed: BTreeSet::new(),
             notices: Vec::new(),
         })
+    }
+
+    /// Fails unless the user has the permission.
+    pub(super) fn require(&self, permission: Permission<'_>) -> Result<(), Problem> {
+        (self.permits)(permission)
+            .map_err(|it| Problem::new(StatusCode::FORBIDDEN, "Not allowed", it))
     }
 
     /// The ids of the unfenced brokers.
@@ -127,9 +140,11 @@ impl Visit {
     }
 
     pub(super) fn note(&mut self, text: String) {
-        if self.notices.len() < NOTICES_MAX && !self.notices.contains(&text) {
-            self.notices.push(text);
+        if self.notices.contains(&text) || self.notices.len() > NOTICES_MAX {
+            return;
         }
+        let is_last = self.notices.len() == NOTICES_MAX;
+        self.notices.push(if is_last { "Further notices are left out.".to_owned() } else { text });
     }
 
     pub(super) fn notices(&self) -> Markup {

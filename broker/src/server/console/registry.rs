@@ -28,10 +28,13 @@ use crate::security::ADMIN;
 /// For each server. A page waits longer, so it can still try a second one.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
+pub(super) const EXTERNAL_CHANGE: &str =
+    "An external registry would see the broker's login and not yours. Use `kelda schema`";
+
 type Response = Result<(u16, Vec<u8>), Error>;
 
 /// The topic whose ACLs apply. A registry ignores `:.:`, the prefix of the default context.
-fn resource(subject: &str) -> &str {
+pub(super) fn resource(subject: &str) -> &str {
     acl_resource(subject.trim_start_matches(":.:"))
 }
 
@@ -162,7 +165,7 @@ impl Transport for Access {
             return Err(Error::unavailable("only an action can change the registry"));
         }
         if method != "GET" && self.external.is_some() {
-            let message = "An external registry would see the broker's login and not yours. Use `kelda schema`";
+            let message = EXTERNAL_CHANGE;
             return Ok((403, json!({"error_code": 40301, "message": message}).to_string().into()));
         }
         let stopped = || Error::unavailable("the schema registry is not running");

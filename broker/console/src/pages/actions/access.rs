@@ -1,96 +1,100 @@
 //! Edits ACLs, SCRAM users and quotas.
 
-use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use axum::http::StatusCode;
 use controller::acl::{
     AccessControlEntry, AclFilter, AclOperation, CLUSTER_NAME, PatternType, Permission,
     ResourceType, WILDCARD, host_text,
 };
+use kafka_protocol::messages::ApiKey;
 use kelda_client::admin::quotas::{self, Entity};
 use kelda_client::admin::users::{self, ITERATIONS_MIN, MECHANISMS, User};
-use kelda_client::admin::{Resource, acl_lint, acls};
+use kelda_client::admin::{acl_lint, acls, preview};
 use kelda_client::escape;
+use kelda_client::refusal::Refusal;
 use maud::{Markup, html};
 
-use super::{Action, Outcome, Step, ask, confirmed, is_named, name_field, number, required};
-use crate::format::plural;
+use super::{Action, PLANNED, Plan, Planned, Question, check_seen, number, required, seen};
 use crate::pages::{self, Visit};
 use crate::problem::Problem;
 use crate::query::Query;
-use crate::{form, html};
+use crate::tickets::{Done, Outcome};
+use crate::{Permission as Needs, form, html};
 
 pub(super) const ALL: &[Action] = &[
     Action {
         path: "acl/create",
         title: "Add ACLs",
         subjects: &[],
+        permit: |visit, _| visit.require(Needs::Cluster(ApiKey::CreateAcls, AclOperation::Alter)),
         form: Some(acl_form),
-        run: create_acls,
+        plan: create_acls,
         done: "The ACLs are added.",
     },
     Action {
         path: "acl/delete",
         title: "Delete ACL",
         subjects: &["principal", "resource", "host", "type", "pattern", "operation", "permission"],
+        permit: |visit, _| visit.require(Needs::Cluster(ApiKey::DeleteAcls, AclOperation::Alter)),
         form: None,
-        run: delete_acl,
+        plan: delete_acl,
         done: "The ACL is deleted.",
     },
     Action {
         path: "user/create",
         title: "Create user",
         subjects: &[],
+        permit: permit_users,
         form: Some(|_, input| {
             Ok(
                 html! { (form::text(input, "user", "Name", "Without `User:`. With an authorizer, the user also needs ACLs.")) (password_fields()) },
             )
         }),
-        run: create_user,
+        plan: create_user,
         done: "The user is created.",
     },
     Action {
         path: "user/password",
         title: "Change password",
         subjects: &["user"],
-        // A preview would have to send the password back to the browser.
-        form: Some(|visit, input| {
-            let name = existing_user(visit, input)?.name;
-            Ok(html! {
-                (password_fields())
-                p.notice.warn { "Clients with the old password can no longer log in." }
-                (name_field(&name))
-            })
-        }),
-        run: change_password,
-        done: "The password is changed. Open connections and sessions continue.",
+        permit: permit_users,
+        // The form is its own preview, so that the password is entered only once.
+        form: Some(|visit, input| Ok(password_question(&existing_user(visit, input)?).fields())),
+        plan: change_password,
+        done: "The password is changed. Open connections continue, and the user's console sessions end.",
     },
     Action {
         path: "user/delete",
         title: "Delete user",
         subjects: &["user"],
+        permit: permit_users,
         form: None,
-        run: delete_user,
+        plan: delete_user,
         done: "The user is deleted.",
     },
     Action {
         path: "quota/set",
         title: "Set quota",
         subjects: &["user", "client", "ip", "quota"],
+        permit: permit_quotas,
         form: Some(quota_form),
-        run: set_quota,
+        plan: set_quota,
         done: "The quota is set.",
     },
     Action {
         path: "quota/delete",
         title: "Delete quota",
         subjects: &["user", "client", "ip", "quota"],
+        permit: permit_quotas,
         form: None,
-        run: delete_quota,
+        plan: delete_quota,
         done: "The quota is deleted.",
     },
 ];
 
+const PASSWORD_FIELDS: &[(&str, &str)] =
+    &[("password", "Password"), ("repeated", "Password again")];
 const RESOURCE_TYPES: [ResourceType; 6] = [
     ResourceType::Topic,
     ResourceType::Group,
@@ -99,6 +103,14 @@ const RESOURCE_TYPES: [ResourceType; 6] = [
     ResourceType::DelegationToken,
     ResourceType::User,
 ];
+
+fn permit_users(visit: &Visit, _: &Query) -> Result<(), Problem> {
+    visit.require(Needs::Cluster(ApiKey::AlterUserScramCredentials, AclOperation::Alter))
+}
+
+fn permit_quotas(visit: &Visit, _: &Query) -> Result<(), Problem> {
+    visit.require(Needs::Cluster(ApiKey::AlterClientQuotas, AclOperation::AlterConfigs))
+}
 
 fn operations() -> impl Iterator<Item = AclOperation> {
     AclOperation::ALL.iter().copied().filter(|it| *it >= AclOperation::All)
@@ -171,58 +183,18 @@ fn entered_acls(input: &Query) -> Result<Vec<AccessControlEntry>, Problem> {
     operations().filter(|it| !input.get(it.name()).is_empty()).map(acl).collect()
 }
 
-/// Whether the ACL may be the first on a resource that is open to everyone without one.
-fn closes_resource(visit: &mut Visit, acl: &AccessControlEntry) -> bool {
-    let broker = visit.live_brokers().first().copied();
-    let configs = broker.and_then(|id| visit.cluster.configs(Resource::Broker(id)).ok());
-    let is_open = configs.is_none_or(|all| {
-        let value = all.get("allow.everyone.if.no.acl.found").map(|it| it.value.as_deref());
-        value.is_some_and(|it| it.is_none_or(|it| it.eq_ignore_ascii_case("true")))
-    });
-    let filter = AclFilter {
-        resource_type: ResourceType::from_code(acl.resource_type),
-        resource_name: Some(&acl.resource_name),
-        pattern_type: PatternType::from_code(acl.pattern_type),
-        ..AclFilter::ANY
-    };
-    let others = |visit: &mut Visit| acls::describe(visit.cluster.bootstrap().ok()?, &filter).ok();
-    is_open && others(visit).is_none_or(|it| it.is_empty())
-}
-
-fn create_acls(visit: &mut Visit, input: &Query) -> Outcome {
+fn create_acls<'a>(visit: &mut Visit, input: &'a Query) -> Planned<'a> {
     let entries = entered_acls(input)?;
-    let first =
-        entries.first().ok_or_else(|| Problem::invalid("Choose at least one operation."))?;
-    let mut doubts = BTreeSet::from_iter(entries.iter().flat_map(acl_lint::doubts));
-    if first.permission_type == Permission::Deny.code() {
-        doubts.insert(
-            "A denial overrides every ACL that allows the operation, also for running clients."
-                .to_owned(),
-        );
+    if entries.is_empty() {
+        return Err(Problem::invalid("Choose at least one operation."));
     }
-    if first.permission_type == Permission::Allow.code() {
-        if first.principal == "User:*" {
-            doubts.insert("This allows every client, also one without a login.".to_owned());
-        } else if closes_resource(visit, first) {
-            doubts.insert(
-                "With allow.everyone.if.no.acl.found, the first ACL on a resource locks out all \
-                 other principals."
-                    .to_owned(),
-            );
-        }
-    }
-    if !doubts.is_empty() && confirmed(input, &first.principal).is_none() {
-        let effect = html! {
-            @for doubt in &doubts { p.notice.warn { (escape::line(doubt)) } }
-            (pages::acls::table(&entries, |_| html! {}))
-        };
-        return ask(&first.principal, "", effect);
-    }
-    acls::create(visit.cluster.bootstrap()?, &entries)?;
-    Ok(Step::Done("/console/acls".to_owned()))
+    Plan::if_dangerous(input, visit.cluster.preview_acl_creation(&entries)?, move |visit| {
+        acls::create(visit.cluster.bootstrap()?, &entries)?;
+        Done::at("/console/acls")
+    })
 }
 
-fn delete_acl(visit: &mut Visit, input: &Query) -> Outcome {
+fn delete_acl<'a>(visit: &mut Visit, input: &'a Query) -> Planned<'a> {
     let code = |name| Ok::<i8, Problem>(number(input, name)?.unwrap_or_default());
     let filter = AclFilter {
         resource_type: ResourceType::from_code(code("type")?),
@@ -238,29 +210,21 @@ fn delete_acl(visit: &mut Visit, input: &Query) -> Outcome {
         && code("pattern")? > 2
         && code("operation")? > 1
         && code("permission")? > 1;
-    let (client, principal) = (visit.cluster.bootstrap()?, input.get("principal"));
-    let found = acls::describe(client, &AclFilter::ANY)?
+    let found = acls::describe(visit.cluster.bootstrap()?, &AclFilter::ANY)?
         .into_iter()
         .filter(|it| is_exact && filter.matches(it));
     let found = Vec::from_iter(found);
     if found.is_empty() {
         return Err(Problem::not_found("The cluster has no such ACL."));
     }
-    if confirmed(input, principal).is_some() {
-        acls::delete(client, &[filter])?;
-        return Ok(Step::Done("/console/acls".to_owned()));
-    }
-    let effect = html! {
-        p.notice.warn { "The change applies at once, also to running clients and to your own session." }
-        (pages::acls::table(&found, |_| html! {}))
-    };
-    ask(principal, "", effect)
+    Plan::confirmed(visit.cluster.preview_acl_deletion(&found)?, move |visit| {
+        acls::delete(visit.cluster.bootstrap()?, &[filter])?;
+        Done::at("/console/acls")
+    })
 }
 
 fn password_fields() -> Markup {
-    form::row(
-        &html! { (form::password("password", "Password")) (form::password("repeated", "Password again")) },
-    )
+    form::row(&html! { @for (name, label) in PASSWORD_FIELDS { (form::password(name, label)) } })
 }
 
 fn find_user(visit: &mut Visit, name: &str) -> Result<Option<User>, Problem> {
@@ -273,30 +237,41 @@ fn existing_user(visit: &mut Visit, input: &Query) -> Result<User, Problem> {
         .ok_or_else(|| Problem::not_found(format!("User {name} does not exist.")))
 }
 
-/// Sets the password of each mechanism that the user has, or of all for a new user.
-fn set_password(visit: &mut Visit, input: &Query, name: &str, user: Option<User>) -> Outcome {
-    let password = required(input, "password")?;
-    if password != input.get("repeated") {
-        return Err(Problem::invalid("The passwords differ."));
-    }
-    let all = || MECHANISMS.map(|(mechanism, _)| (mechanism, ITERATIONS_MIN)).into();
+fn entered_password(input: &Query) -> Result<&str, Problem> {
+    let password = Some(required(input, "password")?).filter(|it| *it == input.get("repeated"));
+    password.ok_or_else(|| Problem::invalid("The passwords differ."))
+}
+
+/// Brokers accept one credential of a user in each request, so a change can stop halfway.
+fn change_credentials<T>(
+    credentials: &[T],
+    mut change: impl FnMut(&T) -> Result<Option<String>, Refusal>,
+) -> Outcome {
     let mut warning = None;
-    for (mechanism, iterations) in user.map_or_else(all, |it| it.credentials) {
-        warning = users::alter(
-            visit.cluster.bootstrap()?,
-            name,
-            &[(mechanism, iterations, password)],
-            &[],
-        )?;
+    for (done, credential) in credentials.iter().enumerate() {
+        warning = change(credential).map_err(|error| match Problem::from(error) {
+            problem if done == 0 => problem,
+            Problem { detail, .. } => {
+                let all = credentials.len();
+                let detail =
+                    format!("{done} of the user's {all} credentials changed, and then: {detail}");
+                Problem::new(StatusCode::SERVICE_UNAVAILABLE, "The change is incomplete", detail)
+            }
+        })?;
     }
-    let page = "/console/users".to_owned();
-    Ok(match warning {
-        Some(warning) => Step::Warned(page, warning),
-        None => Step::Done(page),
+    Ok(Done { page: "/console/users".to_owned(), warning })
+}
+
+/// Sets the password of each mechanism that the user has, or of all for a new user.
+fn set_password(visit: &mut Visit, name: &str, user: Option<User>, password: &str) -> Outcome {
+    let all = || MECHANISMS.map(|(mechanism, _)| (mechanism, ITERATIONS_MIN)).into();
+    let client = visit.cluster.bootstrap()?;
+    change_credentials(&user.map_or_else(all, |it| it.credentials), |&(mechanism, iterations)| {
+        users::alter(client, name, &[(mechanism, iterations, password)], &[])
     })
 }
 
-fn create_user(visit: &mut Visit, input: &Query) -> Outcome {
+fn create_user<'a>(visit: &mut Visit, input: &'a Query) -> Planned<'a> {
     let name = required(input, "user")?.trim();
     if name.is_empty() || name.starts_with("User:") {
         return Err(Problem::invalid("Enter the name without `User:`."));
@@ -304,35 +279,35 @@ fn create_user(visit: &mut Visit, input: &Query) -> Outcome {
     if find_user(visit, name)?.is_some() {
         return Err(Problem::invalid(format!("User {name} already exists.")));
     }
-    set_password(visit, input, name, None)
+    let password = entered_password(input)?;
+    Plan::at_once(move |visit| set_password(visit, name, None, password))
 }
 
-fn change_password(visit: &mut Visit, input: &Query) -> Outcome {
-    let user = existing_user(visit, input)?;
-    if !is_named(input, &user.name) {
-        return Err(Problem::invalid("Nothing was changed: the name differs."));
-    }
-    set_password(visit, input, input.get("user"), Some(user))
+fn password_question(user: &User) -> Question {
+    Question::from(preview::password_change(&user.name).depends_on(user))
+        .with_secrets(PASSWORD_FIELDS)
 }
 
-fn delete_user(visit: &mut Visit, input: &Query) -> Outcome {
-    let user = existing_user(visit, input)?;
-    let client = visit.cluster.bootstrap()?;
-    if confirmed(input, &user.name).is_some() {
-        for (mechanism, _) in &user.credentials {
-            users::alter(client, &user.name, &[], &[*mechanism])?;
-        }
-        return Ok(Step::Done("/console/users".to_owned()));
+fn change_password<'a>(visit: &mut Visit, input: &'a Query) -> Planned<'a> {
+    let (user, password) = (existing_user(visit, input)?, entered_password(input)?);
+    let question = password_question(&user);
+    let change =
+        move |visit: &mut Visit| set_password(visit, input.get("user"), Some(user), password);
+    // A script sends the name with the password, and has seen no state.
+    if question.is_named(input) && !input.has(PLANNED) {
+        return Plan::at_once(change);
     }
-    let principal = format!("User:{}", user.name);
-    let kept = acls::describe(client, &AclFilter { principal: Some(&principal), ..AclFilter::ANY });
-    let effect = html! {
-        p.notice.warn { "The user can no longer log in. Its open connections continue until they must re-authenticate." }
-        @if let Ok(count @ 1..) = kept.map(|it| it.len()) {
-            p { "The user's " (plural(count, "ACL")) " will stay, and apply to a new user of the same name." }
-        }
-    };
-    ask(&user.name, "", effect)
+    Plan::confirmed(question, change)
+}
+
+fn delete_user<'a>(visit: &mut Visit, input: &'a Query) -> Planned<'a> {
+    let user = existing_user(visit, input)?;
+    Plan::confirmed(visit.cluster.preview_user_deletion(&user.name)?, move |visit| {
+        let client = visit.cluster.bootstrap()?;
+        change_credentials(&user.credentials, |(mechanism, _)| {
+            users::alter(client, &user.name, &[], &[*mechanism]).map(|_| None)
+        })
+    })
 }
 
 /// The entity and the quota's name: from the link, or else as they were entered.
@@ -345,13 +320,24 @@ fn quota(input: &Query) -> Result<(Entity, &str), Problem> {
     Ok((Entity::new(user, client, ip).map_err(Problem::invalid)?, name.unwrap_or_default()))
 }
 
-fn quota_form(_: &mut Visit, input: &Query) -> Result<Markup, Problem> {
+/// The limit as text, which is empty if the quota is not set.
+fn limit(visit: &mut Visit, entity: &Entity, name: &str) -> Result<String, Problem> {
+    let all = quotas::describe(visit.cluster.bootstrap()?)?;
+    Ok(all.get(entity).and_then(|it| it.get(name)).map(f64::to_string).unwrap_or_default())
+}
+
+fn quota_form(visit: &mut Visit, input: &Query) -> Result<Markup, Problem> {
     const HINT: &str = "A name, or `<default>` for each one without its own quota";
     let names = quotas::OF_CLIENTS.iter().chain(quotas::OF_ADDRESSES).map(|name| (*name, *name));
     Ok(html! {
         @if input.has("quota") {
             @let (entity, name) = quota(input)?;
-            p { code { (escape::line(name)) } " of " (escape::line(&entity.to_string())) }
+            @let limit = limit(visit, &entity, name)?;
+            p {
+                code { (escape::line(name)) } " of " (escape::line(&entity.to_string())) " is now "
+                @if limit.is_empty() { "unset" } @else { (pages::configs::with_unit(name, &limit)) }
+            }
+            (seen(&limit))
         } @else {
             (form::row(&html! { (form::text(input, "new_user", "User", HINT)) (form::text(input, "new_client", "Client id", HINT)) }))
             (form::text(input, "new_ip", "Or an IP address", "Only for `connection_creation_rate`"))
@@ -361,27 +347,26 @@ fn quota_form(_: &mut Visit, input: &Query) -> Result<Markup, Problem> {
     })
 }
 
-fn set_quota(visit: &mut Visit, input: &Query) -> Outcome {
+fn set_quota<'a>(visit: &mut Visit, input: &'a Query) -> Planned<'a> {
     let (entity, name) = quota(input)?;
     let value = entity.parse_quota(name, input.get("value")).map_err(Problem::invalid)?;
-    quotas::alter(visit.cluster.bootstrap()?, &entity, &[(name, Some(value))], false)?;
-    Ok(Step::Done("/console/quotas".to_owned()))
+    check_seen(input, &limit(visit, &entity, name)?)?;
+    let preview = visit.cluster.preview_quotas(&entity, &[(name, Some(value))])?;
+    Plan::if_dangerous(input, preview, move |visit| {
+        alter_quota(visit, &entity, (name, Some(value)))
+    })
 }
 
-fn delete_quota(visit: &mut Visit, input: &Query) -> Outcome {
-    let ((entity, name), client) = (quota(input)?, visit.cluster.bootstrap()?);
-    let value = quotas::describe(client)?.get(&entity).and_then(|all| all.get(name).copied());
-    let value = value.ok_or_else(|| Problem::not_found("The cluster has no such quota."))?;
-    let subject = entity.names().into_iter().flatten().next().unwrap_or_default();
-    if confirmed(input, subject).is_some() {
-        quotas::alter(client, &entity, &[(name, None)], false)?;
-        return Ok(Step::Done("/console/quotas".to_owned()));
+fn delete_quota<'a>(visit: &mut Visit, input: &'a Query) -> Planned<'a> {
+    let (entity, name) = quota(input)?;
+    if limit(visit, &entity, name)?.is_empty() {
+        return Err(Problem::not_found("The cluster has no such quota."));
     }
-    let effect = html! {
-        p {
-            "The " code { (escape::line(name)) } " of " (escape::line(&entity.to_string())) " is "
-            (pages::configs::with_unit(name, &value.to_string())) ". Without it, a default quota applies, or none."
-        }
-    };
-    ask(subject, "", effect)
+    let preview = visit.cluster.preview_quotas(&entity, &[(name, None)])?;
+    Plan::confirmed(preview, move |visit| alter_quota(visit, &entity, (name, None)))
+}
+
+fn alter_quota(visit: &mut Visit, entity: &Entity, change: (&str, Option<f64>)) -> Outcome {
+    quotas::alter(visit.cluster.bootstrap()?, entity, &[change], false)?;
+    Done::at("/console/quotas")
 }

@@ -1,40 +1,54 @@
 //! Resets the offsets of a group, and deletes a group.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use axum::http::StatusCode;
-use kelda_client::admin::topics::topic_ids;
-use kelda_client::admin::{Group, SHARE, Way, partition_name};
+use controller::acl::AclOperation;
+use kafka_protocol::messages::ApiKey;
+use kelda_client::admin::{Cluster, Group, Place, SHARE, Way, partition_name};
 use kelda_client::refusal::check;
-use kelda_client::{CliError, escape, time};
+use kelda_client::{CliError, time};
 use maud::{Markup, html};
 
 use super::topics::selected;
-use super::{
-    Action, Outcome, Step, ask, confirmed, excerpt, number, read_offsets, required, write_offsets,
-};
-use crate::form;
-use crate::format::{count, plural};
+use super::{Action, Plan, Planned, Question, number, required};
+use crate::format::plural;
 use crate::html::group_path;
 use crate::pages::{Visit, groups};
 use crate::problem::Problem;
 use crate::query::Query;
+use crate::tickets::Done;
+use crate::{Permission, form};
 
 pub(super) const ALL: &[Action] = &[
     Action {
         path: "group/reset",
         title: "Reset offsets",
         subjects: &["group"],
+        permit: |visit, input| {
+            visit.require(Permission::Group(
+                ApiKey::OffsetCommit,
+                AclOperation::Read,
+                required(input, "group")?,
+            ))
+        },
         form: Some(reset_form),
-        run: reset,
+        plan: reset,
         done: "The offsets are reset.",
     },
     Action {
         path: "group/delete",
         title: "Delete group",
         subjects: &["group"],
+        permit: |visit, input| {
+            visit.require(Permission::Group(
+                ApiKey::DeleteGroups,
+                AclOperation::Delete,
+                required(input, "group")?,
+            ))
+        },
         form: None,
-        run: delete,
+        plan: delete,
         done: "The group is deleted.",
     },
 ];
@@ -92,23 +106,12 @@ fn way(input: &Query) -> Result<Way, Problem> {
     }
 }
 
-fn reset(visit: &mut Visit, input: &Query) -> Outcome {
-    let group = stopped(visit, input)?;
-    let (id, is_share) = (&*group.id, group.kind == SHARE);
-    if let Some((ids, planned)) = confirmed(input, id).and_then(|it| it.split_once('/'))
-        && let offsets = read_offsets(planned)?
-        && ids == topic_ids(visit.cluster.bootstrap()?, offsets.keys().map(|it| &*it.0))?
-    {
-        let rejected = visit.cluster.set_positions(id, is_share, &offsets)?;
-        let Some((place, reason)) = rejected.first() else { return Ok(Step::Done(group_path(id))) };
-        let (name, done, all) =
-            (partition_name(place), offsets.len().saturating_sub(rejected.len()), offsets.len());
-        return Err(CliError::Failed(format!(
-            "{name}: {reason} ({done} of {all} offsets are reset)"
-        ))
-        .into());
-    }
-    let (way, current) = (way(input)?, visit.cluster.positions(id, is_share)?);
+fn new_offsets(
+    visit: &mut Visit,
+    input: &Query,
+    group: &Group,
+) -> Result<BTreeMap<Place, i64>, Problem> {
+    let (way, current) = (way(input)?, visit.cluster.positions(&group.id, group.kind == SHARE)?);
     let places: BTreeSet<_> = match input.get("topic").trim() {
         "" if !input.get("partition").trim().is_empty() => {
             return Err(Problem::invalid("A partition needs its topic."));
@@ -116,7 +119,9 @@ fn reset(visit: &mut Visit, input: &Query) -> Outcome {
         "" => current.keys().cloned().collect(),
         topic => selected(input, &visit.topic(topic)?)?,
     };
-    let ids = topic_ids(visit.cluster.bootstrap()?, places.iter().map(|it| &*it.0))?;
+    for topic in BTreeSet::from_iter(places.iter().map(|(topic, _)| topic)) {
+        visit.require(Permission::Topic(ApiKey::OffsetCommit, AclOperation::Read, topic))?;
+    }
     let moves = visit.cluster.plan_moves(&places, &current, way)?;
     if moves.is_empty() || (matches!(way, Way::ShiftBy(_)) && moves.values().any(|it| !it.is_found))
     {
@@ -124,42 +129,30 @@ fn reset(visit: &mut Visit, input: &Query) -> Outcome {
             "The group has no offsets there. Name a topic, and choose a fixed position.",
         ));
     }
-    let shifts = || {
-        moves.values().filter_map(|it| Some(it.to - it.from?.clamp(it.start, it.end.max(it.start))))
-    };
-    let [skipped, repeated] =
-        [1, -1].map(|sign| shifts().map(|it| (it * sign).max(0)).sum::<i64>());
-    let rows = moves.iter().map(|((topic, index), it)| {
-        html! {
-            td.wrap { (escape::line(topic)) }
-            @for number in [i64::from(*index), it.from.unwrap_or(-1), it.to, it.end - it.to] { td.number { (count(number)) } }
-        }
-    });
-    let records = |number: i64| plural(number.try_into().unwrap_or(0), "record");
-    let effect = html! {
-        p.notice.warn { "The group will skip " (records(skipped)) ", and read " (records(repeated)) " again." }
-        (excerpt(&["Topic", ">Partition", ">Committed", ">New offset", ">New lag"], rows))
-    };
-    let offsets = write_offsets(&moves.iter().map(|(place, it)| (place.clone(), it.to)).collect());
-    ask(id, format!("{ids}/{offsets}"), effect)
+    Ok(moves.into_iter().map(|(place, it)| (place, it.to)).collect())
 }
 
-fn delete(visit: &mut Visit, input: &Query) -> Outcome {
+fn reset<'a>(visit: &mut Visit, input: &'a Query) -> Planned<'a> {
     let group = stopped(visit, input)?;
-    if confirmed(input, &group.id).is_some() {
+    let (id, is_share) = (input.get("group"), group.kind == SHARE);
+    let preview = |cluster: &mut Cluster, offsets: &_| cluster.preview_reset(id, is_share, offsets);
+    let find = |visit: &mut Visit| new_offsets(visit, input, &group);
+    let (question, offsets) = Question::about_offsets(visit, input, preview, find)?;
+    Plan::confirmed(question, move |visit| {
+        let rejected = visit.cluster.set_positions(id, is_share, &offsets)?;
+        let Some((place, reason)) = rejected.first() else { return Done::at(group_path(id)) };
+        let (name, all) = (partition_name(place), offsets.len());
+        let done = all.saturating_sub(rejected.len());
+        Err(CliError::Failed(format!("{name}: {reason} ({done} of {all} offsets are reset)"))
+            .into())
+    })
+}
+
+fn delete<'a>(visit: &mut Visit, input: &'a Query) -> Planned<'a> {
+    let group = stopped(visit, input)?;
+    let preview = visit.cluster.preview_group_deletion(&group.id, group.kind == SHARE)?;
+    Plan::confirmed(preview, move |visit| {
         check(visit.cluster.delete(&group.id)?, None)?;
-        return Ok(Step::Done("/console/groups".to_owned()));
-    }
-    let offsets = visit.cluster.positions(&group.id, group.kind == SHARE)?;
-    let rows = offsets.iter().map(|((topic, index), offset)| {
-        html! { td.wrap { (escape::line(topic)) } td.number { (index) } td.number { (count(*offset)) } }
-    });
-    let effect = html! {
-        p.notice.bad {
-            "This deletes " (plural(offsets.len(), "offset")) ". A consumer that joins the group later \
-             starts where its offset reset policy says, and so skips or repeats records."
-        }
-        @if !offsets.is_empty() { (excerpt(&["Topic", ">Partition", ">Committed"], rows)) }
-    };
-    ask(&group.id, "", effect)
+        Done::at("/console/groups")
+    })
 }

@@ -6,38 +6,42 @@
 //! ```
 //!
 //! Only a POST has connections that can change anything. A link can choose an action's subject and
-//! nothing else. A preview returns what it showed as `planned`, and the action then does only that.
+//! nothing else. An action only makes a [`Plan`]. This module checks the permission, the ticket and
+//! the confirmation, and only then runs the plan's change.
 
 mod access;
 mod configs;
 mod groups;
+mod plan;
 mod produce;
 mod replicas;
 mod schemas;
 mod topics;
 
-use std::collections::BTreeMap;
 use std::str::FromStr;
 
 use axum::http::StatusCode;
-use kelda_client::admin::Place;
 use kelda_client::escape;
 use maud::{Markup, html};
 
 pub(super) use self::configs::owner_parameters;
+use self::plan::{CONFIRM, PLANNED, Plan, Planned, Question};
 use super::{Rendered, View, Visit};
 use crate::problem::Problem;
-use crate::query::{DONE, Query, link};
+use crate::query::{AGAIN, DONE, Query, link};
+use crate::tickets::{Claim, Done, Outcome, Tickets};
 use crate::{form, html};
 
 pub(crate) const PREFIX: &str = "/console/actions/";
-const CONFIRM: &str = "confirm";
-const PLANNED: &str = "planned";
+const TICKET: &str = "ticket";
+/// The field with the value that an edit form showed.
+const SEEN: &str = "seen";
+/// The fields that carry a form from one step to the next.
+const STEP_FIELDS: [&str; 3] = [TICKET, CONFIRM, PLANNED];
 /// The brokers respond before the console's connection times out.
 const TIMEOUT_MS: i32 = 15_000;
 
 type Form = fn(&mut Visit, &Query) -> Result<Markup, Problem>;
-type Outcome = Result<Step, Problem>;
 
 struct Action {
     path: &'static str,
@@ -45,19 +49,20 @@ struct Action {
     title: &'static str,
     /// The parameters that a link may set. The first names the subject.
     subjects: &'static [&'static str],
+    /// Fails if the ACLs will deny the action, so that nobody fills in a form in vain.
+    permit: fn(&Visit, &Query) -> Result<(), Problem>,
     /// Without a form, the link leads to the preview.
     form: Option<Form>,
-    run: fn(&mut Visit, &Query) -> Outcome,
+    /// Checks the input, and changes nothing.
+    plan: for<'a> fn(&mut Visit, &'a Query) -> Planned<'a>,
     done: &'static str,
 }
 
+/// How far a request got.
 enum Step {
-    /// The effect, which the user confirms by entering `name`.
-    Preview { name: String, planned: String, effect: Markup },
-    /// The page to show next.
-    Done(String),
-    /// As `Done`, with a broker's warning, which a link cannot carry.
-    Warned(String, String),
+    Form,
+    Preview(Question),
+    Done(Done),
 }
 
 fn all() -> impl Iterator<Item = &'static Action> {
@@ -78,111 +83,151 @@ pub(crate) fn result_of(path: &str) -> Option<&'static str> {
     all().find(|action| action.path == path).map(|action| action.done)
 }
 
-/// Shows the form of an action. `input` is the link's query, or the body of a POST.
-pub(crate) fn render(visit: &mut Visit, input: &Query, is_post: bool) -> Rendered {
+fn action_of(input: &Query) -> Result<&'static Action, Problem> {
     let action = all().find(|it| input.path.strip_prefix(PREFIX) == Some(it.path));
-    let action = action.ok_or_else(|| Problem::not_found("The console has no such action."))?;
-    let subjects = input.only(action.subjects);
-    let input = if is_post { input } else { &subjects };
-    let step = (is_post || action.form.is_none()).then(|| {
-        (action.run)(visit, input).map_err(|mut problem| {
-            if is_post
-                && ["timed out", "TIMED_OUT", "in time"]
-                    .iter()
-                    .any(|it| problem.detail.contains(it))
-            {
-                problem.detail += ". The change may still take effect.";
-            }
-            problem
-        })
-    });
-    let (status, content) = match (step.transpose(), action.form) {
-        (Ok(Some(Step::Done(page))), _) => {
-            let separator = if page.contains('?') { '&' } else { '?' };
-            return Ok(View::Redirect(format!("{page}{separator}{DONE}={}", action.path)));
-        }
-        (Ok(Some(Step::Warned(page, warning))), _) => {
-            let content = html! {
-                p.notice.good role="status" { (action.done) }
-                p.notice.warn { (escape::line(&warning)) }
-                div.toolbar { a.button href=(page) { "Continue" } }
-            };
-            (StatusCode::OK, content)
-        }
-        (Ok(Some(Step::Preview { name, planned, effect })), _) => {
-            preview(action, input, (&name, &planned), &effect)
-        }
-        (Err(problem), None) => return Err(problem),
-        (result, fields) => {
-            let fields = fields.map(|fields| fields(visit, input)).transpose();
-            let problem = result.err();
-            let fields = fields.map_err(|other| problem.clone().unwrap_or(other))?;
-            let content = html! {
-                @if let Some(it) = &problem {
-                    p.notice.bad role="alert" { b { (it.title) ". " } (html::prose(&it.detail)) }
-                }
-                @for (name, value) in subjects.pairs() { (form::hidden(name, value)) }
-                @if let Some(fields) = fields { (fields) }
-                div.toolbar { button.primary { (action.title) } }
-            };
-            (problem.map_or(StatusCode::OK, |it| it.status), content)
+    action.ok_or_else(|| Problem::not_found("The console has no such action."))
+}
+
+/// Claims the ticket of a POST. A form and its confirmation count as the same input.
+pub(crate) async fn claim(tickets: &Tickets, user: &str, input: &Query) -> Claim {
+    if !input.has(TICKET) {
+        return Claim::Absent;
+    }
+    let mut fields = Vec::from_iter(input.pairs().filter(|it| !STEP_FIELDS.contains(&it.0)));
+    fields.sort_unstable();
+    tickets.claim(input.get(TICKET), tickets.digest((user, &input.path, fields))).await
+}
+
+/// The response to a change that was made. `is_repeated` says that an earlier request made it.
+pub(crate) fn result(input: &Query, done: Done, is_repeated: bool) -> Rendered {
+    let (action, Done { page, warning }) = (action_of(input)?, done);
+    let Some(warning) = warning else {
+        let separator = if page.contains('?') { '&' } else { '?' };
+        let again = if is_repeated { format!("&{AGAIN}=1") } else { String::new() };
+        return Ok(View::Redirect(format!("{page}{separator}{DONE}={}{again}", action.path)));
+    };
+    let body = html! {
+        (heading(action, input))
+        div.card.action {
+            (html::done(action.done, is_repeated))
+            p.notice.warn { (escape::line(&warning)) }
+            div.toolbar { a.button href=(page) { "Continue" } }
         }
     };
-    let subject = action.subjects.iter().map(|name| input.get(name)).find(|it| !it.is_empty());
+    super::page(action.title, body)
+}
+
+/// Takes the next step of an action. `input` is the link's query, or with a `claim` a POST's body.
+pub(crate) fn render(
+    visit: &mut Visit,
+    input: &Query,
+    tickets: &Tickets,
+    claim: Option<Claim>,
+) -> Rendered {
+    let action = action_of(input)?;
+    let subjects = input.only(action.subjects);
+    let input = if claim.is_some() { input } else { &subjects };
+    (action.permit)(visit, input)?;
+    let mut unused = matches!(claim, Some(Claim::Unused(_))).then(|| input.get(TICKET));
+    let step = match claim {
+        None if action.form.is_some() => Ok(Step::Form),
+        None => (action.plan)(visit, input).map(|it| it.question.map_or(Step::Form, Step::Preview)),
+        Some(Claim::Refused(problem)) => Err(problem),
+        Some(Claim::Repeated(outcome)) => outcome.map(Step::Done),
+        Some(claim) => (action.plan)(visit, input).and_then(|Plan { change, question }| {
+            if let Some(open) = question.filter(|it| !(it.is_named(input) && it.is_seen(input))) {
+                return Ok(Step::Preview(open));
+            }
+            unused = None;
+            let attempt = || with_doubt(change(visit));
+            match claim {
+                Claim::Unused(turn) => turn.spend(attempt).map(Step::Done),
+                _ => attempt().map(Step::Done),
+            }
+        }),
+    };
+    let (status, content) = match step {
+        Ok(Step::Done(done)) => return result(input, done, false),
+        Ok(Step::Preview(question)) => preview(action, input, &question),
+        Ok(Step::Form) => fields(visit, action, input, None)?,
+        Err(problem) if action.form.is_none() => return Err(problem),
+        Err(problem) => fields(visit, action, input, Some(&problem)).map_err(|_| problem)?,
+    };
+    let ticket = unused.map_or_else(|| tickets.issue(), str::to_owned);
     let body = html! {
-        div.title { h1 { (action.title) } span.muted.mono { (escape::line(subject.unwrap_or_default())) } }
+        (heading(action, input))
         (visit.notices())
-        form.card.action method="post" action=(input.path) { (content) }
+        form.card.action method="post" action=(input.path) { (form::hidden(TICKET, &ticket)) (content) }
     };
     Ok(View::Page { status, title: action.title.to_owned(), body })
 }
 
-fn preview(
-    action: &Action,
-    input: &Query,
-    (name, planned): (&str, &str),
-    effect: &Markup,
-) -> (StatusCode, Markup) {
-    let is_repeated = !input.get(CONFIRM).is_empty();
-    let content = html! {
-        @if is_repeated {
-            p.notice.bad role="alert" {
-                "Nothing was changed: "
-                @if is_named(input, name) { "the effect is no longer the one that you saw." }
-                @else { "the name differs." }
-            }
+/// Only a rejection proves that a change was not made.
+fn with_doubt(outcome: Outcome) -> Outcome {
+    outcome.map_err(|mut problem| {
+        if problem.status.is_server_error() {
+            let detail = problem.detail.trim_end_matches('.');
+            problem.detail = format!("{detail}. The change may still take effect.");
         }
-        (effect)
-        @for (name, value) in input.pairs().filter(|(name, _)| ![CONFIRM, PLANNED].contains(name)) {
-            (form::hidden(name, value))
-        }
-        (form::hidden(PLANNED, planned))
-        (name_field(name))
-        div.toolbar { button.danger { (action.title) } }
-    };
-    (if is_repeated { StatusCode::CONFLICT } else { StatusCode::OK }, content)
+        problem
+    })
 }
 
-fn name_field(name: &str) -> Markup {
+fn heading(action: &Action, input: &Query) -> Markup {
+    let subject = action.subjects.iter().map(|name| input.get(name)).find(|it| !it.is_empty());
     html! {
-        label {
-            span { "To confirm, enter " code { (escape::line(name)) } }
-            input name=(CONFIRM) required autocomplete="off" spellcheck="false";
-        }
+        div.title { h1 { (action.title) } span.muted.mono { (escape::line(subject.unwrap_or_default())) } }
     }
 }
 
-fn is_named(input: &Query, name: &str) -> bool {
-    input.has(CONFIRM) && input.get(CONFIRM).trim() == escape::line(name).trim()
+fn fields(
+    visit: &mut Visit,
+    action: &Action,
+    input: &Query,
+    problem: Option<&Problem>,
+) -> Result<(StatusCode, Markup), Problem> {
+    let fields = action.form.map(|form| form(visit, input)).transpose()?;
+    let content = html! {
+        @if let Some(it) = problem {
+            p.notice.bad role="alert" { b { (it.title) ". " } (html::prose(&it.detail)) }
+        }
+        @for (name, value) in input.only(action.subjects).pairs() { (form::hidden(name, value)) }
+        @if let Some(fields) = fields { (fields) }
+        div.toolbar { button.primary { (action.title) } }
+    };
+    Ok((problem.map_or(StatusCode::OK, |it| it.status), content))
 }
 
-/// What the preview showed, if the user has entered the name.
-fn confirmed<'a>(input: &'a Query, name: &str) -> Option<&'a str> {
-    (is_named(input, name) && input.has(PLANNED)).then(|| input.get(PLANNED))
+fn preview(action: &Action, input: &Query, question: &Question) -> (StatusCode, Markup) {
+    let is_answer = !input.get(CONFIRM).is_empty();
+    let kept = input.pairs().filter(|it| !STEP_FIELDS.contains(&it.0) && !question.is_secret(it.0));
+    let content = html! {
+        @if is_answer {
+            p.notice.bad role="alert" {
+                "Nothing was changed: "
+                @if question.is_seen(input) { "the name differs." }
+                @else { "the effect is no longer the one that you saw." }
+            }
+        }
+        @for (name, value) in kept { (form::hidden(name, value)) }
+        (question.fields())
+        div.toolbar { button.danger { (action.title) } }
+    };
+    (if is_answer { StatusCode::CONFLICT } else { StatusCode::OK }, content)
 }
 
-fn ask(name: &str, planned: impl Into<String>, effect: Markup) -> Outcome {
-    Ok(Step::Preview { name: name.to_owned(), planned: planned.into(), effect })
+/// Lets [`check_seen`] notice that the value has changed since the form was shown.
+fn seen(value: &str) -> Markup {
+    form::hidden(SEEN, &escape::line(value))
+}
+
+/// Keeps an edit form from replacing a value that it did not show. A preview has its own seal.
+fn check_seen(input: &Query, value: &str) -> Result<(), Problem> {
+    if !input.has(SEEN) || input.has(PLANNED) || input.get(SEEN) == escape::line(value) {
+        return Ok(());
+    }
+    let detail = "The value is no longer the one that you saw. Send the form again to replace it.";
+    Err(Problem::new(StatusCode::CONFLICT, "Nothing was changed", detail))
 }
 
 /// The value of a field that must not be empty.
@@ -218,70 +263,9 @@ fn pairs<'a>(input: &'a Query, name: &str) -> Result<Vec<(&'a str, &'a str)>, Pr
     input.get(name).lines().filter(|line| !line.trim().is_empty()).map(pair).collect()
 }
 
-/// Writes offsets as `orders=0:17,1:4;payments=0:9`. No topic name has these separators.
-fn write_offsets(offsets: &BTreeMap<Place, i64>) -> String {
-    let offsets = Vec::from_iter(offsets);
-    let topics = offsets.chunk_by(|a, b| a.0.0 == b.0.0).map(|all| {
-        let pairs = all.iter().map(|((_, partition), offset)| format!("{partition}:{offset}"));
-        format!("{}={}", all[0].0.0, Vec::from_iter(pairs).join(","))
-    });
-    Vec::from_iter(topics).join(";")
-}
-
-fn read_offsets(text: &str) -> Result<BTreeMap<Place, i64>, Problem> {
-    let mut offsets = BTreeMap::new();
-    let mut read = |part: &str| {
-        let (topic, pairs) = part.split_once('=').filter(|(topic, _)| topic.len() < 256)?;
-        for pair in pairs.split(',') {
-            let (partition, offset) = pair.split_once(':')?;
-            let offset = offset.parse().ok().filter(|offset| *offset >= 0)?;
-            offsets.insert((topic.to_owned(), partition.parse().ok()?), offset);
-        }
-        Some(())
-    };
-    text.split_terminator(';')
-        .try_for_each(&mut read)
-        .ok_or_else(|| Problem::invalid("The plan is damaged."))?;
-    Ok(offsets)
-}
-
-/// A preview's table, with its first rows.
-fn excerpt(headings: &[&str], mut rows: impl ExactSizeIterator<Item = Markup>) -> Markup {
-    const ROWS_MAX: usize = 20;
-    let shown = html! { @for row in rows.by_ref().take(ROWS_MAX) { tr { (row) } } };
-    html! {
-        (html::table(headings, &shown))
-        @if rows.len() > 0 { p.muted { "and " (crate::format::count(rows.len())) " more" } }
-    }
-}
-
 impl Visit {
     /// The link to an action, unless actions are off.
     pub(super) fn action(&self, path: &str, subjects: &[(&str, &str)], label: &str) -> Markup {
         html! { @if self.may_act { a.button href=(link(&format!("{PREFIX}{path}"), subjects)) { (label) } } }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn planned_offsets_come_back_and_a_negative_one_is_refused() {
-        let place = |topic: &str, partition| (topic.to_owned(), partition);
-        let offsets = BTreeMap::from([(place("a", 0), 17), (place("a", 1), 4), (place("b", 0), 9)]);
-        assert_eq!(write_offsets(&offsets), "a=0:17,1:4;b=0:9");
-        assert_eq!(read_offsets(&write_offsets(&offsets)).unwrap(), offsets);
-        // DeleteRecords would take -1 for the high watermark.
-        assert!(read_offsets("a=0:-1").is_err());
-    }
-
-    #[test]
-    fn a_confirmation_needs_the_name_and_a_plan() {
-        let confirms =
-            |body: &str, name| confirmed(&Query::new("", body.as_bytes()), name).is_some();
-        assert!(confirms("confirm=+a+&planned=", "a") && confirms("confirm=a%5Cn&planned=", "a\n"));
-        assert!(!confirms("confirm=a", "a") && !confirms("confirm=A&planned=", "a"));
-        assert!(!confirms("planned=", " "));
     }
 }

@@ -1,7 +1,8 @@
 //! Produces one record.
 
+use controller::acl::AclOperation;
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
-use kafka_protocol::messages::{ProduceRequest, TopicName};
+use kafka_protocol::messages::{ApiKey, ProduceRequest, TopicName};
 use kelda_client::client::text;
 use kelda_client::clock::wall_clock;
 use kelda_client::encoding::Encoding;
@@ -14,19 +15,27 @@ use protocol_compat::hashing::partition_for_key;
 use protocol_compat::{ErrorCode, system_topics};
 
 use super::topics::{selected, subject};
-use super::{Action, Outcome, Step, TIMEOUT_MS, pairs};
+use super::{Action, Plan, Planned, TIMEOUT_MS, pairs, required};
 use crate::html::{self, record_path};
 use crate::pages::{Visit, records};
 use crate::problem::Problem;
 use crate::query::Query;
-use crate::{form, registry};
+use crate::tickets::Done;
+use crate::{Permission, form, registry};
 
 pub(super) const ALL: &[Action] = &[Action {
     path: "topic/produce",
     title: "Produce record",
     subjects: &["topic"],
+    permit: |visit, input| {
+        visit.require(Permission::Topic(
+            ApiKey::Produce,
+            AclOperation::Write,
+            required(input, "topic")?,
+        ))
+    },
     form: Some(fields),
-    run: produce,
+    plan: produce,
     done: "The record is committed.",
 }];
 
@@ -76,7 +85,7 @@ fn encode(visit: &Visit, input: &Query, topic: &str, side: Side) -> Result<Vec<u
     }
 }
 
-fn produce(visit: &mut Visit, input: &Query) -> Outcome {
+fn produce<'a>(visit: &mut Visit, input: &'a Query) -> Planned<'a> {
     let (topic, partitions) = subject(visit, input)?;
     if system_topics::rules(topic).owner.is_some() {
         return Err(Problem::invalid("This is a system topic: only brokers write to it."));
@@ -109,6 +118,16 @@ fn produce(visit: &mut Visit, input: &Query) -> Outcome {
     let data = TopicProduceData::default()
         .with_name(TopicName(text(topic)))
         .with_partition_data(vec![data]);
+    Plan::at_once(move |visit| {
+        let offset = send(visit, data)?;
+        // An open transaction must not hide the new record.
+        let more = [&records::formats(input)[..], &[(records::UNCOMMITTED, "1")]].concat();
+        Done::at(record_path(topic, (partition, offset), &more))
+    })
+}
+
+/// Returns the offset of the record.
+fn send(visit: &mut Visit, data: TopicProduceData) -> Result<i64, Problem> {
     let request = ProduceRequest::default().with_acks(ALL_REPLICAS).with_timeout_ms(TIMEOUT_MS);
     let topics = visit.cluster.call_any(&request.with_topic_data(vec![data]))?.responses;
     let response = topics.iter().flat_map(|it| &it.partition_responses).next();
@@ -124,5 +143,5 @@ fn produce(visit: &mut Visit, input: &Query) -> Outcome {
         _ => None,
     };
     check(response.error_code, hint)?;
-    Ok(Step::Done(record_path(topic, (partition, response.base_offset), &records::formats(input))))
+    Ok(response.base_offset)
 }

@@ -2,35 +2,46 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use controller::acl::AclOperation;
+use kafka_protocol::messages::ApiKey;
+use kelda_client::admin::preview::{Preview, Weight};
+use kelda_client::admin::topics::topic_ids;
 use kelda_client::admin::{Partition, Place, Resource, partition_name};
 use kelda_client::refusal::check;
-use maud::{Markup, html};
+use maud::Markup;
 
 use super::topics::{selected, subject};
-use super::{Action, Outcome, Step, ask, confirmed, required};
+use super::{Action, Plan, Planned, required};
 use crate::pages::Visit;
 use crate::problem::Problem;
 use crate::query::Query;
-use crate::{form, format, html};
+use crate::tickets::{Done, Outcome};
+use crate::{Permission, form, format};
 
 pub(super) const ALL: &[Action] = &[
     Action {
         path: "reassignment/start",
         title: "Reassign partition",
         subjects: &["topic", "partition"],
+        permit,
         form: Some(fields),
-        run: start,
+        plan: start,
         done: "The reassignment has started. One that copies little is complete at once.",
     },
     Action {
         path: "reassignment/cancel",
         title: "Cancel reassignment",
         subjects: &["topic", "partition"],
+        permit,
         form: None,
-        run: cancel,
+        plan: cancel,
         done: "The reassignment is cancelled.",
     },
 ];
+
+fn permit(visit: &Visit, _: &Query) -> Result<(), Problem> {
+    visit.require(Permission::Cluster(ApiKey::AlterPartitionReassignments, AclOperation::Alter))
+}
 
 fn partition(visit: &mut Visit, input: &Query) -> Result<(Place, Partition), Problem> {
     required(input, "partition")?;
@@ -54,10 +65,16 @@ fn fields(visit: &mut Visit, input: &Query) -> Result<Markup, Problem> {
 fn reassign(visit: &mut Visit, place: Place, target: Option<Vec<i32>>) -> Outcome {
     let rejected = visit.cluster.reassign(&BTreeMap::from([(place, target)]), true)?;
     rejected.values().try_for_each(|(code, reason)| check(*code, reason.as_deref()))?;
-    Ok(Step::Done("/console/reassignments".to_owned()))
+    Done::at("/console/reassignments")
 }
 
-fn start(visit: &mut Visit, input: &Query) -> Outcome {
+/// An empty preview, which is void once the topic is recreated.
+fn begin_preview(visit: &mut Visit, place: &Place) -> Result<Preview, Problem> {
+    let id = topic_ids(visit.cluster.bootstrap()?, [place.0.as_str()])?;
+    Ok(Preview::new(&partition_name(place)).depends_on(id))
+}
+
+fn start<'a>(visit: &mut Visit, input: &'a Query) -> Planned<'a> {
     let ((place, current), live) = (partition(visit, input)?, visit.live_brokers());
     let ids = required(input, "replicas")?.split([',', ' ']).filter(|it| !it.is_empty());
     let is_usable = |id: &i32| live.contains(id) || current.replicas.contains(id);
@@ -66,49 +83,63 @@ fn start(visit: &mut Visit, input: &Query) -> Outcome {
     let target = target.ok_or_else(|| {
         Problem::invalid("Enter the ids of running brokers, each once, such as `1, 2, 3`.")
     })?;
-    let (name, from) = (partition_name(&place), format::list(&current.replicas));
-    if confirmed(input, &name) == Some(&from) {
-        return reassign(visit, place, Some(target));
-    }
+    let preview = preview_start(visit, &(place.clone(), current), &target)?;
+    Plan::confirmed(preview, move |visit| reassign(visit, place, Some(target)))
+}
+
+fn preview_start(
+    visit: &mut Visit,
+    partition @ (place, current): &(Place, Partition),
+    target: &[i32],
+) -> Result<Preview, Problem> {
+    let live = visit.live_brokers();
     let added = Vec::from_iter(target.iter().filter(|id| !current.replicas.contains(id)));
-    let size = visit.leader_sizes(&[(place.clone(), current.clone())]).0.get(&place).copied();
+    let size = visit.leader_sizes(std::slice::from_ref(partition)).0.get(place).copied();
     let stopped = Vec::from_iter(target.iter().filter(|id| !live.contains(id)));
     let configs = visit.cluster.configs(Resource::Topic(&place.0)).unwrap_or_default();
     let min_isr = configs.get("min.insync.replicas").and_then(|it| it.value.as_ref()?.parse().ok());
-    let effect = html! {
-        p { "The replicas of " (name) " move from brokers " (from) " to " (format::list(&target)) "." }
-        @if !added.is_empty() {
-            p.notice.warn {
-                (html::prose(&format!(
-                    "Broker {} will copy {} without a throttle. `kelda cluster rebalance` limits the rate.",
-                    format::list(&added), format::size(size)
-                )))
-            }
+    let is_below_min_isr = min_isr.is_some_and(|it: usize| target.len() < it);
+    let (name, from, to) =
+        (partition_name(place), format::list(&current.replicas), format::list(target));
+    let mut preview = begin_preview(visit, place)?
+        .depends_on((&current.replicas, target, &stopped, is_below_min_isr))
+        .say(Weight::Plain, format!("The replicas of {name} move from brokers {from} to {to}."));
+    if !added.is_empty() {
+        let (added, size) = (format::list(&added), format::size(size));
+        let text = format!(
+            "Broker {added} will copy {size} without a throttle. `kelda cluster rebalance` limits the rate."
+        );
+        preview = preview.say(Weight::Caution, text);
+    }
+    if target.len() < current.replicas.len() {
+        let (from, to) = (current.replicas.len(), target.len());
+        preview =
+            preview.say(Weight::Loss, format!("The replication factor falls from {from} to {to}."));
+        if is_below_min_isr {
+            preview = preview.say(Weight::Loss, "That is below the topic's `min.insync.replicas`.");
         }
-        @if target.len() < current.replicas.len() {
-            p.notice.bad { "The replication factor falls from " (current.replicas.len()) " to " (target.len()) "." }
-            @if min_isr.is_some_and(|it: usize| target.len() < it) {
-                p.notice.bad { "That is below the topic's " code { "min.insync.replicas" } "." }
-            }
-        }
-        @if !stopped.is_empty() {
-            p.notice.bad { "Broker " (format::list(&stopped)) " is not running, so the move may not complete." }
-        }
-    };
-    ask(&name, from, effect)
+    }
+    if !stopped.is_empty() {
+        let stopped = format::list(&stopped);
+        let text = format!("Broker {stopped} is not running, so the move may not complete.");
+        preview = preview.say(Weight::Loss, text);
+    }
+    Ok(preview)
 }
 
-fn cancel(visit: &mut Visit, input: &Query) -> Outcome {
+fn cancel<'a>(visit: &mut Visit, input: &'a Query) -> Planned<'a> {
     let (place, _) = partition(visit, input)?;
     let (name, running) = (partition_name(&place), visit.cluster.reassignments()?.remove(&place));
     let running =
         running.ok_or_else(|| Problem::not_found(format!("{name} is not being reassigned.")))?;
-    let added = format::list(&running.adding);
-    if confirmed(input, &name) == Some(&added) {
-        return reassign(visit, place, None);
-    }
     let kept = format::list(running.replicas.iter().filter(|id| !running.adding.contains(id)));
-    let effect = html! { p { (name) " stays on brokers " (kept) "."
-    @if !running.adding.is_empty() { " Broker " (added) " deletes what it has copied." } } };
-    ask(&name, added, effect)
+    let mut preview = begin_preview(visit, &place)?
+        .depends_on((&running.replicas, &running.adding, &running.removing))
+        .say(Weight::Plain, format!("{name} stays on brokers {kept}."));
+    if !running.adding.is_empty() {
+        let added = format::list(&running.adding);
+        preview =
+            preview.say(Weight::Caution, format!("Broker {added} deletes what it has copied."));
+    }
+    Plan::confirmed(preview, move |visit| reassign(visit, place, None))
 }

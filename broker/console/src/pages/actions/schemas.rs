@@ -2,16 +2,18 @@
 
 use std::time::Duration;
 
-use kelda_client::escape;
+use controller::acl::AclOperation;
+use kelda_client::admin::preview;
 use kelda_client::registry::{Definition, Reference, Registry};
 use kelda_serdes::Format;
 use maud::{Markup, html};
 
-use super::{Action, Outcome, Step, ask, confirmed, number, pairs, required};
+use super::{Action, Plan, Planned, number, pairs, required};
 use crate::pages::{Visit, schemas};
 use crate::problem::Problem;
 use crate::query::{Query, link};
-use crate::{form, format, registry};
+use crate::tickets::Done;
+use crate::{Permission, form, format, registry};
 
 const WAIT_MAX: Duration = Duration::from_secs(20);
 
@@ -20,16 +22,24 @@ pub(super) const ALL: &[Action] = &[
         path: "schema/register",
         title: "Register schema",
         subjects: &["subject"],
+        permit: |visit, input| match entered_subject(input) {
+            Ok(subject) => visit.require(Permission::Subject(AclOperation::Write, subject)),
+            // The form has yet to name the subject.
+            Err(_) => Ok(()),
+        },
         form: Some(fields),
-        run: register,
+        plan: register,
         done: "The schema is registered.",
     },
     Action {
         path: "schema/delete",
         title: "Delete schema",
         subjects: &["subject", "version"],
+        permit: |visit, input| {
+            visit.require(Permission::Subject(AclOperation::Delete, required(input, "subject")?))
+        },
         form: None,
-        run: delete,
+        plan: delete,
         done: "The deletion is complete.",
     },
 ];
@@ -71,11 +81,15 @@ fn fields(visit: &mut Visit, input: &Query) -> Result<Markup, Problem> {
     })
 }
 
-fn register(visit: &mut Visit, input: &Query) -> Outcome {
-    let subject = match input.get("subject") {
-        "" => required(input, "new_subject")?.trim(),
-        subject => subject,
-    };
+fn entered_subject(input: &Query) -> Result<&str, Problem> {
+    match input.get("subject") {
+        "" => required(input, "new_subject").map(str::trim),
+        subject => Ok(subject),
+    }
+}
+
+fn register<'a>(visit: &mut Visit, input: &'a Query) -> Planned<'a> {
+    let subject = entered_subject(input)?;
     let format =
         Format::from_name(input.get("type")).ok_or_else(|| Problem::invalid("Choose a format."))?;
     let references = pairs(input, "references")?.into_iter().map(|(name, target)| {
@@ -87,58 +101,27 @@ fn register(visit: &mut Visit, input: &Query) -> Outcome {
         .ok_or_else(|| Problem::invalid("A reference needs the form NAME=SUBJECT:VERSION."))?;
     let definition = Definition::new(format, input.get("schema").replace("\r\n", "\n"), references);
     let registry = open(visit)?;
-    // The registration reports the errors that this check would.
-    let verdict = registry.check(subject, None, &definition, false).unwrap_or_default();
-    if verdict.reasons.is_empty()
-        && !verdict.warnings.is_empty()
-        && confirmed(input, subject).is_none()
-    {
-        let effect = html! {
-            p { "The subject's compatibility level accepts the schema, but it may break readers:" }
-            @for warning in &verdict.warnings { p.notice.warn { (escape::line(warning)) } }
-        };
-        return ask(subject, "", effect);
-    }
-    let version = registry.register(subject, &definition, false)?.version.to_string();
-    Ok(Step::Done(link("/console/schemas/version", &[("subject", subject), ("version", &version)])))
+    let preview = preview::schema_registration(&registry, subject, &definition, false);
+    Plan::if_dangerous(input, preview, move |_| {
+        let version = registry.register(subject, &definition, false)?.version.to_string();
+        Done::at(link("/console/schemas/version", &[("subject", subject), ("version", &version)]))
+    })
 }
 
 /// Deletes softly, or permanently what is deleted softly.
-fn delete(visit: &mut Visit, input: &Query) -> Outcome {
+fn delete<'a>(visit: &mut Visit, input: &'a Query) -> Planned<'a> {
     let (subject, version, registry) =
         (required(input, "subject")?, number(input, "version")?, open(visit)?);
-    let mut history = schemas::History::of(&registry, subject)?;
-    for versions in [&mut history.all, &mut history.live] {
-        versions.retain(|it| version.is_none_or(|wanted| *it == wanted));
-    }
-    let is_permanent = history.live.is_empty();
-    let versions = if is_permanent { history.all } else { history.live };
-    if versions.is_empty() {
-        return Err(Problem::not_found("The subject has no such version."));
-    }
-    let planned = format!("{is_permanent} {}", format::list(&versions));
-    if confirmed(input, subject) == Some(&planned) {
+    let history = schemas::History::of(&registry, subject)?;
+    let is_permanent = !history.live.iter().any(|it| version.is_none_or(|wanted| *it == wanted));
+    let preview = preview::schema_deletion(&registry, subject, version, is_permanent)?;
+    Plan::confirmed(preview, move |_| {
         registry.delete(subject, version, is_permanent)?;
         let is_gone = is_permanent && registry.versions(subject, true).is_err();
-        return Ok(Step::Done(if is_gone {
+        Done::at(if is_gone {
             "/console/schemas".to_owned()
         } else {
             schemas::subject_path(subject)
-        }));
-    }
-    let names = kelda_client::admin::examples(versions.iter().map(i32::to_string));
-    let effect = html! {
-        @if is_permanent {
-            p.notice.bad {
-                "This deletes version " (names) " permanently. Records that were written with it can \
-                 no longer be decoded, unless another subject has the same schema."
-            }
-        } @else {
-            p.notice.warn {
-                "This deletes version " (names) " softly. Serializers no longer find it under this \
-                 subject, and compatibility checks ignore it. Existing records can still be decoded."
-            }
-        }
-    };
-    ask(subject, planned, effect)
+        })
+    })
 }

@@ -2,58 +2,84 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kafka_protocol::messages::TopicName;
+use controller::acl::AclOperation;
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
-use kelda_client::admin::topics::{add_partitions, create_topic, delete_topics, topic_ids};
-use kelda_client::admin::{Partition, Place, Way};
+use kafka_protocol::messages::{ApiKey, TopicName};
+use kelda_client::admin::topics::{add_partitions, create_topic, delete_topics};
+use kelda_client::admin::{Cluster, Partition, Place, Way};
 use kelda_client::client::text;
 use kelda_client::refusal::check;
 use kelda_client::{time, units};
 use maud::{Markup, html};
-use protocol_compat::system_topics;
 
-use super::{
-    Action, Outcome, Step, TIMEOUT_MS, ask, confirmed, excerpt, number, pairs, read_offsets,
-    required, write_offsets,
-};
-use crate::form;
-use crate::format::{self, count, plural};
-use crate::html::{self, stat, topic_path};
-use crate::pages::{Visit, consumers, topics};
+use super::{Action, Plan, Planned, Question, TIMEOUT_MS, number, pairs, required};
+use crate::format::plural;
+use crate::html::topic_path;
+use crate::pages::Visit;
 use crate::problem::Problem;
 use crate::query::Query;
+use crate::tickets::Done;
+use crate::{Permission, form};
 
 pub(super) const ALL: &[Action] = &[
     Action {
         path: "topic/create",
         title: "Create topic",
         subjects: &[],
+        permit: |visit, input| match input.get("name").trim() {
+            // The form has yet to name the topic.
+            "" => Ok(()),
+            name => {
+                visit.require(Permission::Topic(ApiKey::CreateTopics, AclOperation::Create, name))
+            }
+        },
         form: Some(create_form),
-        run: create,
+        plan: create,
         done: "The topic is created.",
     },
     Action {
         path: "topic/partitions",
         title: "Add partitions",
         subjects: &["topic"],
+        permit: |visit, input| {
+            visit.require(Permission::Topic(
+                ApiKey::CreatePartitions,
+                AclOperation::Alter,
+                required(input, "topic")?,
+            ))
+        },
         form: Some(widen_form),
-        run: widen,
+        plan: widen,
         done: "The partitions are added.",
     },
     Action {
         path: "topic/trim",
         title: "Delete records",
         subjects: &["topic"],
+        permit: |visit, input| {
+            visit.require(Permission::Topic(
+                ApiKey::DeleteRecords,
+                AclOperation::Delete,
+                required(input, "topic")?,
+            ))
+        },
         form: Some(trim_form),
-        run: trim,
+        plan: trim,
         done: "The records are deleted.",
     },
     Action {
         path: "topic/delete",
         title: "Delete topic",
         subjects: &["topic"],
+        permit: |visit, input| {
+            visit.require(Permission::Topic(
+                ApiKey::DeleteTopics,
+                AclOperation::Delete,
+                required(input, "topic")?,
+            ))
+        },
         form: None,
-        run: delete,
+        plan: delete,
         done: "The topic is deleted.",
     },
 ];
@@ -91,7 +117,7 @@ fn create_form(_: &mut Visit, input: &Query) -> Result<Markup, Problem> {
     })
 }
 
-fn create(visit: &mut Visit, input: &Query) -> Outcome {
+fn create<'a>(_: &mut Visit, input: &'a Query) -> Planned<'a> {
     let name = required(input, "name")?.trim();
     let named = ["retention.ms", "cleanup.policy"].map(|name| (name, input.get(name).trim()));
     let mut configs = BTreeMap::new();
@@ -111,9 +137,11 @@ fn create(visit: &mut Visit, input: &Query) -> Outcome {
         .with_num_partitions(number(input, "partitions")?.unwrap_or(-1))
         .with_replication_factor(number(input, "replicas")?.unwrap_or(-1))
         .with_configs(configs.collect());
-    let result = create_topic(visit.cluster.bootstrap()?, topic, TIMEOUT_MS)?;
-    check(result.error_code, result.error_message.as_deref())?;
-    Ok(Step::Done(topic_path(name, "")))
+    Plan::at_once(move |visit| {
+        let result = create_topic(visit.cluster.bootstrap()?, topic, TIMEOUT_MS)?;
+        check(result.error_code, result.error_message.as_deref())?;
+        Done::at(topic_path(name, ""))
+    })
 }
 
 fn widen_form(visit: &mut Visit, input: &Query) -> Result<Markup, Problem> {
@@ -121,23 +149,14 @@ fn widen_form(visit: &mut Visit, input: &Query) -> Result<Markup, Problem> {
     Ok(form::text(input, "count", "New number of partitions", &hint))
 }
 
-fn widen(visit: &mut Visit, input: &Query) -> Outcome {
-    let (topic, partitions) = subject(visit, input)?;
-    required(input, "count")?;
-    let wanted = number(input, "count")?.unwrap_or_default();
-    let is_confirmed = confirmed(input, topic).is_some();
-    add_partitions(visit.cluster.bootstrap()?, (topic, wanted), TIMEOUT_MS, !is_confirmed)?;
-    if is_confirmed {
-        return Ok(Step::Done(topic_path(topic, "")));
-    }
-    let effect = html! {
-        p { "The topic grows from " (count(partitions.len())) " to " (count(wanted)) " partitions." }
-        p.notice.warn {
-            "Partitions cannot be removed again. Most keys move to another partition, so their \
-             new records are not ordered after their old ones, and compaction keeps both."
-        }
-    };
-    ask(topic, "", effect)
+fn widen<'a>(visit: &mut Visit, input: &'a Query) -> Planned<'a> {
+    let (topic, _) = subject(visit, input)?;
+    let wanted = number(input, "count")?.ok_or_else(|| Problem::invalid("Enter a number."))?;
+    add_partitions(visit.cluster.bootstrap()?, (topic, wanted), TIMEOUT_MS, true)?;
+    Plan::confirmed(visit.cluster.preview_partitions(topic, wanted)?, move |visit| {
+        add_partitions(visit.cluster.bootstrap()?, (topic, wanted), TIMEOUT_MS, false)?;
+        Done::at(topic_path(topic, ""))
+    })
 }
 
 fn trim_form(visit: &mut Visit, input: &Query) -> Result<Markup, Problem> {
@@ -165,15 +184,8 @@ pub(super) fn selected(
     places.ok_or_else(|| Problem::invalid(format!("The topic's partitions are 0 to {last}.")))
 }
 
-fn trim(visit: &mut Visit, input: &Query) -> Outcome {
+fn trim<'a>(visit: &mut Visit, input: &'a Query) -> Planned<'a> {
     let (topic, partitions) = subject(visit, input)?;
-    let id = topic_ids(visit.cluster.bootstrap()?, [topic])?;
-    if let Some(planned) = confirmed(input, topic).and_then(|it| it.strip_prefix(&id)) {
-        let mut offsets = read_offsets(planned)?;
-        offsets.retain(|(name, _), _| name == topic);
-        visit.cluster.trim(&offsets)?;
-        return Ok(Step::Done(topic_path(topic, "")));
-    }
     let way = match (input.get("way"), input.get("at").trim()) {
         ("all", "") => Way::Latest,
         ("all", _) => {
@@ -184,50 +196,28 @@ fn trim(visit: &mut Visit, input: &Query) -> Outcome {
         }
         (_, at) => Way::Time(time::parse_cutoff(at).map_err(Problem::invalid)?),
     };
-    let mut moves = visit.cluster.plan_trim(&selected(input, &partitions)?, way)?;
-    moves.retain(|_, it| it.to > it.start);
-    if moves.is_empty() {
-        return Err(Problem::invalid("The topic has no records before that."));
-    }
-    let rows = moves.iter().map(|((_, index), it)| {
-        html! { @for number in [i64::from(*index), it.start, it.to, it.end, it.to - it.start] { td.number { (count(number)) } } }
-    });
-    let (deleted, bounds) = (
-        moves.values().map(|it| it.to - it.start).sum::<i64>(),
-        topics::bounds(visit, &partitions),
-    );
-    let effect = html! {
-        p.notice.bad {
-            "This deletes " (plural(deleted.try_into().unwrap_or(0), "record")) " in "
-            (plural(moves.len(), "partition")) " for good. Records that arrive from now on stay."
+    let find = |visit: &mut Visit| {
+        let mut moves = visit.cluster.plan_trim(&selected(input, &partitions)?, way)?;
+        moves.retain(|_, it| it.to > it.start);
+        if moves.is_empty() {
+            return Err(Problem::invalid("The topic has no records before that."));
         }
-        (excerpt(&[">Partition", ">Start offset", ">New start", ">End offset", ">Deleted"], rows))
-        (consumers::affected(visit, topic, &partitions, &bounds))
+        Ok(moves.into_iter().map(|(place, it)| (place, it.to)).collect())
     };
-    let offsets = moves.iter().map(|(place, it)| (place.clone(), it.to)).collect();
-    ask(topic, id + &write_offsets(&offsets), effect)
+    let preview = |cluster: &mut Cluster, offsets: &_| cluster.preview_trim(topic, offsets);
+    let (question, mut offsets) = Question::about_offsets(visit, input, preview, find)?;
+    offsets.retain(|(name, _), _| name == topic);
+    Plan::confirmed(question, move |visit| {
+        visit.cluster.trim(&offsets)?;
+        Done::at(topic_path(topic, ""))
+    })
 }
 
-fn delete(visit: &mut Visit, input: &Query) -> Outcome {
-    let (topic, partitions) = subject(visit, input)?;
-    let id = topic_ids(visit.cluster.bootstrap()?, [topic])?;
-    if confirmed(input, topic) == Some(&id) {
+fn delete<'a>(visit: &mut Visit, input: &'a Query) -> Planned<'a> {
+    let (topic, _) = subject(visit, input)?;
+    Plan::confirmed(visit.cluster.preview_topic_deletion(topic)?, move |visit| {
         let results = delete_topics(visit.cluster.bootstrap()?, &[topic.to_owned()], TIMEOUT_MS)?;
         results.iter().try_for_each(|it| check(it.error_code, it.error_message.as_deref()))?;
-        return Ok(Step::Done("/console/topics".to_owned()));
-    }
-    let ((local, remote), bounds) =
-        (visit.leader_sizes(&partitions), topics::bounds(visit, &partitions));
-    let loss = format!("Deleting the topic loses {}.", system_topics::rules(topic).deletion_loses);
-    let effect = html! {
-        p.notice.bad { (html::prose(&loss)) }
-        dl.stats {
-            (stat("Partitions", &count(partitions.len()), ""))
-            (stat("Records", &topics::records(&partitions, &bounds), ""))
-            (stat("Size of one replica", &format::size(topics::total(&partitions, &local)), ""))
-            @if !remote.is_empty() { (stat("Remote size", &format::size(topics::total(&partitions, &remote)), "")) }
-        }
-        (consumers::affected(visit, topic, &partitions, &bounds))
-    };
-    ask(topic, id, effect)
+        Done::at("/console/topics")
+    })
 }
