@@ -4,12 +4,11 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use kelda_client::admin::preview::is_secret;
 use kelda_client::admin::{Cluster, ConfigEntry, ConfigOwner};
 use kelda_client::connect::{ConnectArgs, not_found};
 use kelda_client::refusal::Refusal;
 use kelda_client::{CliError, escape, properties, units};
-use kelda_config::definition;
-use kelda_config::valid::ConfigType;
 use protocol_compat::ErrorCode;
 use serde_json::{Value, json};
 
@@ -187,12 +186,6 @@ fn shown(name: &str, entry: &ConfigEntry) -> String {
     }
 }
 
-fn may_be_secret(name: &str) -> bool {
-    let is_of_group = definition::group().iter().any(|it| it.name == name);
-    let known = definition::find_prefixed(name).or_else(|| definition::find(name));
-    !is_of_group && known.is_none_or(|it| it.kind == ConfigType::Password)
-}
-
 fn list(
     cluster: &mut Cluster,
     owner: ConfigOwner<'_>,
@@ -279,7 +272,7 @@ fn change(
             Some(old) => format!(", was {old}"),
         };
         match value {
-            Some(_) if old.map_or_else(|| may_be_secret(name), |it| it.config.is_sensitive) => {
+            Some(_) if is_secret(name, old) => {
                 say!("{would}set {name} for {owner}");
             }
             Some(value) => say!("{would}set {name}={} for {owner}{was}", with_unit(name, value)),

@@ -16,6 +16,7 @@ use kafka_protocol::messages::describe_configs_response::DescribeConfigsResult;
 use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
 use kafka_protocol::messages::{BrokerId, CreateTopicsRequest, DescribeConfigsRequest, TopicName};
 use kafka_protocol::protocol::StrBytes;
+use kelda_client::admin::preview::topic_creation;
 use kelda_client::admin::topics::create_topic;
 use kelda_client::admin::{Cluster, Partition, Place, Sizes, partitions_of};
 use kelda_client::client::{Client, refusal, text};
@@ -203,7 +204,9 @@ fn create(
     consent: Consent,
 ) -> Result<(), CliError> {
     let (name, configs) = (topic.name.to_string(), topic.configs.clone());
-    let result = if consent.is_dry_run() {
+    let pairs =
+        || configs.iter().map(|it| (it.name.as_str(), it.value.as_deref().unwrap_or_default()));
+    let result = if !consent.obtain(|| Ok(topic_creation(&name, pairs())))? {
         let request =
             CreateTopicsRequest::default().with_topics(vec![topic]).with_validate_only(true);
         client.call(&request.with_timeout_ms(timeout_ms))?.topics.pop().ok_or_else(empty)?
@@ -215,9 +218,8 @@ fn create(
     }
     done(client, &name, result.error_code, result.error_message.as_ref())?;
     say!("{} topic {name}", consent.verb("created", "would create"));
-    for it in configs.iter().filter(|_| consent.is_dry_run()) {
-        let value = config::with_unit(&it.name, it.value.as_deref().unwrap_or_default());
-        say!("would set {}={value} for topic {name}", it.name.as_str());
+    for (config, value) in pairs().filter(|_| consent.is_dry_run()) {
+        say!("would set {config}={} for topic {name}", config::with_unit(config, value));
     }
     Ok(())
 }

@@ -265,6 +265,7 @@ fn a_shorter_retention_counts_the_records_that_it_then_deletes() -> Result<()> {
     for (change, expected) in [
         ("topic alter own -c retention.ms=1d", "may delete 20 of 21 records"),
         ("topic alter own -c retention.ms=1d", "group slow has not consumed 5 records"),
+        ("topic create new -c retention.ms=0", "keeps nothing"),
         ("config set -t own retention.ms=0", "may delete 21 of 21 records"),
         ("config set -t own retention.bytes=0", "may delete about 21 of 21 records"),
         ("config set -t compacted cleanup.policy=compact,delete", "may delete 1 of 1 record "),

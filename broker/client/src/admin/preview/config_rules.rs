@@ -3,6 +3,14 @@
 /// The configs of a broker with these words decide who can connect.
 const CONNECTION_WORDS: [&str; 5] = ["listener", "ssl.", "sasl.", "max.connection", "principal."];
 
+pub(super) const KEEPS_NOTHING: &str = "A retention of 0 keeps nothing: the brokers delete new records \
+    at each check, also before a consumer has read them.";
+
+pub(super) fn keeps_nothing(name: &str, value: Option<&str>) -> bool {
+    ["retention.ms", "retention.bytes"].contains(&name)
+        && value.is_some_and(|it| it.trim().parse() == Ok(0_i64))
+}
+
 /// The risk of a change from `old` to `new`. A broker's default has the name of its topic config.
 pub(super) fn caution(name: &str, old: Option<&str>, new: Option<&str>) -> Option<&'static str> {
     if old == new {
@@ -17,10 +25,7 @@ pub(super) fn caution(name: &str, old: Option<&str>, new: Option<&str>) -> Optio
         "retention.ms" | "retention.bytes" if limit(new) > limit(old) => {
             "Records stay longer, and need more disk space."
         }
-        "retention.ms" | "retention.bytes" if limit(new) == Some(0) => {
-            "A retention of 0 keeps nothing: the brokers delete new records at each check, also \
-             before a consumer has read them."
-        }
+        _ if keeps_nothing(name, new) => KEEPS_NOTHING,
         "cleanup.policy" if !new?.contains("delete") && !new?.contains("compact") => {
             "No record is removed any more, so the disks can fill."
         }

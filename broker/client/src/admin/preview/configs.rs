@@ -22,11 +22,30 @@ fn topic_name<'a>(owner: ConfigOwner<'_>, name: &'a str) -> &'a str {
     all.find(|it| it.synonyms.first().is_some_and(|it| it.name == name)).map_or(name, |it| it.name)
 }
 
-/// A name that neither side knows may be a secret too.
-fn is_secret(name: &str, entry: Option<&ConfigEntry>) -> bool {
-    let is_password =
-        || definition::find_prefixed(name).is_none_or(|it| it.kind == ConfigType::Password);
-    entry.map_or_else(is_password, |it| it.config.is_sensitive)
+/// Whether the value of a config must not be shown. A name that neither the broker nor Kelda
+/// knows may be a secret too.
+#[must_use]
+pub fn is_secret(name: &str, described: Option<&ConfigEntry>) -> bool {
+    let mut of_resources = definition::topic().iter().chain(definition::group());
+    described.map_or_else(
+        || {
+            !of_resources.any(|it| it.name == name)
+                && definition::find_prefixed(name).is_none_or(|it| it.kind == ConfigType::Password)
+        },
+        |it| it.config.is_sensitive,
+    )
+}
+
+/// The preview of creating a topic with these configs.
+pub fn topic_creation<'a>(
+    name: &str,
+    configs: impl IntoIterator<Item = (&'a str, &'a str)>,
+) -> Preview {
+    let mut configs = configs.into_iter();
+    match configs.find(|(name, value)| config_rules::keeps_nothing(name, Some(value))) {
+        Some(_) => Preview::new(name).say(Weight::Caution, config_rules::KEEPS_NOTHING),
+        None => Preview::new(name),
+    }
 }
 
 fn shown(name: &str, value: Option<&str>) -> String {
@@ -56,8 +75,11 @@ impl Cluster {
             }
             ConfigOwner::Cluster => (Preview::new("cluster"), None),
         };
-        // A broker that is down cannot describe its configs, but the controller can change them.
-        let entries = self.config_entries(owner).unwrap_or_default();
+        let entries = match self.config_entries(owner) {
+            // A broker that is down cannot describe its configs, but the controller can change them.
+            Err(_) if matches!(owner, ConfigOwner::Broker(_)) => BTreeMap::new(),
+            entries => entries?,
+        };
         let mut limits = BTreeMap::new();
         for &(name, value) in changes {
             let entry = entries.get(name);
@@ -77,7 +99,7 @@ impl Cluster {
                 preview = preview.say(Weight::Caution, text);
             }
             if retention::KEYS.contains(&name) {
-                limits.insert(name, new);
+                limits.insert(name, (old, new));
             }
         }
         if owner == ConfigOwner::Cluster {
@@ -87,7 +109,7 @@ impl Cluster {
         if limits.is_empty() {
             return Ok(preview);
         }
-        let limits = limits.into_iter().map(|(name, value)| Some((name, value?)));
+        let limits = limits.into_iter().map(|(name, (old, new))| Some((name, (old, new?))));
         let counted = match limits.collect::<Option<BTreeMap<_, _>>>() {
             Some(limits) => self.add_retention(preview.clone(), topic, &limits),
             None => Err(CliError::Failed("the broker did not report its default".to_owned())),

@@ -15,6 +15,7 @@ use std::fmt::Debug;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 pub use self::access::password_change;
+pub use self::configs::{is_secret, topic_creation};
 pub use self::schemas::{schema_deletion, schema_registration};
 
 /// How much a line of a preview matters.

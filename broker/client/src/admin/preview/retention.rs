@@ -79,21 +79,29 @@ impl Tightening {
     }
 }
 
+/// The old value of each changed config, if it is known, and the new one.
+type Changes<'a> = BTreeMap<&'a str, (Option<String>, String)>;
+
 /// The tightened limits of each topic. A default does not reach a topic that has its own value.
 fn tightenings(
     topics: &BTreeMap<String, Configs>,
-    values: &BTreeMap<&str, String>,
+    values: &Changes<'_>,
     is_default: bool,
 ) -> BTreeMap<String, Tightening> {
     let of = |configs: &Configs| {
-        let old = |name: &str| configs.get(name)?.value.as_deref();
-        let applies = |name: &str| {
-            !is_default || configs.get(name).is_none_or(|it| it.source != SOURCE_TOPIC)
+        let change = |name: &str| {
+            let is_own = configs.get(name).is_some_and(|it| it.source == SOURCE_TOPIC);
+            values.get(name).filter(|_| !(is_default && is_own))
         };
-        let new = |name: &str| {
-            values.get(name).filter(|_| applies(name)).map(String::as_str).or_else(|| old(name))
+        // The broker that described the topic may have a default of its own.
+        let old = |name: &str| {
+            change(name)
+                .and_then(|(old, _)| old.as_deref())
+                .or_else(|| configs.get(name)?.value.as_deref())
         };
-        Tightening::between(old, new)
+        Tightening::between(old, |name| {
+            change(name).map(|(_, new)| new.as_str()).or_else(|| old(name))
+        })
     };
     let all = topics.iter().map(|(topic, configs)| (topic.clone(), of(configs)));
     all.filter(|(_, it)| *it != Tightening::default()).collect()
@@ -131,7 +139,7 @@ impl Cluster {
         &mut self,
         mut preview: Preview,
         topic: Option<&str>,
-        values: &BTreeMap<&str, String>,
+        values: &Changes<'_>,
     ) -> Result<Preview, CliError> {
         let mut places = self.partitions(&Vec::from_iter(topic.map(str::to_owned)))?;
         let names = BTreeSet::from_iter(places.keys().map(|(topic, _)| topic.as_str()));
@@ -292,9 +300,12 @@ mod tests {
         };
         let topics =
             BTreeMap::from([("own".into(), topic(SOURCE_TOPIC)), ("other".into(), topic(5))]);
-        let values = BTreeMap::from([(AGE, "1".to_owned())]);
+        let values = BTreeMap::from([(AGE, (None, "1".to_owned()))]);
         assert_eq!(Vec::from_iter(tightenings(&topics, &values, true).into_keys()), ["other"]);
         assert_eq!(tightenings(&topics, &values, false).len(), 2);
+        // The describing broker has 10 of its own, and the others have the cluster's 30.
+        let values = BTreeMap::from([(AGE, (Some("30".to_owned()), "20".to_owned()))]);
+        assert_eq!(tightenings(&topics, &values, true).len(), 1);
     }
 
     #[test]
