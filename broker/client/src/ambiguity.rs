@@ -11,9 +11,20 @@ fn is_digits(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// Refuses `8,760h` and `8.760h`. Either mark is a decimal point in some countries, and separates
-/// thousands in others.
-pub(crate) fn check_separators(text: &str) -> Result<(), String> {
+/// Refuses `8,760h`. A comma is a decimal point in some countries, and separates thousands in others.
+pub(crate) fn check_comma(text: &str) -> Result<(), String> {
+    check_mark(text, ',')
+}
+
+/// Refuses `8.760h`, where the smaller reading would delete records. Elsewhere a point is a decimal
+/// point, because scripts print fractions with three digits.
+pub(crate) fn check_point(text: &str) -> Result<(), String> {
+    // Programs write milliseconds as in PT1.500S.
+    let is_iso_seconds = text.starts_with(['P', 'p']) && text.ends_with(['S', 's']);
+    if is_iso_seconds { Ok(()) } else { check_mark(text, '.') }
+}
+
+fn check_mark(text: &str, mark: char) -> Result<(), String> {
     let separates_thousands = |(at, _): &(usize, &str)| {
         let before = text[..*at].trim_end_matches(|it: char| it.is_ascii_digit());
         let whole = &text[before.len()..*at];
@@ -22,7 +33,7 @@ pub(crate) fn check_separators(text: &str) -> Result<(), String> {
             && !whole.starts_with('0')
             && !before.ends_with(':')
     };
-    let Some((at, mark)) = text.match_indices([',', '.']).find(separates_thousands) else {
+    let Some((at, _)) = text.match_indices(mark).find(separates_thousands) else {
         return Ok(());
     };
     let (whole, (digits, rest)) = (&text[..at], text[at + 1..].split_at(3));

@@ -9,7 +9,7 @@ use std::cmp::Ordering;
 use protocol_compat::batch::Record;
 use serde_json::value::RawValue;
 
-use crate::ambiguity::check_separators;
+use crate::ambiguity::check_comma;
 use crate::registry::Side;
 
 /// A search finds text in a JSON string, and in JSON that such a string holds.
@@ -309,14 +309,12 @@ fn string(token: &str) -> Option<Cow<'_, str>> {
 }
 
 impl Condition {
-    /// Refuses a limit such as `> 1,000`, which would be compared as text, and `> 1.000`. Other
-    /// fractions, such as `1.125`, are common in JSON and keep its meaning.
+    /// Refuses a limit such as `> 1,000`, which would be compared as text.
     fn check_limit(&self) -> Result<(), String> {
         let is_limit = matches!(self.operator, Operator::Is(it) if it != [Ordering::Equal]);
         let is_number = self.operand.bytes().all(|byte| b"0123456789-,.".contains(&byte));
-        let is_doubtful = self.operand.contains(',') || self.operand.ends_with(".000");
-        if is_limit && is_number && is_doubtful && !self.is_quoted {
-            check_separators(&self.operand).map_err(|it| format!("In the field filter, {it}."))?;
+        if is_limit && is_number && !self.is_quoted {
+            check_comma(&self.operand).map_err(|it| format!("In the field filter, {it}."))?;
         }
         Ok(())
     }

@@ -34,10 +34,7 @@ pub fn parse(text: &str) -> Result<i64, String> {
 /// Refuses a duration that has two readings wherever it is used.
 pub(crate) fn check_duration(text: &str) -> Result<(), String> {
     let is_iso = text.starts_with(['P', 'p']);
-    // Programs write milliseconds as in PT1.500S.
-    if !(is_iso && text.ends_with(['S', 's']) && !text.contains(',')) {
-        ambiguity::check_separators(text)?;
-    }
+    ambiguity::check_comma(text)?;
     let is_capital = text.strip_suffix('M').is_some_and(|it| it.trim().parse::<f64>().is_ok());
     if is_capital || (!is_iso && text.contains(['y', 'Y']) && !text.contains(['d', 'D'])) {
         ambiguity::check_months(text)?;
@@ -112,6 +109,9 @@ pub fn parse_instant(text: &str) -> Result<i64, String> {
 pub fn parse_cutoff(text: &str) -> Result<i64, String> {
     let ms = parse_instant(text)?;
     ambiguity::check_months(text)?;
+    if parse(text).is_err() {
+        ambiguity::check_point(text)?;
+    }
     if text.parse::<i64>().is_ok() && ms < 10_000_000_000 {
         Err("an age needs a unit, as in 7d".to_owned())
     } else if ms > Timestamp::now().as_millisecond() {
@@ -195,9 +195,7 @@ mod tests {
 
     #[test]
     fn a_mark_that_may_separate_thousands_is_refused_with_both_readings() {
-        for text in
-            ["8,760h", "604,800s", "PT2,160H", "1d, 1,000 min", "1,000ms", "8.760h", "1.000d"]
-        {
+        for text in ["8,760h", "604,800s", "PT2,160H", "1d, 1,000 min", "1,000ms"] {
             for result in [parse_duration(text).map(drop), parse_cutoff(text).map(drop)] {
                 assert!(result.is_err_and(|it| it.contains("is ambiguous")), "{text}");
             }
@@ -217,8 +215,6 @@ mod tests {
     #[test]
     fn each_reading_of_an_ambiguous_time_is_named_and_accepted() {
         for (text, readings) in [
-            ("1.125h", ["1125h", "1.1250h"]),
-            ("1.000d", ["1000d", "1d"]),
             ("6M", ["6min", "180d"]),
             ("1y6m", ["1y6min", "90d"]),
             ("2027", ["2027-01-01", "1970-01-01T00:00:02.027"]),
@@ -239,7 +235,7 @@ mod tests {
             ("06:30:00", "06h30min00s for an age"),
             ("13/01/2027", "write 2027-01-13"),
             ("1799161680123456", "1799161680123 if it counts microseconds"),
-            ("86.400.000ms", "write 86400000ms"),
+            ("86,400,000ms", "write 86400000ms"),
         ] {
             let error = parse_instant(text).expect_err(text);
             assert!(error.contains(advice), "{error}");
@@ -248,6 +244,17 @@ mod tests {
             assert_eq!(parse_instant(&ms.to_string()), Ok(ms));
         }
         assert!(parse_instant("6m").is_ok() && parse_cutoff("6m").is_err());
+    }
+
+    #[test]
+    fn a_point_is_ambiguous_only_where_it_deletes_records() {
+        assert_eq!(parse_duration("12.345s"), Ok(Duration::from_millis(12_345)));
+        for (text, readings) in [("1.125h", "1125h, or 1.1250h"), ("1.000d", "1000d, or 1d")] {
+            assert!(parse_cutoff(text).is_err_and(|it| it.contains(readings)), "{text}");
+        }
+        for text in ["1.1250h", "PT1.500S", "2026-12-17T06:21:10.123"] {
+            assert!(parse_cutoff(text).is_ok(), "{text}");
+        }
     }
 
     #[test]

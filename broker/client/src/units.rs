@@ -4,7 +4,7 @@
 
 use std::borrow::Cow;
 
-use crate::ambiguity::{check_bits, check_months, check_separators};
+use crate::ambiguity::{check_bits, check_comma, check_months, check_point};
 use crate::time::{check_duration, parse_duration};
 
 const BYTE_UNITS: [(&str, u64); 5] =
@@ -40,17 +40,17 @@ fn is_retention(name: &str) -> bool {
         && !name.contains("delete.retention")
 }
 
-/// Whether records are deleted when this duration has passed.
+/// Whether records are deleted beyond this duration or size.
 fn deletes_after(name: &str) -> bool {
     name.contains("retention") || name.contains("min.compaction.lag")
 }
 
-/// Refuses a number, a size or a rate that has two readings, such as `1.000` or `100Mb/s`.
+/// Refuses a number, a size or a rate that has two readings, such as `1,000` or `100Mb/s`.
 ///
 /// # Errors
 /// The message gives both readings.
 pub fn check_amount(text: &str) -> Result<(), String> {
-    check_separators(text).and_then(|()| check_bits(text))
+    check_comma(text).and_then(|()| check_bits(text))
 }
 
 /// Parses `512`, `64K`, `1.5GiB` or `10 MB`. Every unit is a power of 1024. [`check_amount`] has
@@ -85,6 +85,9 @@ pub fn plain<'a>(name: &str, value: &'a str) -> Result<Cow<'a, str>, String> {
     let is_quota = name.ends_with("_rate") || name.ends_with("_percentage");
     if (is_quota || unit_of(name).is_some()) && text.starts_with(|it: char| it.is_ascii_digit()) {
         check_amount(text).map_err(named)?;
+        if deletes_after(name) {
+            check_point(text).map_err(named)?;
+        }
     }
     let Some(unit) = unit_of(name).filter(|_| text.parse::<f64>().is_err()) else {
         return Ok(value.into());
@@ -232,14 +235,14 @@ mod tests {
             ("min.compaction.lag.ms", "1m", "write 1min for minutes, or 30d"),
             ("retention.bytes", "1.500GB", "write 1500GB, or 1.5GB"),
             ("retention.bytes", "1,000MB", "write 1000MB, or 1MB"),
-            ("producer_byte_rate", "100.000", "write 100000, or 100 "),
+            ("producer_byte_rate", "100,000", "write 100000, or 100 "),
             ("producer_byte_rate", "100Mb/s", "write 100MB/s for bytes, or an eighth"),
-            ("connection_creation_rate", "1.000", "write 1000, or 1 "),
+            ("connection_creation_rate", "1,000", "write 1000, or 1 "),
         ] {
             let error = plain(name, value).expect_err(value);
             assert!(error.contains(readings), "{error}");
         }
-        assert_eq!(parse_bytes("1.000M"), None);
+        assert_eq!(plain("request_percentage", "12.500").as_deref(), Ok("12.500"));
         assert_eq!(plain("retention.bytes", "0.125KiB").as_deref(), Ok("128"));
     }
 

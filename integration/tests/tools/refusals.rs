@@ -34,17 +34,17 @@ fn ambiguous_input_is_refused_with_both_readings() -> Result<()> {
         ("config set -t t retention.ms=8.760h", ["8760h", "8.76h"]),
         ("topic create u -c retention.ms=1m", ["1min", "30d"]),
         ("topic alter t -c retention.bytes=1.500GB", ["1500GB", "1.5GB"]),
-        ("quota set --user u producer_byte_rate=100.000", ["100000", "100 "]),
+        ("quota set --user u producer_byte_rate=100,000", ["100000", "100 "]),
         ("cluster rebalance --throttle 100Mb/s", ["100MB/s", "bits"]),
         ("topic trim t --before 06:00:00", ["T06:00:00", "06h00min00s"]),
         ("group reset g -t t --to-datetime 01/02/2027", ["2027-01-02", "2027-02-01"]),
         ("group reset g -t t --by-duration 3M", ["3min", "90d"]),
         ("consume t -e --since 20270103", ["2027-01-03", "1970-01-01T05:37:50.103"]),
         ("consume t -e -o s@1799161680", ["1799161680000", "1970-01-21"]),
-        ("consume t -e -w value.n>1.000", ["1000", "1 "]),
+        ("consume t -e -w value.n>1,000", ["1000", "1 "]),
         ("restore --at 202701031230", ["2027-01-03T12:30", "1976-06-04"]),
-        ("bench paced --rate 10.000", ["10000", "10 "]),
-        ("topic list --timeout 1.000", ["1000", "1 "]),
+        ("bench paced --rate 10,000", ["10000", "10 "]),
+        ("topic list --timeout 1,000", ["1000", "1 "]),
     ] {
         let said = refusal(&format!("kelda {words} -b {}", broker.address()))?;
         let advice = said.split_once("is ambiguous: write ").map(|it| it.1).unwrap_or_default();
