@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use controller::acl::AclOperation;
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use kafka_protocol::messages::{ApiKey, TopicName};
+use kelda_client::admin::preview::topic_creation;
 use kelda_client::admin::topics::{add_partitions, create_topic, delete_topics};
 use kelda_client::admin::{Cluster, Partition, Place, Way};
 use kelda_client::client::text;
@@ -129,6 +130,7 @@ fn create<'a>(_: &mut Visit, input: &'a Query) -> Planned<'a> {
             return Err(Problem::invalid(format!("`{name}` is given twice.")));
         }
     }
+    let preview = topic_creation(name, configs.iter().map(|(name, value)| (*name, &**value)));
     let configs = configs.iter().map(|(name, value)| {
         CreatableTopicConfig::default().with_name(text(name)).with_value(Some(text(value)))
     });
@@ -137,7 +139,7 @@ fn create<'a>(_: &mut Visit, input: &'a Query) -> Planned<'a> {
         .with_num_partitions(number(input, "partitions")?.unwrap_or(-1))
         .with_replication_factor(number(input, "replicas")?.unwrap_or(-1))
         .with_configs(configs.collect());
-    Plan::at_once(move |visit| {
+    Plan::if_dangerous(input, Question::from(preview), move |visit| {
         let result = create_topic(visit.cluster.bootstrap()?, topic, TIMEOUT_MS)?;
         check(result.error_code, result.error_message.as_deref())?;
         Done::at(topic_path(name, ""))
