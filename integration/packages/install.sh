@@ -85,7 +85,7 @@ deb() {
   install_package
   has_files "$(realpath root/usr)"
   [ -z "$(inside dpkg --verify kelda)" ]
-  [ "$(inside stat -c '%U:%G %a' /etc/kelda /var/lib/kelda | xargs)" = 'root:kelda 750 kelda:kelda 750' ]
+  [ "$(inside stat -c '%U:%G %a' /etc/kelda /var/lib/kelda /var/log/kelda | xargs)" = 'root:kelda 750 kelda:kelda 750 kelda:kelda 750' ]
   # Debian 11's systemd-analyze does not start without control groups.
   if [ "$2" = / ]; then [ -z "$(inside systemd-analyze verify kelda.service 2>&1 | sed -n /kelda/p)" ]; fi
   user=$(sed -n 's/^User=//p' "$unit")

@@ -129,10 +129,23 @@ fn warn(preview: &Preview) {
 }
 
 fn confirm(preview: &mut dyn FnMut() -> Result<Preview, CliError>) -> Result<(), CliError> {
-    let shown = preview()?;
-    if !shown.is_dangerous() {
-        return Ok(());
+    let mut shown = preview()?;
+    while shown.is_dangerous() {
+        show(&shown);
+        if !ask("Continue?") {
+            return Err(CliError::Failed("not confirmed: nothing was changed".to_owned()));
+        }
+        let (fresh, seal) = (preview()?, shown.seal());
+        if fresh.matches(&seal) {
+            break;
+        }
+        let text = "nothing was changed: the effect is no longer the one that you saw; run the command again";
+        shown = fresh.outgrowing(&seal).ok_or_else(|| CliError::Failed(text.to_owned()))?;
     }
+    Ok(())
+}
+
+fn show(shown: &Preview) {
     if let Some(table) = shown.table() {
         let headings = Vec::from_iter(table.headings().iter().map(|it| it.to_uppercase()));
         let (rows, rest) = table.rows().split_at(table.rows().len().min(ROWS_SHOWN));
@@ -144,14 +157,6 @@ fn confirm(preview: &mut dyn FnMut() -> Result<Preview, CliError>) -> Result<(),
         }
     }
     shown.lines().for_each(|(weight, text)| print_line(weight, text));
-    if !ask("Continue?") {
-        return Err(CliError::Failed("not confirmed: nothing was changed".to_owned()));
-    }
-    if !preview()?.matches(&shown.seal()) {
-        let text = "nothing was changed: the effect is no longer the one that you saw; run the command again";
-        return Err(CliError::Failed(text.to_owned()));
-    }
-    Ok(())
 }
 
 /// Whether the user answers yes.

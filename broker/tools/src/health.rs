@@ -117,16 +117,17 @@ fn watch(listener: &admin::Listener) -> Result<(), CliError> {
 fn wait(listener: &admin::Listener, path: &str) -> Result<(u16, String), CliError> {
     let (mut heard, mut reported) = (Instant::now(), Instant::now());
     loop {
-        match listener.get(path) {
+        let reason = match listener.get(path) {
             Ok((503, body)) => {
                 heard = Instant::now();
-                if reported.elapsed() >= PROGRESS_INTERVAL {
-                    reported = heard;
-                    errln!("{}", escape::line(&Vec::from_iter(body.lines().take(2)).join(": ")));
-                }
+                Vec::from_iter(body.lines().take(2)).join(": ")
             }
-            Err(CliError::Unhealthy(_)) if heard.elapsed() < WATCH => {}
+            Err(CliError::Unhealthy(reason)) if heard.elapsed() < WATCH => reason,
             response => return response,
+        };
+        if reported.elapsed() >= PROGRESS_INTERVAL {
+            reported = Instant::now();
+            errln!("{}", escape::line(&reason));
         }
         sleep(PAUSE_WAIT);
     }

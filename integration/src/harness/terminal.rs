@@ -47,6 +47,11 @@ impl Terminal {
         Ok(None)
     }
 
+    /// Types a line, after which the command asks again.
+    pub fn type_line(&mut self, line: &str) -> Result<()> {
+        Ok(writeln!(self.child.stdin.as_mut().context("a pipe")?, "{line}")?)
+    }
+
     /// Types a line, and returns the exit code and the whole screen.
     pub fn answer(mut self, line: &str) -> Result<(i32, String)> {
         // A command that has not asked may have exited.

@@ -61,7 +61,10 @@ fn dry_runs_start_and_cancel_nothing() -> Result<()> {
     ];
     operator.dry_runs(&cases, || state(&rig))?;
     cases.iter().try_for_each(|(line, ..)| operator.is_not_asked(line))?;
-    eventually(|| Ok(ensure!(state(&rig)?.len() == 3, "a config is left")))?;
+    eventually(|| {
+        ensure!(state(&rig)?.len() == 3, "a config is left");
+        Ok(())
+    })?;
 
     let mut command = rig.spawn(&format!("{resize} 3 {ANY_DISK} --execute --throttle 1"))?;
     rig.await_reassignments(3)?;
@@ -90,7 +93,8 @@ fn fewer_replicas_a_forced_maintenance_and_a_decommission_are_confirmed() -> Res
                 let listed = node.connect().metadata(12, &topics.borrow(), false).topics;
                 let partitions = listed.iter().flat_map(|it| &it.partitions);
                 let led = partitions.filter(|it| it.leader_id.0 > 0).count();
-                Ok(ensure!(led == count, "{listed:?}"))
+                ensure!(led == count, "{listed:?}");
+                Ok(())
             })
         })
     };
@@ -110,7 +114,10 @@ fn fewer_replicas_a_forced_maintenance_and_a_decommission_are_confirmed() -> Res
     let force = "broker maintenance 3 --force --execute";
     operator.confirms(force, "offline or reject writes", || create("second", 4), || state(&rig))?;
     operator.run("broker maintenance 3 --cancel")?;
-    eventually(|| Ok(ensure!(state(&rig)?.len() == 4, "a config is left")))?;
+    eventually(|| {
+        ensure!(state(&rig)?.len() == 4, "a config is left");
+        Ok(())
+    })?;
 
     let decommission = format!("broker decommission 3 --execute {ANY_DISK}");
     operator.confirms(&decommission, "Broker 3 hands over", || create("third", 5), || state(&rig))

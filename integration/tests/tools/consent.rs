@@ -4,7 +4,9 @@ use std::io::{Seek, Write};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use integration::harness::{Broker, Kind, Terminal, build_kelda, eventually, free_port_pair};
+use integration::harness::{
+    Broker, Cluster, Kind, Terminal, build_kelda, eventually, free_port_pair,
+};
 
 use super::released::command_tree;
 
@@ -34,6 +36,11 @@ fn every_changing_command_has_the_same_flags() -> Result<()> {
 }
 
 struct Rig(Broker);
+
+/// Waits until a condition holds.
+fn until(what: &str, holds: impl Fn() -> Result<bool>) -> Result<()> {
+    eventually(|| holds()?.then_some(()).with_context(|| what.to_owned()))
+}
 
 impl Rig {
     /// Everyone is allowed where no ACL exists, and the commands run as a super user.
@@ -112,7 +119,7 @@ impl Rig {
 
         let (code, screen) = ask()?.0.answer("y")?;
         ensure!(code == 0, "{change}: {screen}");
-        eventually(|| Ok(ensure!(state()? != before, "{change} changed nothing")))
+        until(change, || Ok(state()? != before))
     }
 }
 
@@ -128,7 +135,7 @@ fn a_change_to_a_topic_is_confirmed_for_the_state_that_it_showed() -> Result<()>
         format!("topic create {topic} -p 1 -c retention.ms=forever; produce {topic} < a\nb\n")
     };
     for (topic, change, preview, meanwhile) in [
-        ("a", "topic delete a", "loses 2 records in 1 partition", "produce a < c".to_owned()),
+        ("a", "topic delete a", "loses 2 records in 1 partition", "topic alter a -p 2".to_owned()),
         ("b", "topic delete b", "loses 2 records", format!("topic delete b; {}", create("b"))),
         (
             "c",
@@ -143,11 +150,16 @@ fn a_change_to_a_topic_is_confirmed_for_the_state_that_it_showed() -> Result<()>
             "None of 2 records",
             "topic alter e -c retention.ms=3h".to_owned(),
         ),
-        ("f", "config set -t f retention.ms=0", "keeps nothing", "produce f < c".to_owned()),
+        (
+            "f",
+            "config set -t f retention.ms=0",
+            "keeps nothing",
+            "topic alter f -c retention.ms=1d".to_owned(),
+        ),
         (
             "g",
             "config unset -t g retention.ms",
-            "expire sooner",
+            "None of 2 records",
             "topic alter g -c retention.ms=30d".to_owned(),
         ),
         (
@@ -160,7 +172,7 @@ fn a_change_to_a_topic_is_confirmed_for_the_state_that_it_showed() -> Result<()>
             "i",
             "config set -t i cleanup.policy=compact",
             "starts on 2 records",
-            "produce i < c".to_owned(),
+            format!("topic delete i; {}", create("i")),
         ),
     ] {
         rig.run(&create(topic))?;
@@ -237,7 +249,7 @@ fn a_harmless_change_and_yes_ask_nothing_and_a_dry_run_changes_nothing() -> Resu
         ensure!(plan.starts_with("would ") && state()? == before, "{change}: {plan}");
         let mut terminal = rig.terminal(change)?;
         assert_eq!((terminal.question()?, terminal.answer("")?.0), (None, 0), "{change}");
-        eventually(|| Ok(ensure!(state()? != before, "{change} changed nothing")))?;
+        until(change, || Ok(state()? != before))?;
     }
     for (code, line) in [
         (1, "topic create new"),
@@ -282,7 +294,7 @@ fn a_shorter_retention_counts_the_records_that_it_then_deletes() -> Result<()> {
     let count = |topic| rig.run(&format!("consume {topic} -e")).map(|it| it.lines().count());
     assert_eq!([count("own")?, count("plain")?], [21, 7]);
     rig.run("config unset --cluster log.retention.ms")?;
-    eventually(|| Ok(ensure!(count("plain")? == 0)))?;
+    until("the records expire", || Ok(count("plain")? == 0))?;
     assert_eq!([count("own")?, count("compacted")?], [21, 1]);
     Ok(())
 }
@@ -290,8 +302,14 @@ fn a_shorter_retention_counts_the_records_that_it_then_deletes() -> Result<()> {
 #[test]
 fn a_script_learns_what_the_command_understood() -> Result<()> {
     let rig = Rig::start();
-    let altered = rig.run("topic create t -p 1; topic alter t -c retention.ms=8760h")?;
-    ensure!(altered.contains("retention.ms=31536000000 (365 d)"), "{altered}");
+    rig.run("topic create t -p 1")?;
+    let (_, out, errors) = rig.script("topic alter t -c retention.ms=8760h")?;
+    assert_eq!(out, "altered 1 config of topic t\n");
+    ensure!(errors.contains("retention.ms=31536000000 (365 d)"), "{errors}");
+
+    let first = rig.warnings("config set --cluster log.retention.ms=1h")?;
+    ensure!(first.contains("every topic") && !first.contains("stay longer"), "{first}");
+    assert_eq!(rig.warnings("config unset --cluster log.retention.ms")?, "");
 
     rig.run("group reset billing -t t --to-earliest --execute")?;
     let (code, _, errors) = rig.script("group reset biling -t t --to-earliest --execute")?;
@@ -312,5 +330,69 @@ fn removing_the_last_acl_of_a_resource_warns_that_it_opens() -> Result<()> {
     assert!(!rig.warnings("acl remove a --all")?.contains("to everyone"));
     rig.run("acl remove b --all")?;
     assert!(rig.warnings("acl remove a --all")?.contains("`salaries` to everyone"));
+    Ok(())
+}
+
+#[test]
+fn a_growing_loss_is_shown_again_and_can_then_be_confirmed() -> Result<()> {
+    let rig = Rig::start();
+    rig.run("topic create t -p 1; produce t < a")?;
+    let mut terminal = rig.terminal("topic delete t")?;
+    terminal.question()?.context("no question")?;
+    rig.run("produce t < b")?;
+    terminal.type_line("y")?;
+    let screen = terminal.question()?.context("no second question")?;
+    ensure!(screen.contains("has grown from 1 to 2"), "{screen}");
+    rig.run("produce t < c")?;
+    assert_eq!(terminal.answer("y")?.0, 0);
+    until("the topic is deleted", || Ok(rig.run("topic list --exclude-internal")?.is_empty()))
+}
+
+#[test]
+fn a_user_who_may_only_make_the_change_is_asked_too() -> Result<()> {
+    let mut rig = Rig::start();
+    for topic in ["secret", "configs", "partitions"] {
+        rig.run(&format!("topic create {topic} -p 1; produce {topic} < a"))?;
+    }
+    rig.run("group reset g -t secret --to-latest --execute; acl allow other -o read -t secret")?;
+    for grant in ["all --cluster", "alter-configs -t configs", "alter -t partitions", "delete -g g"]
+    {
+        rig.run(&format!("acl allow ANONYMOUS -o {grant}"))?;
+    }
+    rig.0.stop();
+    rig.0.unset("super.users");
+    rig.0.start_again();
+    for (change, preview) in [
+        ("config set -t configs retention.ms=1h", "could not be counted"),
+        ("topic alter partitions -p 2", "cannot be removed"),
+        ("group delete g", "that you may describe"),
+        ("config set --cluster log.retention.ms=1h", "that you may describe"),
+        ("topic delete secret", "all its records are lost"),
+    ] {
+        let mut terminal = rig.terminal(change)?;
+        let question = terminal.question()?;
+        let (code, screen) = terminal.answer("y")?;
+        ensure!(question.is_some_and(|it| it.contains(preview)) && code == 0, "{change}: {screen}");
+    }
+    Ok(())
+}
+
+#[test]
+fn the_longest_default_of_any_broker_is_the_old_retention() -> Result<()> {
+    let mut cluster = Cluster::unstarted(3, &[]);
+    for (node, hours) in cluster.nodes.iter().zip(["24", "720", "720"]) {
+        node.set("log.retention.hours", hours);
+    }
+    cluster.start_all();
+    let rig = Rig(cluster.nodes.remove(0));
+    until("three brokers", || Ok(rig.0.connect().try_metadata(12, &[])?.brokers.len() == 3))?;
+    rig.run("topic create t -p 1; produce t < a")?;
+    for change in ["topic alter t -c retention.ms=7d", "config set --cluster log.retention.ms=7d"] {
+        let warnings = rig.warnings(change)?;
+        ensure!(
+            warnings.contains("None of 1 record") && !warnings.contains("stay longer"),
+            "{warnings}"
+        );
+    }
     Ok(())
 }

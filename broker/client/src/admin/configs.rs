@@ -265,12 +265,19 @@ impl Cluster {
         id: i32,
         name: &str,
     ) -> Result<Vec<(i8, String)>, Refusal> {
-        let owner = ConfigOwner::Broker(id);
+        let (owner, units) = (ConfigOwner::Broker(id), definition::broker_synonyms(name));
+        // A config without a value has no synonyms in the response.
+        let keys = if units.is_empty() { &[name][..] } else { units };
         let request =
-            DescribeConfigsRequest::default().with_resources(vec![owner.describe(Some(&[name]))]);
+            DescribeConfigsRequest::default().with_resources(vec![owner.describe(Some(keys))]);
         let address = self.owner(owner)?;
         let response = self.call(&address, &request.with_include_synonyms(true))?;
-        let configs = response.results.iter().flat_map(|it| &it.configs);
+        response
+            .results
+            .iter()
+            .try_for_each(|it| check(it.error_code, it.error_message.as_deref()))?;
+        let all = || response.results.iter().flat_map(|it| &it.configs);
+        let configs = keys.iter().filter_map(|key| all().find(|it| it.name.as_str() == *key));
         let values = configs.flat_map(|it| &it.synonyms).filter_map(|it| {
             Some((it.source, units::converted(&it.name, name, it.value.as_deref()?)))
         });

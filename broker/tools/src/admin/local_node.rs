@@ -11,9 +11,13 @@ use kelda_config::security::prefixed;
 use super::{PASSWORD, USERNAME, tls_client};
 
 const LISTENER: &str = "KELDA_ADMIN";
-/// The image's entry point starts the node with the first of these files that exists.
-const IMAGE_FILES: [&str; 2] =
-    ["/mnt/shared/config/server.properties", "/etc/kafka/kafka.properties"];
+/// The image's entry point starts the node with the first of its two files that exists. The last is
+/// that of the packages.
+const FILES: [&str; 3] = [
+    "/mnt/shared/config/server.properties",
+    "/etc/kafka/kafka.properties",
+    "/etc/kelda/server.properties",
+];
 
 pub(super) struct LocalNode(pub(super) Settings);
 
@@ -29,11 +33,17 @@ fn split(address: &str) -> Option<(&str, &str)> {
 impl LocalNode {
     /// `None` if no node could start with this environment.
     pub(super) fn load() -> Option<Self> {
-        let environment = std::env::vars_os().filter_map(|(name, value)| {
-            Some((name.into_string().ok()?, value.into_string().ok()?))
-        });
-        let file = IMAGE_FILES.iter().map(Path::new).find(|path| path.is_file());
-        Settings::load(file, environment, &[]).ok().map(Self)
+        let environment = || {
+            std::env::vars_os().filter_map(|(name, value)| {
+                Some((name.into_string().ok()?, value.into_string().ok()?))
+            })
+        };
+        let file = FILES.iter().map(Path::new).find(|path| path.is_file());
+        // The user may not be allowed to read the file.
+        [file, None]
+            .into_iter()
+            .find_map(|it| Settings::load(it, environment(), &[]).ok())
+            .map(Self)
     }
 
     /// The node, if `HOST:PORT` can be its admin listener. Its secrets go to no other host.

@@ -3,13 +3,13 @@
 use clap::Args;
 use kafka_protocol::messages::TopicName;
 use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
-use kelda_client::CliError;
 use kelda_client::admin::preview::Preview;
 use kelda_client::admin::topics::add_partitions;
 use kelda_client::admin::{Cluster, ConfigOwner};
 use kelda_client::client::{Client, text};
 use kelda_client::connect::empty;
 use kelda_client::refusal::Refusal;
+use kelda_client::{CliError, escape};
 use kelda_config::nearest::nearest;
 
 use super::{describe_configs, done};
@@ -53,13 +53,12 @@ impl Alter {
         }
         let would = consent.verb("", "would ");
         for (config, value) in &changes {
-            match value {
-                Some(value) => say!(
-                    "{would}set {config}={} for topic {name}",
-                    config::with_unit(config, value)
-                ),
-                None => say!("{would}unset {config} for topic {name}"),
-            }
+            let line = match value.map(|it| config::with_unit(config, it)) {
+                Some(value) => format!("{would}set {config}={value} for topic {name}"),
+                None => format!("{would}unset {config} for topic {name}"),
+            };
+            // Scripts may compare the standard output of a real run.
+            if acts { errln!("{}", escape::line(&line)) } else { say!("{line}") }
         }
         if acts && !changes.is_empty() {
             say!("altered {} of topic {name}", counted(changes.len(), "config"));
@@ -76,7 +75,10 @@ impl Alter {
     }
 
     fn preview(&self, cluster: &mut Cluster, changes: &Changes<'_>) -> Result<Preview, CliError> {
-        let preview = cluster.preview_configs(ConfigOwner::Topic(&self.name), changes)?;
+        let preview = match changes {
+            [] => Preview::new(&self.name),
+            _ => cluster.preview_configs(ConfigOwner::Topic(&self.name), changes)?,
+        };
         Ok(match self.partitions {
             Some(count) => preview.and(cluster.preview_partitions(&self.name, count)?),
             None => preview,

@@ -3,9 +3,8 @@
 use clap::Args;
 use kelda_client::CliError;
 use kelda_client::admin::Cluster;
-use kelda_client::admin::preview::Preview;
 use kelda_client::admin::topics::delete_topics;
-use kelda_client::connect::{name, topics};
+use kelda_client::connect::topics;
 use protocol_compat::ErrorCode;
 
 use super::done;
@@ -30,7 +29,8 @@ impl Delete {
         if consent == Consent::Given {
             internal_topics::confirm_deletion(cluster.bootstrap()?, &self.names, false)?;
         }
-        let results = if consent.obtain(|| self.preview(cluster))? {
+        let names = Vec::from_iter(self.names.iter().map(String::as_str));
+        let results = if consent.obtain(|| cluster.preview_topics_deletion(&names))? {
             let deleted = delete_topics(cluster.bootstrap()?, &self.names, timeout_ms)?.into_iter();
             Vec::from_iter(deleted.map(|it| (it.name, it.error_code, it.error_message)))
         } else {
@@ -49,12 +49,5 @@ impl Delete {
             }
         }
         outcome
-    }
-
-    /// The request itself reports the topics that are missing or denied.
-    fn preview(&self, cluster: &mut Cluster) -> Result<Preview, CliError> {
-        let found = topics(cluster.bootstrap()?, &self.names)?;
-        let names = found.iter().filter(|it| it.error_code == 0).map(name);
-        cluster.preview_topics_deletion(&Vec::from_iter(names))
     }
 }

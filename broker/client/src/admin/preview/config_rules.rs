@@ -6,6 +6,11 @@ const CONNECTION_WORDS: [&str; 5] = ["listener", "ssl.", "sasl.", "max.connectio
 pub(super) const KEEPS_NOTHING: &str = "A retention of 0 keeps nothing: the brokers delete new records \
     at each check, also before a consumer has read them.";
 
+/// A retention as a number that can be compared. A negative one is no limit.
+pub(super) fn limit(value: Option<&str>) -> Option<i64> {
+    value?.trim().parse().ok().map(|it| if it < 0 { i64::MAX } else { it })
+}
+
 pub(super) fn keeps_nothing(name: &str, value: Option<&str>) -> bool {
     ["retention.ms", "retention.bytes"].contains(&name)
         && value.is_some_and(|it| it.trim().parse() == Ok(0_i64))
@@ -19,10 +24,8 @@ pub(super) fn caution(name: &str, old: Option<&str>, new: Option<&str>) -> Optio
     let number = |value: Option<&str>| value?.trim().parse::<i64>().ok();
     let is_lower = number(new).is_some_and(|new| number(old).is_none_or(|old| new < old));
     let is = |word: &str| new.is_some_and(|it| it.trim().eq_ignore_ascii_case(word));
-    // A negative retention is no limit.
-    let limit = |value| number(value).map(|it| if it < 0 { i64::MAX } else { it });
     Some(match name {
-        "retention.ms" | "retention.bytes" if limit(new) > limit(old) => {
+        "retention.ms" | "retention.bytes" if old.is_some() && limit(new) > limit(old) => {
             "Records stay longer, and need more disk space."
         }
         _ if keeps_nothing(name, new) => KEEPS_NOTHING,

@@ -57,6 +57,16 @@ fn shown(name: &str, value: Option<&str>) -> String {
     }
 }
 
+/// The values of a config before a change.
+struct Values {
+    /// The value that applies now.
+    old: Option<String>,
+    /// False if a broker that could not be asked may have another default.
+    is_old_certain: bool,
+    /// The value that applies without the owner's own.
+    inherited: Option<String>,
+}
+
 impl Cluster {
     /// The preview of setting configs, and of deleting those whose value is `None`. It contains no
     /// sensitive value.
@@ -66,7 +76,11 @@ impl Cluster {
         changes: &[(&str, Option<&str>)],
     ) -> Result<Preview, CliError> {
         let (mut preview, topic) = match owner {
-            ConfigOwner::Topic(topic) => (self.begin_preview(topic)?.0, Some(topic)),
+            // ALTER_CONFIGS allows the change, but not the topic's description.
+            ConfigOwner::Topic(topic) => (
+                self.begin_preview(topic).map_or_else(|_| Preview::new(topic), |it| it.0),
+                Some(topic),
+            ),
             ConfigOwner::Group(name) | ConfigOwner::ClientMetrics(name) => {
                 (Preview::new(name), None)
             }
@@ -88,7 +102,7 @@ impl Cluster {
                 preview = preview.depends_on((owner, name)).say(Weight::Plain, text);
                 continue;
             }
-            let (old, inherited) = self.old_and_inherited(owner, name, entry);
+            let Values { old, is_old_certain, inherited } = self.values(owner, name, entry);
             let new = value.map(str::to_owned).or(inherited);
             let (from, to) = (shown(name, old.as_deref()), shown(name, new.as_deref()));
             preview = preview
@@ -98,7 +112,10 @@ impl Cluster {
             if let Some(text) = config_rules::caution(name, old.as_deref(), new.as_deref()) {
                 preview = preview.say(Weight::Caution, text);
             }
-            if retention::KEYS.contains(&name) {
+            let is_unset = value.is_none() && entry.is_some_and(|it| !it.is_own);
+            if retention::KEYS.contains(&name) && !is_unset {
+                let is_limit = retention::LIMITS.contains(&name);
+                let old = if is_limit && !is_old_certain { Some("-1".to_owned()) } else { old };
                 limits.insert(name, (old, new));
             }
         }
@@ -106,8 +123,14 @@ impl Cluster {
             preview = preview
                 .say(Weight::Plain, "A broker or topic with a value of its own keeps that value.");
         }
+        limits.retain(|_, (old, new)| old != new || new.is_none());
         if limits.is_empty() {
             return Ok(preview);
+        }
+        if topic.is_none() {
+            let text = "This changes every topic without a value of its own. The preview covers \
+                        those that you may describe.";
+            preview = preview.say(Weight::Caution, text);
         }
         let limits = limits.into_iter().map(|(name, (old, new))| Some((name, (old, new?))));
         let counted = match limits.collect::<Option<BTreeMap<_, _>>>() {
@@ -121,33 +144,56 @@ impl Cluster {
         }))
     }
 
-    /// The value that applies now, and the one that applies without the owner's own.
-    fn old_and_inherited(
+    /// Brokers can have different defaults. For a retention, the old value is then the longest, and
+    /// the inherited one the shortest.
+    fn values(
         &mut self,
         owner: ConfigOwner<'_>,
         name: &str,
         entry: Option<&ConfigEntry>,
-    ) -> (Option<String>, Option<String>) {
-        let own = entry.and_then(|it| it.config.value.clone());
-        let inherited = entry.and_then(|it| it.inherited.clone());
-        let any_broker = |cluster: &mut Self| {
-            Some(cluster.brokers().ok()?.into_iter().find(|it| !it.is_fenced)?.id)
+    ) -> Values {
+        let (described, is_own) =
+            (entry.and_then(|it| it.config.value.clone()), entry.is_some_and(|it| it.is_own));
+        let of_topic = definition::topic().iter().find(|it| it.name == name);
+        let inherited = match entry {
+            Some(entry) if is_own => entry.inherited.clone(),
+            _ => described.clone(),
         };
-        let (broker, level, below) = match owner {
-            ConfigOwner::Broker(id) => (Some(id), SOURCE_BROKER, SOURCE_CLUSTER),
-            ConfigOwner::Cluster => (any_broker(self), SOURCE_CLUSTER, SOURCE_FILE),
-            _ if entry.is_some_and(|it| !it.is_own) => return (own.clone(), own),
-            ConfigOwner::Topic(_) if inherited.is_none() => {
-                let default = any_broker(self).and_then(|id| self.topic_default(id, name));
-                let known = definition::topic().iter().find(|it| it.name == name);
-                let fixed = known.filter(|it| it.synonyms.is_empty()).and_then(|it| it.default);
-                return (own, default.or_else(|| fixed.map(str::to_owned)));
+        let mut values = Values { old: described, is_old_certain: true, inherited };
+        let (default, level, below) = match (owner, of_topic.map(|it| (it, it.synonyms.first()))) {
+            (ConfigOwner::Broker(_), _) => (name, SOURCE_BROKER, SOURCE_CLUSTER),
+            (ConfigOwner::Cluster, _) => (name, SOURCE_CLUSTER, SOURCE_FILE),
+            (ConfigOwner::Topic(_), Some((_, Some(it)))) => (it.name, SOURCE_BROKER, SOURCE_BROKER),
+            (ConfigOwner::Topic(_), Some((known, None))) => {
+                values.inherited = values.inherited.or_else(|| known.default.map(str::to_owned));
+                return values;
             }
-            _ => return (own, inherited),
+            _ => return values,
         };
-        let values = broker.and_then(|id| self.broker_values(id, name).ok()).unwrap_or_default();
-        let from =
-            |level| values.iter().find(|(source, _)| *source >= level).map(|it| it.1.clone());
-        (from(level).or(own), from(below))
+        let is_limit = retention::LIMITS.contains(&topic_name(owner, name));
+        let brokers = match owner {
+            ConfigOwner::Broker(id) => vec![id],
+            _ => Vec::from_iter(
+                self.brokers().into_iter().flatten().filter(|it| !it.is_fenced).map(|it| it.id),
+            ),
+        };
+        let asked = brokers.iter().take(if is_limit { usize::MAX } else { 1 });
+        let Ok(all) =
+            asked.map(|id| self.broker_values(*id, default)).collect::<Result<Vec<_>, _>>()
+        else {
+            values.is_old_certain = is_own || (values.old.is_some() && brokers.len() == 1);
+            return values;
+        };
+        let from = |level| {
+            all.iter().filter_map(move |it| {
+                it.iter().find(|(source, _)| *source >= level).map(|it| &it.1)
+            })
+        };
+        let length = |value: &&String| config_rules::limit(Some(value));
+        if !is_own {
+            values.old = from(level).max_by_key(length).cloned().or(values.old);
+        }
+        values.inherited = from(below).min_by_key(length).cloned().or(values.inherited);
+        values
     }
 }

@@ -90,8 +90,10 @@ impl Cluster {
 fn offset_deletion(group: &str, offsets: &BTreeMap<Place, i64>) -> Preview {
     let preview = Preview::new(group).depends_on(offsets);
     if offsets.is_empty() {
-        return preview
-            .say(Weight::Plain, format!("This deletes 0 offsets of the group `{group}`."));
+        let text = format!(
+            "This deletes 0 offsets of the group `{group}` in the topics that you may describe."
+        );
+        return preview.say(Weight::Caution, text);
     }
     let rows = offsets.iter().map(|((topic, index), offset)| {
         vec![group.to_owned(), topic.clone(), index.to_string(), offset.to_string()]

@@ -145,12 +145,29 @@ impl Preview {
     }
 
     /// Whether this preview shows the state of an earlier [seal](Self::seal). The number of lost
-    /// records may have grown by a tenth, or a change to a busy topic could never be confirmed.
+    /// records may have grown by a tenth.
     #[must_use]
     pub fn matches(&self, seal: &str) -> bool {
-        let Some((facts, shown)) = seal.split_once('-') else { return false };
-        u64::from_str_radix(facts, 16) == Ok(self.facts)
-            && shown.parse().is_ok_and(|it: u64| self.lost_records <= it.saturating_add(it / 10))
+        self.shown_loss(seal).is_some_and(|it| self.lost_records <= it.saturating_add(it / 10))
+    }
+
+    /// If only the number of lost records has outgrown `seal`, a preview that says so, and whose own
+    /// seal allows any number. A change to a busy topic could otherwise never be confirmed.
+    #[must_use]
+    pub fn outgrowing(&self, seal: &str) -> Option<Self> {
+        let shown = self.shown_loss(seal).filter(|_| !self.matches(seal))?;
+        let text = format!(
+            "The number of lost records has grown from {shown} to {} since the last preview. If it \
+             keeps growing, a confirmation now deletes the further ones too.",
+            self.lost_records
+        );
+        Some(self.clone().say(Weight::Loss, text).loses(u64::MAX))
+    }
+
+    /// The number of lost records in a seal, if its facts are those of this preview.
+    fn shown_loss(&self, seal: &str) -> Option<u64> {
+        let (facts, shown) = seal.split_once('-')?;
+        shown.parse().ok().filter(|_| u64::from_str_radix(facts, 16) == Ok(self.facts))
     }
 }
 
@@ -179,6 +196,20 @@ mod tests {
         }
         assert!(!deletion("a", 1, 1).matches(&deletion("a", 1, 0).seal()));
         assert!(["", "-", "x-1", "0-"].iter().all(|it| !deletion("a", 1, 0).matches(it)));
+    }
+
+    #[test]
+    fn a_second_preview_of_a_growing_loss_allows_any_growth_and_no_other_change() {
+        let first = deletion("a", 1, 100).seal();
+        assert!(
+            [deletion("a", 1, 110), deletion("a", 2, 200)]
+                .iter()
+                .all(|it| it.outgrowing(&first).is_none())
+        );
+        let second = deletion("a", 1, 200).outgrowing(&first).unwrap().seal();
+        assert!(
+            deletion("a", 1, 9_000).matches(&second) && !deletion("a", 2, 200).matches(&second)
+        );
     }
 
     #[test]

@@ -18,6 +18,7 @@ const AGE: &str = "retention.ms";
 const SIZE: &str = "retention.bytes";
 /// The topic configs that decide which records stay.
 pub(super) const KEYS: [&str; 4] = [POLICY, AGE, SIZE, TOPIC_ENABLE];
+pub(super) const LIMITS: [&str; 2] = [AGE, SIZE];
 /// The `source` of a topic's own config.
 const SOURCE_TOPIC: i8 = 1;
 
@@ -35,8 +36,9 @@ impl Extent {
 
     /// Estimates the offset from which a log of `size` bytes fits into `limit`.
     fn cut_to_size(&self, size: u64, limit: u64) -> i64 {
-        let excess = i128::from(self.records()) * i128::from(size.saturating_sub(limit));
-        let records = excess.checked_div(size.into()).and_then(|it| i64::try_from(it).ok());
+        let excess =
+            u128::from(self.records().unsigned_abs()) * u128::from(size.saturating_sub(limit));
+        let records = i64::try_from(excess.div_ceil(size.max(1).into())).ok();
         self.start.saturating_add(records.unwrap_or(0))
     }
 }
@@ -154,7 +156,9 @@ impl Cluster {
         let changes = tightenings(&configs, values, topic.is_none());
         preview = preview.depends_on(&changes);
         if changes.is_empty() {
-            return Ok(preview.say(Weight::Plain, "The change deletes no record."));
+            let among =
+                if topic.is_some() && configs.len() == 1 { "" } else { " of the covered topics" };
+            return Ok(preview.say(Weight::Plain, format!("The change deletes no record{among}.")));
         }
         places.retain(|(topic, _), _| changes.contains_key(topic));
         let places = BTreeSet::from_iter(places.into_keys());
@@ -181,18 +185,28 @@ impl Cluster {
         }
         let (records, unknown) = (by_topic.values().sum::<i64>(), places.len() - lost.len());
         let all = counted(extents.values().map(Extent::records).sum::<i64>(), "record");
-        let about = if changes.values().any(|it| it.bytes.is_some()) { "about " } else { "" };
-        preview = preview.depends_on((Vec::from_iter(by_topic.keys()), unknown)).loses(records);
+        let is_estimate = changes.values().any(|it| it.bytes.is_some());
+        let about = if is_estimate {
+            "about "
+        } else if unknown > 0 {
+            "at least "
+        } else {
+            ""
+        };
+        preview = preview.depends_on(unknown).loses(records);
         preview = match records {
-            0 => preview.say(
-                Weight::Caution,
-                format!("None of {all} is beyond the new limit now, but records expire sooner."),
-            ),
+            0 => {
+                preview.say(Weight::Caution, format!("None of {all} is beyond the new limit now."))
+            }
             _ => preview.say(
                 Weight::Loss,
                 format!("The brokers may delete {about}{records} of {all} at once, and for good."),
             ),
         };
+        if is_estimate && records > 0 {
+            let text = "The counts assume that all records have the same size. If the oldest are smaller, more of them go.";
+            preview = preview.say(Weight::Caution, text);
+        }
         if topic.is_none() {
             let rows =
                 by_topic.iter().map(|(topic, count)| vec![(*topic).to_owned(), count.to_string()]);

@@ -1,15 +1,17 @@
 //! Previews of new partitions, a trim and the deletion of a topic.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use protocol_compat::system_topics;
+use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
+use protocol_compat::{ErrorCode, system_topics};
 
 use super::retention::Extent;
 use super::{Preview, Weight, counted};
 use crate::admin::topics::topic_ids;
-use crate::admin::{Cluster, Partition, Place, examples};
-use crate::connect::not_found;
+use crate::admin::{Cluster, Partition, Place, examples, partitions_of};
+use crate::client::name_of;
+use crate::connect::{name, not_found, topics};
 use crate::error::CliError;
 
 /// How long a preview looks for a topic's groups. No API lists them.
@@ -36,17 +38,18 @@ impl Cluster {
         self.preview_topics_deletion(&[topic])
     }
 
-    /// The preview of deleting several topics, with one search for their groups.
-    pub fn preview_topics_deletion(&mut self, topics: &[&str]) -> Result<Preview, CliError> {
-        let (mut all, mut lost) = (Preview::new(&topics.join(",")), BTreeMap::new());
-        for topic in topics {
-            let (preview, partitions) = self.begin_preview(topic)?;
-            let places = BTreeSet::from_iter(partitions.into_keys());
-            let extents = self.extents(&places);
-            all = all.and(deletion(preview, places.len(), &extents));
-            lost.extend(extents.into_iter().map(|(place, it)| (place, (it.start, it.end))));
-        }
-        Ok(self.add_readers(all, &lost))
+    /// The preview of deleting several topics. It omits those that do not exist.
+    pub fn preview_topics_deletion(&mut self, names: &[&str]) -> Result<Preview, CliError> {
+        let wanted = Vec::from_iter(names.iter().map(|it| (*it).to_owned()));
+        let mut found =
+            if names.is_empty() { Vec::new() } else { topics(self.bootstrap()?, &wanted)? };
+        found.retain(|it| it.error_code != ErrorCode::UnknownTopicOrPartition.code());
+        let extents = self.extents(&partitions_of(&found).into_keys().collect());
+        let all = found
+            .iter()
+            .fold(Preview::new(&names.join(",")), |all, topic| all.and(deletion(topic, &extents)));
+        let lost = extents.into_iter().map(|(place, it)| (place, (it.start, it.end)));
+        Ok(self.add_readers(all, &lost.collect()))
     }
 
     /// The preview of moving the log start offsets of a topic to `offsets`.
@@ -139,11 +142,23 @@ impl Cluster {
     }
 }
 
-fn deletion(preview: Preview, partitions: usize, extents: &BTreeMap<Place, Extent>) -> Preview {
-    let (topic, unknown) = (preview.name().to_owned(), partitions - extents.len());
-    let records: i64 = extents.values().map(Extent::records).sum();
+fn deletion(described: &MetadataResponseTopic, extents: &BTreeMap<Place, Extent>) -> Preview {
+    let (topic, partitions) = (name(described), described.partitions.len());
+    let preview = Preview::new(topic).depends_on((described.topic_id, described.error_code));
+    // DELETE on the cluster allows the deletion, but not the description.
+    if described.error_code != 0 {
+        let text = format!(
+            "Topic `{topic}` could not be described: {}. If you may delete it, all its records are lost.",
+            name_of(described.error_code)
+        );
+        return preview.say(Weight::Loss, text);
+    }
+    let known = extents.range((topic.to_owned(), 0)..=(topic.to_owned(), i32::MAX));
+    let unknown = partitions.saturating_sub(known.clone().count());
+    let records: i64 = known.map(|(_, it)| it.records()).sum();
     let text = format!(
-        "Deleting topic `{topic}` loses {} in {}, and its configs.",
+        "Deleting topic `{topic}` loses {}{} in {}, and its configs.",
+        if unknown > 0 { "at least " } else { "" },
         counted(records, "record"),
         counted(partitions, "partition")
     );
@@ -152,7 +167,7 @@ fn deletion(preview: Preview, partitions: usize, extents: &BTreeMap<Place, Exten
     if unknown > 0 {
         preview = preview.say(Weight::Loss, uncounted(unknown));
     }
-    let rules = system_topics::rules(&topic);
+    let rules = system_topics::rules(topic);
     if rules.owner.is_none() {
         return preview;
     }

@@ -60,7 +60,9 @@ pub(super) const ALL: &[Action] = &[
         subjects: &["user"],
         permit: permit_users,
         // The form is its own preview, so that the password is entered only once.
-        form: Some(|visit, input| Ok(password_question(&existing_user(visit, input)?).fields())),
+        form: Some(|visit, input| {
+            Ok(password_question(&existing_user(visit, input)?).fields(input))
+        }),
         plan: change_password,
         done: "The password is changed. Open connections continue, and the user's console sessions end.",
     },

@@ -210,7 +210,7 @@ fn preview(action: &Action, input: &Query, question: &Question) -> (StatusCode, 
             }
         }
         @for (name, value) in kept { (form::hidden(name, value)) }
-        (question.fields())
+        (question.fields(input))
         div.toolbar { button.danger { (action.title) } }
     };
     (if is_answer { StatusCode::CONFLICT } else { StatusCode::OK }, content)

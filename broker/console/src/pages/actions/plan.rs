@@ -112,8 +112,10 @@ impl Question {
     }
 
     /// The preview, and the fields that confirm it.
-    pub(super) fn fields(&self) -> Markup {
+    pub(super) fn fields(&self, input: &Query) -> Markup {
         let Self { preview, offsets, secrets } = self;
+        let growing = preview.outgrowing(planned(input).0);
+        let preview = growing.as_ref().unwrap_or(preview);
         html! {
             @for (weight, text) in preview.lines() {
                 @match weight {
