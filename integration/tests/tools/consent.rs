@@ -318,6 +318,9 @@ fn a_script_learns_what_the_command_understood() -> Result<()> {
         "{errors}"
     );
 
+    let clamped = rig.warnings("group reset billing -t t --to-offset 99")?;
+    ensure!(clamped.contains("t-0 has the offsets 0 to 0"), "{clamped}");
+
     let (code, _, errors) = rig.script("config set --cluster log.retention.hours=48")?;
     ensure!(code == 1 && errors.contains("log.retention.ms=172800000"), "{errors}");
     Ok(())
@@ -328,6 +331,7 @@ fn removing_the_last_acl_of_a_resource_warns_that_it_opens() -> Result<()> {
     let rig = Rig::start();
     rig.run("acl allow a -o read -t salaries; acl allow b -o read -t salaries")?;
     assert!(!rig.warnings("acl remove a --all")?.contains("to everyone"));
+    assert!(rig.warnings("acl allow * -o read -t new")?.contains("denies all other operations"));
     rig.run("acl remove b --all")?;
     assert!(rig.warnings("acl remove a --all")?.contains("`salaries` to everyone"));
     Ok(())

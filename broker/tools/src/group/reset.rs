@@ -81,6 +81,13 @@ impl Reset {
                 "{topic}-{index} has no committed offset to shift; use an option such as --to-earliest"
             )));
         }
+        let is_outside = |(_, step): &(_, &Move)| self.to_offset.is_some_and(|it| it != step.to);
+        if let Some(((topic, index), step)) = moves.iter().find(is_outside) {
+            let (start, end) = (step.start, step.end);
+            errln!(
+                "warning: {topic}-{index} has the offsets {start} to {end}, so the nearest one applies"
+            );
+        }
         let offsets =
             BTreeMap::from_iter(moves.iter().map(|(place, step)| (place.clone(), step.to)));
         let (consent, preview) =

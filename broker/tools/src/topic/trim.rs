@@ -1,10 +1,10 @@
 //! `kelda topic trim`: deletes the oldest records of a topic.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Args;
 use kelda_client::admin::topics::topic_ids;
-use kelda_client::admin::{Cluster, Way};
+use kelda_client::admin::{Cluster, Place, Way};
 use kelda_client::{CliError, time};
 use serde_json::{Value, json};
 
@@ -64,6 +64,9 @@ impl Trim {
                 return Err(CliError::Failed(text));
             }
             cluster.trim(&offsets)?;
+            if self.all {
+                warn_of_rest(cluster, &places);
+            }
         }
         if self.json {
             let partitions = moves.iter().map(|((_, index), it)| {
@@ -77,5 +80,16 @@ impl Trim {
             say!("dry run: add --execute to delete {}", counted(deleted, "record"));
         }
         Ok(())
+    }
+}
+
+/// A trim ends at the high watermark. On full disks, that rises once the followers have space again.
+fn warn_of_rest(cluster: &mut Cluster, places: &BTreeSet<Place>) {
+    let rest = cluster.plan_moves(places, &BTreeMap::new(), Way::Latest).unwrap_or_default();
+    if let count @ 1.. = rest.values().map(|it| it.end - it.start).sum::<i64>() {
+        errln!(
+            "warning: the topic has {} committed after the preview, whose segments stay on the disk",
+            counted(count, "record")
+        );
     }
 }

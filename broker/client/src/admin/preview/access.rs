@@ -94,16 +94,15 @@ impl Cluster {
             preview = preview.say(Weight::Loss, text);
         }
         if entries.iter().any(|it| !is_denial(it) && it.principal == WILDCARD_PRINCIPAL) {
-            return Ok(
-                preview.say(Weight::Loss, "This allows every client, also one without a login.")
-            );
+            preview =
+                preview.say(Weight::Loss, "This allows every client, also one without a login.");
         }
         let closed = uncovered(entries, &self.acls_if_open()?.unwrap_or_else(|| entries.to_vec()));
         if closed.is_empty() {
             return Ok(preview);
         }
         let text = format!(
-            "If `{ALLOW_EVERYONE}` is true, the first ACL locks out all other principals from {}.",
+            "If `{ALLOW_EVERYONE}` is true, the first ACL on {} locks out all other principals, and denies all other operations.",
             examples(closed.iter().cloned())
         );
         Ok(preview.depends_on(closed).say(Weight::Loss, text))
@@ -115,7 +114,7 @@ impl Cluster {
         entries: &[AccessControlEntry],
     ) -> Result<Preview, CliError> {
         let text = format!(
-            "This deletes {} at once, also for running clients and for your own session.",
+            "This deletes {} at once, also for running clients.",
             counted(entries.len(), "ACL")
         );
         let mut preview = listing(entries).say(Weight::Caution, text);

@@ -32,7 +32,7 @@ pub(super) fn caution(name: &str, old: Option<&str>, new: Option<&str>) -> Optio
         "cleanup.policy" if !new?.contains("delete") && !new?.contains("compact") => {
             "No record is removed any more, so the disks can fill."
         }
-        "max.message.bytes" if is_lower => {
+        "max.message.bytes" | "max.decompressed.message.bytes" if is_lower => {
             "The brokers reject a batch that is larger, and its producer fails."
         }
         "message.timestamp.before.max.ms" | "message.timestamp.after.max.ms" if is_lower => {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kelda_config::tiered::TOPIC_ENABLE;
 
-use super::topics::uncounted;
+use super::topics::{WHOLE_SEGMENTS, uncounted};
 use super::{Preview, Weight, counted};
 use crate::admin::{Cluster, Configs, Place, Sizes};
 use crate::clock::wall_clock;
@@ -205,7 +205,7 @@ impl Cluster {
         };
         if is_estimate && records > 0 {
             let text = "The counts assume that all records have the same size. If the oldest are smaller, more of them go.";
-            preview = preview.say(Weight::Caution, text);
+            preview = preview.say(Weight::Caution, text).say(Weight::Plain, WHOLE_SEGMENTS);
         }
         if topic.is_none() {
             let rows =

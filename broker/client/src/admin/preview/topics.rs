@@ -1,7 +1,7 @@
 //! Previews of new partitions, a trim and the deletion of a topic.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
 use protocol_compat::{ErrorCode, system_topics};
@@ -14,8 +14,8 @@ use crate::client::name_of;
 use crate::connect::{name, not_found, topics};
 use crate::error::CliError;
 
-/// How long a preview looks for a topic's groups. No API lists them.
-const READERS_BUDGET: Duration = Duration::from_secs(3);
+/// Operators often delete records to get space.
+pub(super) const WHOLE_SEGMENTS: &str = "The brokers free disk space only in whole segments.";
 const READERS_SHOWN: usize = 10;
 
 impl Cluster {
@@ -82,6 +82,9 @@ impl Cluster {
         if unknown > 0 {
             preview = preview.say(Weight::Loss, uncounted(unknown));
         }
+        if trimmed.iter().any(|(_, it, to)| *to < it.end) {
+            preview = preview.say(Weight::Plain, WHOLE_SEGMENTS);
+        }
         let lost = trimmed.iter().map(|(place, it, to)| ((*place).clone(), (it.start, *to)));
         Ok(self.add_readers(preview, &lost.collect()))
     }
@@ -108,11 +111,12 @@ impl Cluster {
         if lost.values().all(|(from, to)| from >= to) {
             return preview;
         }
-        let (began, mut unchecked) = (Instant::now(), 0);
+        // No API lists the groups of a topic, so the search gets a part of the timeout.
+        let (began, budget, mut unchecked) = (Instant::now(), self.connect.timeout() / 3, 0);
         let (readers, outcome) =
             self.readers(&|place| lost.contains_key(place), &mut |done, all| {
                 unchecked = all - done;
-                began.elapsed() < READERS_BUDGET
+                began.elapsed() < budget
             });
         let mut behind = readers.iter().filter_map(|(group, positions)| {
             let unread = positions.iter().filter_map(|(place, at)| {
