@@ -264,6 +264,19 @@ fn a_harmless_change_and_yes_ask_nothing_and_a_dry_run_changes_nothing() -> Resu
     Ok(())
 }
 
+/// Also passes on Apache Kafka, whose unset `log.retention.ms` has no synonyms either.
+#[test]
+fn the_first_default_in_milliseconds_is_compared_with_that_in_hours() -> Result<()> {
+    let rig = Rig(Broker::start(&[("log.retention.hours", "48")]));
+    for owner in ["--cluster", "--broker 1"] {
+        for (value, is_longer) in [("3d", true), ("1d", false)] {
+            let warnings = rig.warnings(&format!("config set {owner} log.retention.ms={value}"))?;
+            assert_eq!(warnings.contains("stay longer"), is_longer, "{warnings}");
+        }
+    }
+    Ok(())
+}
+
 #[test]
 fn a_shorter_retention_counts_the_records_that_it_then_deletes() -> Result<()> {
     let rig = Rig::start();
