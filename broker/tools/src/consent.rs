@@ -2,17 +2,16 @@
 //!
 //! Scripts are never asked, and pay for no preview. A preview goes to standard error.
 
-use std::io::{self, BufRead, IsTerminal, Read, Write};
+use std::io::{self, IsTerminal, Write};
 
 use clap::Args;
 use kelda_client::admin::preview::{Preview, Weight};
-use kelda_client::{CliError, escape};
+use kelda_client::{CliError, escape, lines};
 
 use crate::group::print::table_lines;
 
 const HEADING: &str = "Confirmation";
 const ROWS_SHOWN: usize = 20;
-const ANSWER_BYTES_MAX: u64 = 4096;
 
 /// The flags of a command that makes its change by default.
 #[derive(Clone, Copy, Debug, Args)]
@@ -162,7 +161,6 @@ fn show(shown: &Preview) {
 /// Whether the user answers yes.
 pub(crate) fn ask(question: &str) -> bool {
     let _ = write!(io::stderr(), "{question} [y/N] ");
-    let mut answer = String::new();
-    let _ = io::stdin().lock().take(ANSWER_BYTES_MAX).read_line(&mut answer);
+    let answer = lines::read_answer().unwrap_or_default();
     ["y", "yes"].iter().any(|it| answer.trim().eq_ignore_ascii_case(it))
 }
