@@ -161,8 +161,12 @@ impl LogDir {
     fn remove_segments(&self, partition: &TopicPartition) -> Result<(), DirectoryFailed> {
         let dir = self.path_of(partition);
         let entries = evidence::list(&*self.fs, &dir)?;
-        let mut files =
-            entries.iter().filter(|it| !it.is_dir && names::starts_with_offset(&it.name));
+        let files = entries.iter().filter(|it| !it.is_dir && names::starts_with_offset(&it.name));
+        let mut files = files.peekable();
+        // After a crash, nothing else tells this log from one that has lost its segments.
+        if files.peek().is_some() {
+            tracing::warn!(%partition, "no space to record a deletion: removing the segments first");
+        }
         files.try_for_each(|file| small_files::remove(&*self.fs, &dir.join(&file.name)))
     }
 

@@ -86,6 +86,8 @@ pub(in crate::sim) struct Machine {
     pub was_damaged: Cell<bool>,
     /// File operations have failed here at some time in the run.
     pub had_disk_errors: Cell<bool>,
+    /// The partitions whose segments were removed before their deletion was durable.
+    pub emptied: RefCell<Vec<String>>,
     /// The processes that did not shut down cleanly, including the running one.
     pub unfinished_runs: Cell<usize>,
     /// The size of a small disk.
@@ -111,6 +113,7 @@ impl Machine {
             wall_clock_skew_ms: Cell::new(0),
             was_damaged: Cell::new(false),
             had_disk_errors: Cell::new(false),
+            emptied: RefCell::default(),
             unfinished_runs: Cell::new(0),
             capacity: Cell::new(None),
             foreign_bytes: Cell::new(0),
