@@ -342,7 +342,10 @@ async fn step(
         may_pack: visit.has_format_5 && !is_schemas,
         is_due: copies.due.borrow().contains(&key),
     };
-    let (weak, target) = (Rc::downgrade(&partition), copies.target(term).filter(|_| !is_schemas));
+    // A slow cut can set its targets during a backup that began later, and that must not stop at them.
+    let is_current = copies.targets.borrow().as_ref().is_some_and(|it| it.0 >= visit.round.begun);
+    let target = copies.target(term).filter(|_| is_current && !is_schemas);
+    let weak = Rc::downgrade(&partition);
     drop(partition);
     let leader = Leader { core, storage, partition: weak, term, target };
     let end = leader.with_log(|log| leader.end(log))?;
