@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::thread;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use integration::harness::s3::{self, S3Server};
 use integration::harness::s3_proxy::S3Proxy;
 use integration::harness::{Cluster, eventually, retry_write};
@@ -231,6 +231,9 @@ fn a_topic_that_is_deleted_under_load_returns_while_another_is_served() -> Resul
     let server = S3Server::start();
     let proxy = S3Proxy::start(server.address());
     let store = s3::settings(proxy.address());
+    let own_proxy = S3Proxy::start(server.address());
+    let own_store = s3::settings(own_proxy.address());
+    let own_store = Vec::from_iter(own_store.iter().map(|(name, value)| format!("{name}={value}")));
     let mut settings = Vec::from_iter(store.iter().map(|(name, value)| (*name, &**value)));
     settings.extend(FREQUENT);
     settings.extend([
@@ -281,7 +284,8 @@ fn a_topic_that_is_deleted_under_load_returns_while_another_is_served() -> Resul
             router.delete("orders")?;
             await_backup(&cluster)?;
             let early = proxy.requests().len();
-            let flags = ["--topic", "orders", "--apply", "-b", &address];
+            let mut flags = vec!["--topic", "orders", "--apply", "-b", &address];
+            flags.extend(own_store.iter().flat_map(|it| ["--override", it]));
             assert_has(&restore(&cluster.nodes[0], &flags)?, "Open transactions to abort");
             anyhow::Ok((aged, early))
         };
@@ -300,10 +304,13 @@ fn a_topic_that_is_deleted_under_load_returns_while_another_is_served() -> Resul
     let committed = committed.flat_map(|it| (0..3).map(move |part| format!("{it} {part}")));
     let least = 3 * (0..aged).filter(|it| is_committed(*it)).count();
     assert_eq!(found, Vec::from_iter(committed.take(found.len().next_multiple_of(3).max(least))));
-    // Each replica downloads the first chunk once, and the plan does not.
+    // Each replica downloads the first chunk, again if it has lost its role meanwhile. The plan does not.
     let directory = format!("/logs/{}/", TopicId(id));
     let mut gets = proxy.requests().split_off(early);
     gets.retain(|it| it.starts_with("GET ") && it.contains(&directory) && it.ends_with(".chunk"));
-    assert_eq!(gets.iter().filter(|it| Some(*it) == gets.iter().min()).count(), 3, "{gets:?}");
+    let first = gets.iter().min().context("no chunk was downloaded")?;
+    assert!(gets.iter().filter(|it| *it == first).count() >= 3, "{gets:?}");
+    let of_plan = own_proxy.requests();
+    assert!(!of_plan.is_empty() && !of_plan.contains(first), "{of_plan:?}");
     Ok(())
 }
