@@ -303,16 +303,16 @@ fn connections_are_told_by_the_software_of_their_clients() {
         .with_client_software_name(text("librdkafka"))
         .with_client_software_version(text("2.16.0"));
     assert_eq!(named.call(3, &request).error_code, 0);
-    let scrape = observed.scrape();
     let connections = |name: &str, version: &str| {
+        let scrape = observed.scrape();
         let series = scrape.of("kafka_server_socket_server_metrics_connections_software");
         let software = format!("clientSoftwareName=\"{name}\",clientSoftwareVersion=\"{version}\"");
         series.filter(|(series, _)| series.contains(&software)).map(|(_, count)| count).sum::<f64>()
     };
-    assert_eq!(
-        (connections("librdkafka", "2.16.0"), connections("unknown", "unknown")),
-        (1.0, 1.0)
-    );
+    assert_eq!(connections("librdkafka", "2.16.0"), 1.0);
+    // The broker may not yet have seen the end of the connection that waited for its start.
+    let unknown = || connections("unknown", "unknown");
+    assert!(wait_for(LIMIT, || (unknown() == 1.0).then_some(())).is_some(), "{}", unknown());
 }
 
 #[test]
