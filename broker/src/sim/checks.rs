@@ -46,10 +46,14 @@ pub(super) async fn within(
 
 /// An injected fault must explain each error and each damage report that a node logs.
 pub(super) fn log_line(process: &Process, level: Level, line: &str) {
-    let (exposure, was_damaged) = (&process.exposure, process.machine.was_damaged.get());
     let mut emptied = process.machine.emptied.borrow_mut();
     let partition = line.split_once("removing the segments first partition=");
     emptied.extend(partition.map(|(_, name)| format!("/{name}/")));
+    // A replica that returns after a crash finds the remains of its unfinished deletion.
+    if line.contains("the segment is missing") && emptied.iter().any(|it| line.contains(it)) {
+        process.machine.was_damaged.set(true);
+    }
+    let (exposure, was_damaged) = (&process.exposure, process.machine.was_damaged.get());
     let is_explained = if process.machine.conditions.may_refuse.is_held()
         || exposure.task_fault.get() && !line.contains("damaged")
         || BUCKET.with_borrow(|bucket| bucket.explains(line))
@@ -62,9 +66,7 @@ pub(super) fn log_line(process: &Process, level: Level, line: &str) {
         // Only this topic has unclean elections without a loss of disks.
         true
     } else if line.contains("damaged") || line.contains("corrupt") {
-        // A replica that returns after a crash finds the remains of its unfinished deletion.
         was_damaged
-            || line.contains("the segment is missing") && emptied.iter().any(|it| line.contains(it))
     } else if line.contains("is missing or offline") {
         // An earlier process may have been unable to create the replica.
         was_damaged
