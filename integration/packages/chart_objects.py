@@ -25,7 +25,7 @@ class Objects(ChartCase):
 
     def test_lint_passes_and_the_versions_match(self) -> None:
         run("helm", "lint", "--strict", CHART)
-        version = run("kelda", "version").split()[1]
+        version = run("kelda", "version").split()[1].partition("+")[0]
         self.assertIn(f"\nappVersion: {version}\n", (CHART / "Chart.yaml").read_text())
 
     def test_unsafe_values_and_upgrades_are_refused(self) -> None:

@@ -351,6 +351,7 @@ mod tests {
                 find_modules(&path, &module, found);
             } else if path.extension().is_some_and(|it| it == "rs") {
                 let source = std::fs::read_to_string(&path).expect("a source file");
+                let source = source.replace("compile_error!(", "");
                 found.insert(
                     module,
                     LEVELS.iter().any(|it| source.contains(&format!("{}!(", it.1))),
