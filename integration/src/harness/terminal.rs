@@ -52,11 +52,13 @@ impl Terminal {
         Ok(writeln!(self.child.stdin.as_mut().context("a pipe")?, "{line}")?)
     }
 
-    /// Types a line, and returns the exit code and the whole screen.
+    /// Types a line, declines any further question, and returns the exit code and the whole screen.
     pub fn answer(mut self, line: &str) -> Result<(i32, String)> {
         // A command that has not asked may have exited.
         drop(writeln!(self.child.stdin.as_mut().context("a pipe")?, "{line}"));
-        self.child.stdout.as_mut().context("a pipe")?.read_to_end(&mut self.screen)?;
+        while self.question()?.is_some() {
+            self.type_line("n")?;
+        }
         let code = self.child.wait()?.code().context("script was killed")?;
         Ok((code, String::from_utf8_lossy(&self.screen).into_owned()))
     }

@@ -95,7 +95,9 @@ impl Operator {
         let (terminal, _) = ask()?;
         meanwhile()?;
         let (before, (code, screen)) = (state()?, terminal.answer("y")?);
-        ensure!(code == 1 && screen.contains("no longer the one that you saw"), "{line}: {screen}");
+        let is_stale =
+            ["no longer the one that you saw", "has grown"].map(|it| screen.contains(it));
+        ensure!(code == 1 && is_stale.contains(&true), "{line}: {screen}");
         assert_eq!(state()?, before, "{line}");
 
         let (code, screen) = ask()?.0.answer("y")?;
