@@ -1,6 +1,8 @@
 //! DescribeAcls, CreateAcls and DeleteAcls.
 
-use controller::acl::{AccessControlEntry, AclFilter};
+use controller::acl::{
+    AccessControlEntry, AclFilter, AclOperation, PatternType, Permission, ResourceType,
+};
 use kafka_protocol::messages::create_acls_request::AclCreation;
 use kafka_protocol::messages::delete_acls_request::DeleteAclsFilter;
 use kafka_protocol::messages::{CreateAclsRequest, DeleteAclsRequest, DescribeAclsRequest};
@@ -19,6 +21,21 @@ pub fn parse_principal(text: &str) -> Result<String, String> {
         Some((kind, _)) if kind.chars().all(char::is_alphanumeric) => Ok(text.to_owned()),
         _ => Ok(format!("User:{text}")),
     }
+}
+
+/// The permission, principal, operation, resource type, pattern type, resource name and host.
+#[must_use]
+pub fn fields(acl: &AccessControlEntry) -> [String; 7] {
+    [
+        Permission::from_code(acl.permission_type).name(),
+        &acl.principal,
+        AclOperation::from_code(acl.operation).name(),
+        ResourceType::from_code(acl.resource_type).name(),
+        PatternType::from_code(acl.pattern_type).name(),
+        &acl.resource_name,
+        &acl.host,
+    ]
+    .map(str::to_owned)
 }
 
 /// The ACLs that match a filter.

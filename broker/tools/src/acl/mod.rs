@@ -12,7 +12,7 @@ use controller::acl::{
     WILDCARD_PRINCIPAL, host_text,
 };
 pub(crate) use kelda_client::admin::acls as requests;
-use kelda_client::admin::acls::parse_principal as principal;
+use kelda_client::admin::acls::{fields, parse_principal as principal};
 use kelda_client::admin::preview::Preview;
 use kelda_client::admin::{Cluster, acl_lint as lint};
 use kelda_client::client::Client;
@@ -395,19 +395,6 @@ fn applying(
         |resource| AclFilter { pattern_type: PatternType::Match, ..Resource::filter(resource) };
     let filters: Vec<_> = resources.iter().map(filter).collect();
     matching(client, if filters.is_empty() { &[AclFilter::ANY] } else { &filters })
-}
-
-fn fields(acl: &AccessControlEntry) -> [String; 7] {
-    [
-        Permission::from_code(acl.permission_type).name(),
-        &acl.principal,
-        AclOperation::from_code(acl.operation).name(),
-        ResourceType::from_code(acl.resource_type).name(),
-        PatternType::from_code(acl.pattern_type).name(),
-        &acl.resource_name,
-        &acl.host,
-    ]
-    .map(str::to_owned)
 }
 
 fn object(acl: &AccessControlEntry) -> Value {

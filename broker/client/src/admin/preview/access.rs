@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use controller::acl::{
-    AccessControlEntry, AclFilter, AclOperation, PatternType, Permission, ResourceType, WILDCARD,
+    AccessControlEntry, AclFilter, PatternType, Permission, ResourceType, WILDCARD,
     WILDCARD_PRINCIPAL,
 };
 
@@ -50,19 +50,7 @@ fn uncovered<'a>(
 }
 
 fn listing(entries: &[AccessControlEntry]) -> Preview {
-    let rows = entries.iter().map(|acl| {
-        [
-            Permission::from_code(acl.permission_type).name(),
-            &acl.principal,
-            AclOperation::from_code(acl.operation).name(),
-            ResourceType::from_code(acl.resource_type).name(),
-            PatternType::from_code(acl.pattern_type).name(),
-            &acl.resource_name,
-            &acl.host,
-        ]
-        .map(str::to_owned)
-        .into()
-    });
+    let rows = entries.iter().map(|acl| acls::fields(acl).into());
     let principal = entries.first().map_or("", |it| &it.principal);
     Preview::new(principal).depends_on(entries).with_table(&HEADINGS, rows)
 }
@@ -202,6 +190,8 @@ impl Cluster {
 
 #[cfg(test)]
 mod tests {
+    use controller::acl::AclOperation;
+
     use super::*;
 
     /// `name-` is a prefix.
