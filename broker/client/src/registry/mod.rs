@@ -175,6 +175,13 @@ impl<'a> Registry<'a> {
         self.get(&format!("/subjects/{}/versions?deleted={deleted}", segment(subject)))
     }
 
+    /// Whether the subject's mode forbids changes. False if the registry does not report the mode.
+    pub(crate) fn is_read_only(&self, subject: &str) -> bool {
+        let path = format!("/mode/{}?defaultToGlobal=true", segment(subject));
+        self.get::<Value>(&path)
+            .is_ok_and(|it| it["mode"].as_str().is_some_and(|mode| mode.starts_with("READONLY")))
+    }
+
     /// One version of a subject, or the latest.
     pub fn version(
         &self,

@@ -42,6 +42,7 @@ fn a_subject_is_checked_evolved_and_deleted() -> Result<()> {
 
     assert_eq!(shell.json("schema mode --global --set readonly")["mode"], "READONLY");
     shell.run("schema register other order.avsc", "", 1);
+    shell.says("schema delete orders-value --dry-run", "", 1, "is in READONLY mode");
     shell.ok("schema mode --global --set readwrite");
 
     shell.says("schema delete orders-value --permanent", "", 1, "still live");

@@ -17,6 +17,11 @@ pub fn schema_deletion(
     let Some(last) = versions.last() else {
         return Err(CliError::NotFound(format!("subject {subject} has no such version")));
     };
+    if registry.is_read_only(subject) {
+        return Err(CliError::Failed(format!(
+            "subject {subject} is in READONLY mode; see `kelda schema mode`"
+        )));
+    }
     // A subject that is erased and registered again has the same version numbers.
     let id = registry.version(subject, Some(*last), true)?.id;
     let names = examples(versions.iter().map(i32::to_string));
