@@ -46,7 +46,10 @@ impl Alter {
         if consent != Consent::Given {
             self.change_configs(cluster, &changes, true)?;
         }
-        self.widen(cluster, timeout_ms, true)?;
+        // An invalid count must not leave the configs changed.
+        if consent != Consent::Given || !changes.is_empty() {
+            self.widen(cluster, timeout_ms, true)?;
+        }
         let acts = consent.obtain(|| self.preview(cluster, &changes))?;
         if acts {
             self.change_configs(cluster, &changes, false)?;
