@@ -30,6 +30,8 @@ const OUT_OF_RANGE: &str = "the records were deleted before they were read, or t
 pub const EARLIEST: i64 = -2;
 /// The ListOffsets timestamp for the end of the log.
 pub const LATEST: i64 = -1;
+/// The ListOffsets timestamp for the first offset on the broker's disk.
+pub const EARLIEST_LOCAL: i64 = -4;
 
 /// One partition on its way.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

@@ -50,6 +50,7 @@ pub mod version;
 mod writable;
 
 use clap::Subcommand;
+use kelda_client::admin::preview::counted;
 use kelda_client::admin::topics::{create_topic, delete_topics};
 use kelda_client::{CliError, refusal, time};
 
@@ -133,10 +134,4 @@ impl Tool {
             Self::Broker(broker) => broker.run(),
         }
     }
-}
-
-/// So many of something: `1 record`, `2 records`.
-fn counted(count: impl TryInto<u64>, what: &str) -> String {
-    let count = count.try_into().unwrap_or(u64::MAX);
-    format!("{count} {what}{}", if count == 1 { "" } else { "s" })
 }

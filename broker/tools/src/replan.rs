@@ -28,4 +28,19 @@ impl Consent {
         }
         Ok(plan)
     }
+
+    /// As [`Consent::confirm_plan`], and a dry run prints the preview's warnings. This is for a
+    /// command whose plan does not state them itself.
+    pub(crate) fn confirm_or_warn<P>(
+        self,
+        mut plan: impl FnMut() -> Result<P, CliError>,
+        preview: impl Fn(&P) -> Preview,
+    ) -> Result<P, CliError> {
+        let first = plan()?;
+        let plan = self.confirm_plan(first, plan, &preview)?;
+        if self.is_dry_run() {
+            self.obtain(|| Ok(preview(&plan)))?;
+        }
+        Ok(plan)
+    }
 }

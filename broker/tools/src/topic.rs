@@ -18,7 +18,7 @@ use kafka_protocol::messages::{BrokerId, CreateTopicsRequest, DescribeConfigsReq
 use kafka_protocol::protocol::StrBytes;
 use kelda_client::admin::preview::topic_creation;
 use kelda_client::admin::topics::create_topic;
-use kelda_client::admin::{Cluster, Partition, Place, Sizes, partitions_of};
+use kelda_client::admin::{Cluster, Config, Partition, Place, Sizes, partitions_of};
 use kelda_client::client::{Client, refusal, text};
 use kelda_client::connect::{Connect, ConnectArgs, empty, name, not_found, topics};
 use kelda_client::error::CliError;
@@ -37,8 +37,6 @@ use crate::{config, internal_topics, say};
 
 /// A topic's `resource_type` in requests about configs.
 const TOPIC: i8 = 2;
-/// `source` of a topic's own config in DescribeConfigs answers.
-const SOURCE_TOPIC: i8 = 1;
 
 #[derive(Debug, Args)]
 pub(super) struct Topic {
@@ -405,7 +403,7 @@ fn overrides(
     topics: &[MetadataResponseTopic],
 ) -> Result<BTreeMap<String, BTreeMap<String, String>>, CliError> {
     let own = |result: &DescribeConfigsResult| {
-        let own = result.configs.iter().filter(|config| config.config_source == SOURCE_TOPIC);
+        let own = result.configs.iter().filter(|it| it.config_source == Config::SOURCE_TOPIC);
         own.map(|config| {
             (config.name.to_string(), config.value.as_deref().unwrap_or_default().to_owned())
         })

@@ -355,9 +355,8 @@ fn termination(state: &TransactionState) -> Preview {
 /// As a new producer with the id, which ends what the last one has left open.
 fn terminate(connect: &Connect, id: &str, consent: Consent) -> Result<(), CliError> {
     let (mut broker, state) =
-        consent.confirm_plan(find(connect, id)?, || find(connect, id), |it| termination(&it.1))?;
+        consent.confirm_or_warn(|| find(connect, id), |it| termination(&it.1))?;
     if consent.is_dry_run() {
-        consent.obtain(|| Ok(termination(&state)))?;
         say!("would terminate any open transaction of {id}");
         return Ok(());
     }
@@ -423,9 +422,8 @@ fn abort(
         let state = (id, it.producer_epoch, it.last_sequence);
         Preview::new(topic).depends_on(state).say(Weight::Loss, text)
     };
-    let (mut leaders, producer) = consent.confirm_plan(plan()?, plan, |it| preview(&it.1))?;
+    let (mut leaders, producer) = consent.confirm_or_warn(plan, |it| preview(&it.1))?;
     if consent.is_dry_run() {
-        consent.obtain(|| Ok(preview(&producer)))?;
         say!("would abort the transaction of producer {}", producer.producer_id.0);
         return Ok(());
     }

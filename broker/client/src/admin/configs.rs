@@ -84,11 +84,14 @@ pub struct Config {
 pub type Configs = BTreeMap<String, Config>;
 
 impl Config {
+    /// The `source` of a topic's own config.
+    pub const SOURCE_TOPIC: i8 = 1;
+
     /// Where the value comes from, such as `topic` or `default`.
     #[must_use]
     pub fn source_name(&self) -> &'static str {
         match self.source {
-            1 => "topic",
+            Self::SOURCE_TOPIC => "topic",
             2 | 6 => "broker",
             3 => "cluster",
             4 => "file",

@@ -20,6 +20,7 @@ use indicatif::{ProgressBar, ProgressFinish};
 use kelda_client::admin::preview::{Preview, Weight};
 use kelda_client::admin::{Cluster, Place};
 use kelda_client::connect::{self, Connect, ConnectArgs};
+use kelda_client::consumer::EARLIEST_LOCAL;
 use kelda_client::consumer::{EARLIEST, Reader};
 use kelda_client::error::CliError;
 use kelda_client::refusal::check;
@@ -33,7 +34,6 @@ use tokio::runtime::{Builder, Runtime};
 use self::inventory::Inventory;
 use self::report::{Cause, Fault, Orphan, Problem, Report};
 use crate::consent::Acts;
-use crate::topic::usage::EARLIEST_LOCAL;
 use crate::{counted, node_config, say};
 
 /// The segments that are checked at the same time.

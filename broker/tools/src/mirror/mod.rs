@@ -379,12 +379,14 @@ impl Session {
     }
 
     fn delete(&mut self) -> Result<(), CliError> {
-        let (consent, status) = (self.consent, self.status(false)?);
-        self.validate(&Change::Delete)?;
+        let consent = self.consent;
+        let plan = || {
+            let status = self.status(false)?;
+            self.validate(&Change::Delete).map(|()| status)
+        };
         let preview = |it: &MirrorStatus| previews::delete(it, &held_groups(it));
-        let status = consent.confirm_plan(status, || self.status(false), preview)?;
+        let status = consent.confirm_or_warn(plan, preview)?;
         if consent.is_dry_run() {
-            consent.obtain(|| Ok(preview(&status)))?;
             say!("Would delete mirror {}.", self.name);
             return Ok(());
         }

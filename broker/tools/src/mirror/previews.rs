@@ -3,16 +3,11 @@
 use std::collections::BTreeSet;
 
 use controller::mirror::{Cause, Difference, LinkSettings, SettingsChange};
-use kelda_client::admin::preview::{Preview, Weight};
+use kelda_client::admin::preview::{Preview, Weight, topic_config_risk};
 use kelda_client::mirror::{MirrorStatus, Operation};
 
 use super::print::{self, some_of};
 use crate::counted;
-
-/// The topic configs that decide which records a copy keeps.
-fn limits_records(config: &str) -> bool {
-    config.contains("retention.") || config == "cleanup.policy"
-}
 
 /// A preview that depends on the source, and on the phases of these topics.
 fn of(mirror: &MirrorStatus, topics: &BTreeSet<String>) -> Preview {
@@ -49,12 +44,15 @@ pub(super) fn alter(before: &LinkSettings, change: &SettingsChange) -> Preview {
     {
         warnings.push(format!("The copy follows cluster {new} in place of cluster {old}."));
     }
-    let is_changed = |name: &&String| before.configs.get(*name) != after.configs.get(*name);
-    for name in change.configs.keys().filter(is_changed).filter(|it| limits_records(it)) {
-        let value = after.configs.get(name).map_or("the source's value", String::as_str);
-        warnings.push(format!("{name} becomes {value}, which may delete records of the copy."));
+    let mut preview = say_all(Preview::new("alter").depends_on(before), Weight::Loss, warnings);
+    for name in change.configs.keys() {
+        let [old, new] = [before, &after].map(|it| it.configs.get(name).map(String::as_str));
+        if let Some((weight, risk)) = topic_config_risk(name, old, new) {
+            let value = new.unwrap_or("the source's value");
+            preview = preview.say(weight, format!("In the copy, {name} becomes {value}. {risk}"));
+        }
     }
-    say_all(Preview::new("alter").depends_on(before), Weight::Loss, warnings)
+    preview
 }
 
 pub(super) fn promote(operation: &Operation, mirror: &MirrorStatus) -> Preview {

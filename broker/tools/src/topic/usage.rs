@@ -6,7 +6,7 @@ use indicatif::HumanBytes;
 use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
 use kelda_client::admin::{Cluster, Place, Sizes, examples, partitions_of};
 use kelda_client::connect::{Connect, name};
-use kelda_client::consumer::{EARLIEST, LATEST};
+use kelda_client::consumer::{EARLIEST, EARLIEST_LOCAL, LATEST};
 use kelda_client::{CliError, escape};
 use serde_json::{Value, json};
 
@@ -14,9 +14,6 @@ use super::leader_sizes;
 use crate::group::table;
 use crate::progress::Progress;
 use crate::say;
-
-/// The timestamp in ListOffsets for the first offset on the broker's disk.
-pub(crate) const EARLIEST_LOCAL: i64 = -4;
 
 type Offsets = BTreeMap<Place, i64>;
 

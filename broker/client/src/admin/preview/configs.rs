@@ -5,15 +5,11 @@ use std::collections::BTreeMap;
 use kelda_config::definition;
 use kelda_config::valid::ConfigType;
 
+use super::config_values::{Lookup, Values};
 use super::{Preview, Weight, config_rules, retention};
 use crate::admin::{Cluster, ConfigEntry, ConfigOwner};
 use crate::error::CliError;
 use crate::units;
-
-/// Kafka's `ConfigSource`s of a broker's values. The lowest one that has a value applies.
-const SOURCE_BROKER: i8 = 2;
-const SOURCE_CLUSTER: i8 = 3;
-const SOURCE_FILE: i8 = 4;
 
 /// The topic config for which a broker's config is the default, or else the name itself.
 fn topic_name<'a>(owner: ConfigOwner<'_>, name: &'a str) -> &'a str {
@@ -48,6 +44,19 @@ pub fn topic_creation<'a>(
     }
 }
 
+/// The risk of changing a config of topics whose records are not counted. `None` is an inherited value.
+#[must_use]
+pub fn topic_config_risk(
+    name: &str,
+    old: Option<&str>,
+    new: Option<&str>,
+) -> Option<(Weight, &'static str)> {
+    if old != new && retention::KEYS.contains(&name) {
+        return Some((Weight::Loss, "That may delete records."));
+    }
+    config_rules::caution(name, old, new).map(|text| (Weight::Caution, text))
+}
+
 fn shown(name: &str, value: Option<&str>) -> String {
     match value.map(|it| (it, units::readable(name, it))) {
         None => "its default".to_owned(),
@@ -55,16 +64,6 @@ fn shown(name: &str, value: Option<&str>) -> String {
         Some((value, Some(readable))) => format!("`{value}` ({readable})"),
         Some((value, None)) => format!("`{value}`"),
     }
-}
-
-/// The values of a config before a change.
-struct Values {
-    /// The value that applies now.
-    old: Option<String>,
-    /// False if a broker that could not be asked may have another default.
-    is_old_certain: bool,
-    /// The value that applies without the owner's own.
-    inherited: Option<String>,
 }
 
 impl Cluster {
@@ -102,7 +101,7 @@ impl Cluster {
                 preview = preview.depends_on((owner, name)).say(Weight::Plain, text);
                 continue;
             }
-            let Values { old, is_old_certain, inherited } = self.values(owner, name, entry);
+            let Values { old, is_old_certain, inherited, .. } = self.values(owner, name, entry);
             let new = value.map(str::to_owned).or(inherited);
             let (from, to) = (shown(name, old.as_deref()), shown(name, new.as_deref()));
             preview = preview
@@ -144,56 +143,26 @@ impl Cluster {
         }))
     }
 
-    /// Brokers can have different defaults. For a retention, the old value is then the longest, and
-    /// the inherited one the shortest.
+    /// The values of a config, with the brokers' defaults where they apply.
     fn values(
         &mut self,
         owner: ConfigOwner<'_>,
         name: &str,
         entry: Option<&ConfigEntry>,
     ) -> Values {
-        let (described, is_own) =
-            (entry.and_then(|it| it.config.value.clone()), entry.is_some_and(|it| it.is_own));
-        let of_topic = definition::topic().iter().find(|it| it.name == name);
-        let inherited = match entry {
-            Some(entry) if is_own => entry.inherited.clone(),
-            _ => described.clone(),
-        };
-        let mut values = Values { old: described, is_old_certain: true, inherited };
-        let (default, level, below) = match (owner, of_topic.map(|it| (it, it.synonyms.first()))) {
-            (ConfigOwner::Broker(_), _) => (name, SOURCE_BROKER, SOURCE_CLUSTER),
-            (ConfigOwner::Cluster, _) => (name, SOURCE_CLUSTER, SOURCE_FILE),
-            (ConfigOwner::Topic(_), Some((_, Some(it)))) => (it.name, SOURCE_BROKER, SOURCE_BROKER),
-            (ConfigOwner::Topic(_), Some((known, None))) => {
-                values.inherited = values.inherited.or_else(|| known.default.map(str::to_owned));
-                return values;
-            }
-            _ => return values,
-        };
-        let is_limit = retention::LIMITS.contains(&topic_name(owner, name));
+        let values = Values::described(owner, name, entry);
+        let Some(lookup) = Lookup::of(owner, name) else { return values };
         let brokers = match owner {
             ConfigOwner::Broker(id) => vec![id],
             _ => Vec::from_iter(
                 self.brokers().into_iter().flatten().filter(|it| !it.is_fenced).map(|it| it.id),
             ),
         };
+        let is_limit = retention::LIMITS.contains(&topic_name(owner, name));
         let asked = brokers.iter().take(if is_limit { usize::MAX } else { 1 });
-        let Ok(all) =
-            asked.map(|id| self.broker_values(*id, default)).collect::<Result<Vec<_>, _>>()
-        else {
-            values.is_old_certain = is_own || (values.old.is_some() && brokers.len() == 1);
-            return values;
-        };
-        let from = |level| {
-            all.iter().filter_map(move |it| {
-                it.iter().find(|(source, _)| *source >= level).map(|it| &it.1)
-            })
-        };
-        let length = |value: &&String| config_rules::limit(Some(value));
-        if !is_own {
-            values.old = from(level).max_by_key(length).cloned().or(values.old);
+        match asked.map(|id| self.broker_values(*id, lookup.name)).collect::<Result<Vec<_>, _>>() {
+            Ok(all) => values.with_defaults(&lookup, &all),
+            Err(_) => values.without_defaults(brokers.len()),
         }
-        values.inherited = from(below).min_by_key(length).cloned().or(values.inherited);
-        values
     }
 }

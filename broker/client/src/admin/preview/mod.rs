@@ -5,6 +5,7 @@
 
 mod access;
 mod config_rules;
+mod config_values;
 mod configs;
 mod groups;
 mod retention;
@@ -15,7 +16,7 @@ use std::fmt::Debug;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 pub use self::access::password_change;
-pub use self::configs::{is_secret, topic_creation};
+pub use self::configs::{is_secret, topic_config_risk, topic_creation};
 pub use self::schemas::{schema_deletion, schema_registration};
 
 /// How much a line of a preview matters.
@@ -172,7 +173,7 @@ impl Preview {
 }
 
 /// `1 record`, `2 records`.
-fn counted(count: impl TryInto<u64>, what: &str) -> String {
+pub fn counted(count: impl TryInto<u64>, what: &str) -> String {
     let count = count.try_into().unwrap_or(0);
     format!("{count} {what}{}", if count == 1 { "" } else { "s" })
 }

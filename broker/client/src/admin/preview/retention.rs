@@ -6,21 +6,17 @@ use kelda_config::tiered::TOPIC_ENABLE;
 
 use super::topics::{WHOLE_SEGMENTS, uncounted};
 use super::{Preview, Weight, counted};
-use crate::admin::{Cluster, Configs, Place, Sizes};
+use crate::admin::{Cluster, Config, Configs, Place, Sizes};
 use crate::clock::wall_clock;
-use crate::consumer::{EARLIEST, LATEST};
+use crate::consumer::{EARLIEST, EARLIEST_LOCAL, LATEST};
 use crate::error::CliError;
 
-/// The timestamp in ListOffsets for the first offset on the broker's disk.
-const EARLIEST_LOCAL: i64 = -4;
 const POLICY: &str = "cleanup.policy";
 const AGE: &str = "retention.ms";
 const SIZE: &str = "retention.bytes";
 /// The topic configs that decide which records stay.
 pub(super) const KEYS: [&str; 4] = [POLICY, AGE, SIZE, TOPIC_ENABLE];
 pub(super) const LIMITS: [&str; 2] = [AGE, SIZE];
-/// The `source` of a topic's own config.
-const SOURCE_TOPIC: i8 = 1;
 
 /// The log start offset and the high watermark of a partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -92,7 +88,7 @@ fn tightenings(
 ) -> BTreeMap<String, Tightening> {
     let of = |configs: &Configs| {
         let change = |name: &str| {
-            let is_own = configs.get(name).is_some_and(|it| it.source == SOURCE_TOPIC);
+            let is_own = configs.get(name).is_some_and(|it| it.source == Config::SOURCE_TOPIC);
             values.get(name).filter(|_| !(is_default && is_own))
         };
         // The broker that described the topic may have a default of its own.
@@ -265,7 +261,6 @@ impl Cluster {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::Config;
 
     fn change(old: &'static str, new: &'static str) -> Tightening {
         let find = |list: &'static str, name: &str| {
@@ -312,8 +307,10 @@ mod tests {
                 |value: &str| Config { value: Some(value.into()), source, is_sensitive: false };
             Configs::from([(POLICY.into(), config("delete")), (AGE.into(), config("10"))])
         };
-        let topics =
-            BTreeMap::from([("own".into(), topic(SOURCE_TOPIC)), ("other".into(), topic(5))]);
+        let topics = BTreeMap::from([
+            ("own".into(), topic(Config::SOURCE_TOPIC)),
+            ("other".into(), topic(5)),
+        ]);
         let values = BTreeMap::from([(AGE, (None, "1".to_owned()))]);
         assert_eq!(Vec::from_iter(tightenings(&topics, &values, true).into_keys()), ["other"]);
         assert_eq!(tightenings(&topics, &values, false).len(), 2);
