@@ -10,6 +10,8 @@ use integration::harness::{Broker, Cluster, build_kelda, eventually, retry_write
 use integration::wire::Client;
 use integration::wire::router::Router;
 
+use crate::tools::operator::{Operator, contents};
+
 pub(crate) const METADATA: &str = "__cluster_metadata-0";
 pub(crate) const TOPIC: &str = "orders";
 const LIMIT: Duration = Duration::from_secs(60);
@@ -58,7 +60,9 @@ pub(crate) fn leader_epoch(client: &mut Client) -> i32 {
 #[track_caller]
 pub(crate) fn await_values(cluster: &Cluster, topic: &str, expected: &[&str]) -> Result<()> {
     eventually(|| {
-        let (_, records) = cluster.router().leader(topic, 0)?.try_read(topic, 0, true)?;
+        let (_, mut records) = cluster.router().leader(topic, 0)?.try_read(topic, 0, true)?;
+        // `Cluster::write` is not idempotent, so its retry can repeat a record with its timestamp.
+        records.dedup_by_key(|it| (it.timestamp, it.value.clone()));
         let values = records.iter().map(|it| it.value.as_deref().unwrap_or_default());
         let values: Vec<_> = values.map(String::from_utf8_lossy).collect();
         ensure!(values == expected, "{topic} has {values:?}");
@@ -94,7 +98,10 @@ pub(crate) fn force_vote(cluster: &mut Cluster) -> Result<()> {
     }
     cluster.node(1).stop();
     cluster.node(2).stop();
-    kelda_log("repair --force-vote --apply", &cluster.node(1).data().join(METADATA))?;
+    let log = cluster.node(1).data().join(METADATA);
+    let line = format!("log repair --force-vote --apply {}", log.display());
+    Operator::default().declines(&line, "vote", || contents(&log))?;
+    kelda_log("repair --force-vote --apply", &log)?;
     cluster.start_nodes(&[1, 2]);
     cluster.node(3).wait_until_served();
     Ok(())

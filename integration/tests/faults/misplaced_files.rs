@@ -15,6 +15,7 @@ use super::support::{
     ALL, await_removal, corrupt, execute, find, lead, name, produce, start, two_directories,
     unstarted, until, values, write,
 };
+use crate::tools::operator::{Operator, contents};
 
 fn kelda_log(arguments: &[&str], path: &Path) -> Result<(bool, String)> {
     let output = Command::new(build_kelda()).arg("log").args(arguments).arg(path).output()?;
@@ -83,6 +84,8 @@ fn without_its_journal_a_replica_is_fetched_again_or_stays_offline() -> Result<(
     let written = crash(&mut cluster, &router, 3)?;
     let data = cluster.node(3).data();
     move_dot_files(&data, &data.with_file_name("gone"))?;
+    let line = format!("log repair --without-journal --apply {}", data.display());
+    Operator::default().declines(&line, "gives up the missing journal", || contents(&data))?;
     assert!(kelda_log(&["repair", "--without-journal", "--apply"], &data)?.0);
     cluster.node(3).start_again();
     until("the record is fetched", || Ok(find(&data.join("t-0"), "late-2").is_some()))?;

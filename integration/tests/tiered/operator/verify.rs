@@ -15,6 +15,7 @@ use serde_json::json;
 
 use super::{Node, Run, TOPIC, items};
 use crate::tiered::tiers::{Bucket, expect, fill};
+use crate::tools::operator::Operator;
 
 fn filled() -> Result<(Bucket, Node, Client)> {
     let bucket = Bucket::new();
@@ -128,6 +129,10 @@ fn only_orphans_with_a_recorded_deletion_are_deleted_and_only_on_request() -> Re
     assert!(run.code == 2 && late.exists(), "{run:?}");
     let run = node.verify("--delete-orphans --dry-run")?;
     assert!(run.code == 0 && run.out.contains("Would remove 1 orphan") && late.exists(), "{run:?}");
+    let line =
+        format!("cluster verify-bucket {} --delete-orphans", node.broker.settings().display());
+    let operator = Operator::of(&node.broker.address());
+    operator.declines(&line, "This deletes 1 object", || Ok(late.exists()))?;
     assert_eq!(
         orphans("--delete-orphans")?,
         ["deleted true", "no_topic false", "unrecorded false"]

@@ -12,6 +12,15 @@ use super::{
     restore, router, values,
 };
 use crate::tiered::tiers::{LATEST_TIERED, TIERED, await_local_start, expect, fill, list, offset};
+use crate::tools::operator::{Operator, contents};
+
+/// Declines a restore with this flag on a terminal, which must leave the bucket as it is.
+fn decline(it: &mut Single, flag: &str, preview: &str) -> Result<()> {
+    let (file, data) = (it.node().settings(), it.node().data());
+    let line =
+        format!("restore {} --override log.dirs={} {flag} --apply", file.display(), data.display());
+    Operator::default().declines(&line, preview, || contents(&it.bucket.root()))
+}
 
 fn with_records() -> Result<Single> {
     // The lease lasts for three intervals, which must outlast a stall of a busy machine.
@@ -128,6 +137,7 @@ fn older_directories_write_nothing_until_they_are_marked_and_take_the_prefix_ove
     it.node().start_again();
     await_line(&mut it.cluster, "has not taken the prefix over")?;
     assert_has(&restore(it.node(), &["--take-over"])?, "Nothing was changed");
+    decline(&mut it, "--take-over", "takes the bucket's prefix over")?;
     assert_eq!(it.cluster.scrape(1).value("kelda_remote_storage_owned"), Some(0.0));
     restore(it.node(), &["--take-over", "--apply"])?;
     let mut client = it.node().connect();
@@ -251,6 +261,7 @@ fn one_command_lifts_the_fence_of_a_running_node_that_has_lost_its_proofs() -> R
     it.node().start_again();
     await_lockout(&mut it.cluster)?;
     assert_has(&restore(it.node(), &["--reclaim"])?, "Nothing was changed");
+    decline(&mut it, "--reclaim", "writes to the bucket's prefix again")?;
     assert_has(&restore(it.node(), &["--reclaim", "--apply"])?, "holds a lease");
     continues_its_backup(&mut it)
 }

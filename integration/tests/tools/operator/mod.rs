@@ -72,6 +72,28 @@ impl Operator {
         Ok(())
     }
 
+    /// The command at its question, and its screen.
+    fn asked(&self, line: &str) -> Result<(Terminal, String)> {
+        let mut terminal = self.terminal(line)?;
+        match terminal.question()? {
+            Some(screen) => Ok((terminal, screen)),
+            None => Err(anyhow::anyhow!("{line} did not ask: {:?}", terminal.answer("")?)),
+        }
+    }
+
+    /// The command shows `preview` on a terminal, and leaves `state` unchanged when it is declined.
+    pub(crate) fn declines<S: PartialEq + Debug>(
+        &self,
+        line: &str,
+        preview: &str,
+        mut state: impl FnMut() -> Result<S>,
+    ) -> Result<()> {
+        let (before, (terminal, screen)) = (state()?, self.asked(line)?);
+        ensure!(screen.contains(preview), "{line}: {preview:?} is not in {screen}");
+        assert_eq!((terminal.answer("n")?.0, state()?), (1, before), "{line}");
+        Ok(())
+    }
+
     /// Tries a dangerous change on a terminal three times: declined, confirmed after `meanwhile`
     /// has voided the preview, and confirmed. Only the last one changes `state`.
     pub(crate) fn confirms<S: PartialEq + Debug>(
@@ -81,18 +103,9 @@ impl Operator {
         meanwhile: impl FnOnce() -> Result<()>,
         mut state: impl FnMut() -> Result<S>,
     ) -> Result<()> {
-        let ask = || {
-            let mut terminal = self.terminal(line)?;
-            match terminal.question()? {
-                Some(screen) => Ok((terminal, screen)),
-                None => Err(anyhow::anyhow!("{line} did not ask: {:?}", terminal.answer("")?)),
-            }
-        };
-        let (before, (terminal, screen)) = (state()?, ask()?);
-        ensure!(screen.contains(preview), "{line}: {preview:?} is not in {screen}");
-        assert_eq!((terminal.answer("n")?.0, state()?), (1, before), "{line}");
+        self.declines(line, preview, &mut state)?;
 
-        let (terminal, _) = ask()?;
+        let (terminal, _) = self.asked(line)?;
         meanwhile()?;
         let (before, (code, screen)) = (state()?, terminal.answer("y")?);
         let is_stale =
@@ -100,7 +113,7 @@ impl Operator {
         ensure!(code == 1 && is_stale.contains(&true), "{line}: {screen}");
         assert_eq!(state()?, before, "{line}");
 
-        let (code, screen) = ask()?.0.answer("y")?;
+        let (code, screen) = self.asked(line)?.0.answer("y")?;
         ensure!(code == 0, "{line}: {screen}");
         eventually(|| (state()? != before).then_some(()).context("nothing has changed"))
     }
