@@ -80,7 +80,7 @@ rows! {
     TIMESTAMPS = 10_000, [ListOffsets], [RequestPartition, Response], "0.2.0",
         "Offsets, and the timestamp at each",
         NODE;
-    METADATA_OFFSET = 19_273, [Metadata], [Request, Response], UNRELEASED,
+    METADATA_OFFSET = 19_273, [Metadata], [Request, Response], "0.5.0",
         "Empty, and the metadata offset that the response is based on",
         "An authenticated connection";
     CLOCK = 19_269, [ApiVersions], [Request, Response], "0.3.0",
@@ -89,16 +89,16 @@ rows! {
     IDENTITY = 19_270, [ApiVersions], [Response], "0.3.0",
         "The controller's node id and cluster id, from version 5",
         "The client id `kelda-broker`, and a login on a SASL listener";
-    TRANSACTION = 19_274, [WriteTxnMarkers], [Request], UNRELEASED,
+    TRANSACTION = 19_274, [WriteTxnMarkers], [Request], "0.5.0",
         "The id of the coordinator's core, and that core's number for the transaction",
         "CLUSTER_ACTION or ALTER on the cluster";
-    CUT = 19_275, [WriteTxnMarkers], [Request, Response], UNRELEASED,
+    CUT = 19_275, [WriteTxnMarkers], [Request, Response], "0.5.0",
         "A step of a cut of the backup, and its result",
         CLUSTER_ACTION;
     REMOTE_SIZE = 10_000, [DescribeLogDirs], [Request, ResponsePartition], "0.3.0",
         "Empty, and the remote bytes of a tiered partition",
         DESCRIBE_CLUSTER;
-    STOP_TURN = 19_269, [DescribeQuorum], [Request, Response], UNRELEASED,
+    STOP_TURN = 19_269, [DescribeQuorum], [Request, Response], "0.5.0",
         "A node's claim to be the next that stops; the holder of that turn, and the brokers that \
          clients may not reach yet",
         NODE;
@@ -126,7 +126,7 @@ rows! {
     COPIES = 10_005, [DescribeCluster], [Request, Response], "0.4.0",
         "A broker id and a time, and that broker's metrics history after it",
         NODE;
-    PROBE = 10_006, [DescribeCluster], [Request, Response], UNRELEASED,
+    PROBE = 10_006, [DescribeCluster], [Request, Response], "0.5.0",
         "A node id, and whether the receiver can connect to that node's advertised address",
         NODE;
     UNFLUSHED_TOPICS = 19_269, [BrokerRegistration], [Request], "0.2.0",
@@ -141,13 +141,13 @@ rows! {
     LOG_EPOCHS = 19_270, [BrokerHeartbeat], [Request], "0.3.0",
         "The latest leader epoch of each log that is ahead of the broker's metadata",
         CLUSTER_ACTION;
-    FULL_DIRECTORIES = 19_271, [BrokerHeartbeat], [Request], UNRELEASED,
+    FULL_DIRECTORIES = 19_271, [BrokerHeartbeat], [Request], "0.5.0",
         "The ids of the broker's full log directories",
         CLUSTER_ACTION;
-    ACCUSATIONS = 19_272, [BrokerHeartbeat], [Request], UNRELEASED,
+    ACCUSATIONS = 19_272, [BrokerHeartbeat], [Request], "0.5.0",
         "The brokers that the sender finds unreachable or slow",
         CLUSTER_ACTION;
-    RETURN = 19_273, [BrokerHeartbeat], [Request], UNRELEASED,
+    RETURN = 19_273, [BrokerHeartbeat], [Request], "0.5.0",
         "The time that clients may still need to reconnect to the restarted sender, or that its \
          peers have not reached it",
         CLUSTER_ACTION;
