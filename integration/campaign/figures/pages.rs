@@ -150,6 +150,15 @@ mod tests {
     }
 
     #[test]
+    fn the_pages_and_the_readme_show_the_published_results() -> Result<()> {
+        let root = integration::harness::repository();
+        for (path, text) in render(&root, &read_all(&root.join(RESULTS))?)? {
+            assert_eq!(fs::read_to_string(root.join(path))?, text, "run `make bench-pages`");
+        }
+        Ok(())
+    }
+
+    #[test]
     fn the_readme_gets_its_table_once_its_parts_are_finished() -> Result<()> {
         let site = Site::new()?;
         for part in ["store", "overview", "volume", "failover"] {
