@@ -137,6 +137,8 @@ pub enum Protection {
     SafeStop,
     /// Nodes that wait to stop take turns.
     StopTurns,
+    /// A return counts the group offsets of a coordinator only if it has led them throughout.
+    HandBackLeadership,
 }
 
 thread_local! {

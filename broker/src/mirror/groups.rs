@@ -12,7 +12,8 @@ use kelda_coordinator::group::api::{
 use kelda_coordinator::group::consumer::TopicFilter;
 use kelda_coordinator::group::{GroupRequest, GroupRequestBody, GroupResponse, RequestContext};
 use protocol_compat::ErrorCode;
-use protocol_compat::ids::{Offset, PartitionIndex};
+use protocol_compat::ids::{LeaderEpoch, Offset, PartitionIndex};
+use protocol_compat::system_topics::OFFSETS;
 
 use super::halt::Failure;
 use super::link::LocalLink;
@@ -124,6 +125,31 @@ pub(crate) async fn awaits_offsets(core: &Rc<Core>, group: &str, topics: &[Fetch
 
 pub(super) fn is_own(core: &Core, group: &str) -> bool {
     host::coordinator(&core.image(), group) == Some(core.shared.node_id())
+}
+
+/// The partitions of the offsets topic that this broker leads, with their leader epochs.
+///
+/// Work on "this broker's groups" omits those of a partition that moves away meanwhile. It covers
+/// these partitions only if they are still [current](Self::is_current) afterwards.
+#[derive(PartialEq, Eq)]
+pub(super) struct Leadership(Vec<(PartitionIndex, LeaderEpoch)>);
+
+impl Leadership {
+    pub(super) fn of(core: &Core) -> Self {
+        let image = core.image();
+        let partitions =
+            image.topics().by_name(OFFSETS.name).into_iter().flat_map(|it| it.partitions());
+        let own = partitions.filter(|(_, it)| it.leader == Some(core.shared.node_id()));
+        Self(own.map(|(index, it)| (index, it.leader_epoch)).collect())
+    }
+
+    pub(super) fn is_current(&self, core: &Core) -> bool {
+        *self == Self::of(core)
+    }
+
+    pub(super) fn shards(&self) -> Vec<i32> {
+        self.0.iter().map(|(index, _)| index.0).collect()
+    }
 }
 
 /// Sends a list of changes in requests of a bounded size.

@@ -7,15 +7,15 @@ use controller::mirror::{self, Change, GroupHome, Phase};
 use futures_util::future::join_all;
 use kelda_client::mirror::Query;
 use protocol_compat::ids::PartitionIndex;
+use storage::mutation::Protection;
 
-use super::groups::{self, LocalGroups};
+use super::groups::{self, Leadership, LocalGroups};
 use super::halt::{Failure, Halt, Subject, Wait};
 use super::link::{LocalLink, Work};
 use super::report;
 use super::rules::homes::{self, Departure, Topics};
 use super::rules::marks::Named;
 use super::source::GroupOffsets;
-use crate::coordination::host;
 use crate::core::Core;
 use crate::runtime::{concurrent, lock};
 
@@ -31,7 +31,8 @@ pub(super) async fn run(core: &Rc<Core>, link: &LocalLink) -> Result<(), Halt> {
         lock(&link.source.health).handed_back = None;
         return Ok(());
     }
-    let shards = Vec::from_iter(host::shards(core).iter().map(|it| it.0));
+    let leadership = Leadership::of(core);
+    let shards = leadership.shards();
     let (mut ready, _) = report::collect(core, link).await.returned(core, link, &topics);
     let known = lock(&link.source.health).handed_back.clone().filter(|it| it.0 == shards);
     let mut done = known.map(|it| it.1).unwrap_or_default();
@@ -41,6 +42,9 @@ pub(super) async fn run(core: &Rc<Core>, link: &LocalLink) -> Result<(), Halt> {
     }
     let mut returning = Topics::from_iter(ready.keys().cloned());
     let outcome = hand_back(core, link, &mut returning).await?;
+    if !leadership.is_current(core) && !Protection::HandBackLeadership.is_disabled() {
+        return Err(Wait::HandBack.into());
+    }
     done.extend(returning.iter().map(|name| (name.to_string(), ready[name])));
     lock(&link.source.health).handed_back = Some((shards, done));
     outcome

@@ -19,14 +19,14 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::census::{Census, Count, Found};
-use super::halt::{Behind, Failure, Halt, Subject};
+use super::groups::Leadership;
+use super::halt::{Behind, Failure, Halt, Subject, Wait};
 use super::link::{LinkTopics, LocalLink};
 use super::rules::barrier::{Barrier, Laggard, Verdict};
 use super::rules::homes::{self, Topics};
 use super::rules::marks::{self, Marks, Named, Reports};
 use super::source::{Compared, GroupList, GroupOffsets, Interest, Job, SourceView};
 use super::{groups, hand_back, report, rewind};
-use crate::coordination::host;
 use crate::core::Core;
 use crate::kraft::auto_create::create_own;
 use crate::net::peer::requests::LATEST;
@@ -99,8 +99,8 @@ struct Rounds {
     /// Of the topics, when those offsets were committed.
     epochs: BTreeMap<TopicId, i32>,
     refreshes: watch::Receiver<u64>,
-    /// The partitions of the offsets topic that this broker led when the round began.
-    shards: Option<Vec<i32>>,
+    /// As of the round's start.
+    leadership: Option<Leadership>,
     next_full: Instant,
     cost: Duration,
 }
@@ -118,7 +118,7 @@ pub(super) async fn run(core: Rc<Core>, link: Rc<LocalLink>) {
         committed,
         epochs,
         refreshes,
-        shards: None,
+        leadership: None,
         next_full,
         cost,
     };
@@ -183,7 +183,7 @@ impl Rounds {
             topics_ms: topics.values().map(|(_, it)| it.since_ms).max(),
         };
         if !link.selection()?.has_groups() || definition.has_failed_over || topics.is_empty() {
-            (self.round, self.committed, self.shards) = Default::default();
+            (self.round, self.committed, self.leadership) = Default::default();
             groups::release_all(core, link).await?;
             self.publish(start, Vec::new());
             self.finish(start, &Topics::new());
@@ -194,10 +194,9 @@ impl Rounds {
             self.publish(start, Vec::new());
             return Err(Failure::NoOffsetsTopic.into());
         }
-        let shards = Some(Vec::from_iter(host::shards(core).iter().map(|it| it.0)));
-        if self.shards != shards {
+        if !self.is_still_leading() {
             (self.round, self.committed, self.omitted) = Default::default();
-            (self.shards, self.next_full) = (shards, Instant::now());
+            (self.leadership, self.next_full) = (Some(Leadership::of(core)), Instant::now());
         }
         self.round.take_if(|round| !round.follow(&topics));
         let is_promoting = start.promotion.is_some()
@@ -208,6 +207,9 @@ impl Rounds {
         if self.round.is_none() || is_full {
             let count = self.census.take((core, link), is_full, self.round.is_none()).await;
             let mut count = count.inspect_err(|_| self.barrier.reset())?;
+            if !self.is_still_leading() {
+                return Err(Wait::Metadata.into());
+            }
             let offsets = count.followers.iter().map(|it| it.offsets.len()).sum();
             let cost = times(count.groups_read, TIME_PER_GROUP);
             self.cost +=
@@ -226,6 +228,10 @@ impl Rounds {
         self.advance().await
     }
 
+    fn is_still_leading(&self) -> bool {
+        self.leadership.as_ref().is_some_and(|it| it.is_current(&self.core))
+    }
+
     fn publish(&self, Start { time_ms, metadata_offset, .. }: Start, differences: Vec<Difference>) {
         lock(&self.link.source.health).groups =
             Some(Compared { time_ms, metadata_offset, differences });
@@ -238,7 +244,7 @@ impl Rounds {
         let mut health = lock(&self.link.source.health);
         (health.round_ms, health.passed) =
             (Some(start.time_ms), passed.iter().map(ToString::to_string).collect());
-        health.round_shards.clone_from(&self.shards);
+        health.round_shards = self.leadership.as_ref().map(Leadership::shards);
         health.round_topics_ms = Some(start.topics_ms.unwrap_or(i64::MIN));
         health.round_promotion = start.promotion.filter(|_| !passed.iter().any(is_promoting));
     }

@@ -110,6 +110,7 @@ const TABLE: &[Row] = &[
     (P(OverlapCheck), Mirror, OnRequest, &["the copy is spliced"]),
     (P(PromotionWait), Mirror, OnRequest, &["a promotion loses", "the pipeline skips"]),
     (P(RewindFirst), Mirror, OnRequest, &["a local group skips"]),
+    (P(HandBackLeadership), Mirror, OnRequest, &["the pipeline repeats"]),
     (P(WholeComparison), MirrorCommands, Always, &["leaves out"]),
     (P(FreshTombstones), MirrorCommands, OnRequest, &["a deleted key"]),
     (P(IndependentTopics), MirrorCommands, OnRequest, &["one topic blocks"]),
