@@ -55,6 +55,8 @@ pub(super) struct Count {
 pub(super) struct Census {
     /// The source's offsets of the groups that have moved here, and when they last changed.
     moved: BTreeMap<String, (GroupOffsets, Option<Instant>)>,
+    /// As of those offsets.
+    topics: Rc<LinkTopics>,
 }
 
 struct Pass<'a> {
@@ -145,13 +147,18 @@ impl Census {
     /// Finds the groups that have moved here and still commit at the source.
     fn watch_moved(&mut self, pass: &mut Pass<'_>, found: &[Found]) {
         let mut before = std::mem::take(&mut self.moved);
+        let earlier = std::mem::replace(&mut self.topics, Rc::clone(&pass.topics));
+        let epoch_in = |topics: &LinkTopics, name: &str| topics.get(name).map(|it| it.1.epoch);
+        // In another epoch, a return may have begun and been cancelled between two censuses.
+        let is_same_epoch = |name: &str| epoch_in(&earlier, name) == epoch_in(&pass.topics, name);
         for group in found.iter().filter(|it| pass.local.home(&it.id) == Some(GroupHome::Here)) {
             let (following, mut offsets) = (pass.local.following(&group.id), group.offsets.clone());
             // A return commits there too.
             offsets.retain(|(name, _), _| {
                 !following.contains(name) && pass.topics[name].1.phase != Phase::Returning
             });
-            let (known, mut changed) = before.remove(&group.id).unwrap_or_default();
+            let (mut known, mut changed) = before.remove(&group.id).unwrap_or_default();
+            known.retain(|(name, _), _| is_same_epoch(name));
             if offsets.iter().any(|(name, new)| known.get(name).is_some_and(|old| old != new)) {
                 changed = Some(Instant::now());
             }
