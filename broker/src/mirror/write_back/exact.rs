@@ -144,7 +144,8 @@ impl Writer {
             }
             if compared.end == from {
                 // An earlier attempt may have begun a transaction.
-                return Err(match self.note.producers.len() > 1 && from.0 + 1 == end.0 {
+                let may_have_begun = self.note.producers.len() > 1 && from.0 + 1 == end.0;
+                return Err(match may_have_begun && self.target.hides(from).await? {
                     true => Unequal::Hidden(from).into(),
                     false => Failure::NoBatch(from).into(),
                 });

@@ -97,13 +97,21 @@ impl Target {
         let start = Instant::now();
         loop {
             let data = self.fetch(from, is_committed).await?;
-            if data.records.as_ref().is_some_and(|it| !it.is_empty())
+            if has_batches(&data)
                 || is_committed && data.last_stable_offset <= from.0
                 || pause_within(start, Failure::NoBatch(from)).await.is_err()
             {
                 return Ok(data);
             }
         }
+    }
+
+    /// Whether the source has no batch at an offset below its end. A service that throttles
+    /// returns none of its earlier batches either.
+    pub(super) async fn hides(&self, offset: Offset) -> Result<bool, Failure> {
+        let start = self.offset(requests::EARLIEST).await?;
+        let is_serving = start >= offset || has_batches(&self.fetch(start, false).await?);
+        Ok(is_serving && !has_batches(&self.fetch(offset, false).await?))
     }
 
     /// Returns the batch's offset at the source.
@@ -222,6 +230,10 @@ impl Target {
         })
         .await
     }
+}
+
+fn has_batches(data: &PartitionData) -> bool {
+    data.records.as_ref().is_some_and(|it| !it.is_empty())
 }
 
 /// Repeats a request while the coordinator is completing the producer's last transaction.
