@@ -32,6 +32,8 @@ use super::workload::UNCLEAN;
 
 /// Longer than a copier waits for a shorter source to turn out as an outdated leader.
 const STOP_LIMIT: Duration = Duration::from_secs(90);
+const PATIENT_PROMOTION: Change =
+    Change::Promote { topics: None, quiet_ms: 1500, timeout_ms: 30_000, allows_expiry: false };
 
 struct Run {
     source: Rc<Site>,
@@ -85,14 +87,7 @@ pub(super) async fn beside(writes_back: bool, fault: impl AsyncFnOnce(&Rc<Cluste
     run.await_copy(&run.source, &run.mirror).await;
     let (mut original, mut copy) = (&run.source, &run.mirror);
     if writes_back {
-        run.mirror
-            .insist(Change::Promote {
-                topics: None,
-                quiet_ms: 1500,
-                timeout_ms: 30_000,
-                allows_expiry: false,
-            })
-            .await;
+        run.mirror.insist(PATIENT_PROMOTION).await;
         run.mirror.await_state(CopyState::Writable).await;
         run.mirror
             .insist(Change::Return { is_final: false, topics: None, translates: false })
@@ -392,6 +387,16 @@ impl Run {
     async fn cancel_return(&self) {
         tracing::info!("SIM cancelled return");
         self.mirror.insist(Change::CancelReturn { topics: None }).await;
+        // The topics that have not stopped may have returned already.
+        eventually("returned topics are not promoted again", async || {
+            let status = self.mirror.status().await?;
+            if status.topics.iter().any(|it| it.phase == Phase::Mirroring) {
+                self.mirror.change(&PATIENT_PROMOTION).await?;
+            }
+            ensure!(status.topics.iter().all(|it| it.phase == Phase::Promoted), "{status:?}");
+            Ok(())
+        })
+        .await;
         self.mirror.await_state(CopyState::Writable).await;
         let clients = Clients::start(&self.mirror, &self.ledger);
         clients.await_pipeline().await;
