@@ -244,6 +244,13 @@ fn no_shared_fault_fails_the_liveness_probe() {
                 assert_eq!(health::report::fatal(&shared), None);
             }
         }
+        // A leader may have found a hung follower slow twice, which excludes it for a minute.
+        within(MINUTE, "a follower stays excluded", async || {
+            let mut running = cluster.nodes.iter().filter_map(|node| node.running());
+            ensure!(running.all(|shared| shared.laggards.slow().is_none()), "it counts as slow");
+            Ok(())
+        })
+        .await;
         scenario::finish(&cluster, &workload).await
     };
     Runner::new(scenario).run_all(seeds(0..2));
