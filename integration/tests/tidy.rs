@@ -2,6 +2,8 @@
 
 #[path = "tidy/campaigns.rs"]
 mod campaigns;
+#[path = "tidy/image.rs"]
+mod image;
 #[path = "tidy/storage_layers.rs"]
 mod storage_layers;
 
