@@ -13,6 +13,7 @@ use integration::wire::router::Router;
 use integration::wire::transactions::{Generation, Transactional};
 use integration::wire::{Client, create_named};
 use kafka_protocol::messages::{GroupId, OffsetFetchRequest};
+use rustix::process::{Pid, Signal, kill_process};
 
 #[test]
 fn a_blocked_standard_output_stalls_nothing() {
@@ -46,7 +47,7 @@ fn a_blocked_standard_output_stalls_nothing() {
     assert!(lines.any(|line| line.unwrap().contains("dropped log lines")));
     (0..20).for_each(|_| assert!(client.metadata_has_brokers()));
     // The pipe is full again.
-    assert!(Command::new("kill").arg(address("pid=")).status().unwrap().success());
+    kill_process(Pid::from_raw(address("pid=").parse().unwrap()).unwrap(), Signal::TERM).unwrap();
     assert!(broker.wait().unwrap().success());
 }
 
