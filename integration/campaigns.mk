@@ -203,10 +203,10 @@ zone-faults: campaign-binaries setup-clients ## Hold partial failures of three z
 	$(CAMPAIGN) zones $(CELLS)
 
 # CELLS='exact growth=500' selects cells, and may set their number of restores or backups.
-# `requests` compares with KELDA_BEFORE, or else with the last commit in RELEASE.
+# `requests` compares with KELDA_BEFORE, or else with 4f824556, the last release whose backup has no packs.
 # With KELDA_BIN, no broker is built, and the driver shares its build with `make test`.
 BUILD_TEST_DRIVER = $(CARGO) build --locked --workspace --features integration/live,integration/kafka --bin campaign --test tidy
-BACKUP_BEFORE = $(if $(filter requests%,$(or $(CELLS),requests)),$(lastword $(BEFORE)))
+BACKUP_BEFORE = $(if $(filter requests%,$(or $(CELLS),requests)),$(or $(KELDA_BEFORE),$(BUILD_DIR)/released/4f824556/kelda))
 backup-campaign: $(if $(KELDA_BIN),,campaign-binaries) setup-clients $(BACKUP_BEFORE) ## Restore under exactly-once applications, and measure the backup's cost [CELLS KELDA_BEFORE]
 	$(if $(KELDA_BIN),$(BUILD_TEST_DRIVER))
 	KELDA_BEFORE="$(BACKUP_BEFORE)" $(if $(KELDA_BIN),$(call campaign_in,dev),$(CAMPAIGN)) backup $(CELLS)
