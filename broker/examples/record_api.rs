@@ -52,6 +52,7 @@ const PUBLIC_MODULES: &[(&str, &str)] = &[
     ("tokio::sync::notify::", "tokio::sync"),
     ("tokio::task::", "tokio::task"),
     ("tokio::sync::mutex::", "tokio::sync"),
+    ("tokio::sync::semaphore::", "tokio::sync"),
     ("tokio::time::", "tokio::time"),
 ];
 /// The composition root gains private fields. Its constructor keeps its signature.

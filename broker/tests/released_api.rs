@@ -27,3 +27,8 @@ mod generated_fba3144;
 #[allow(warnings, unused_qualifications, clippy::all, reason = "generated, and never called")]
 #[path = "generated/released_api_4f824556.rs"]
 mod generated_4f824556;
+
+#[rustfmt::skip]
+#[allow(warnings, unused_qualifications, clippy::all, reason = "generated, and never called")]
+#[path = "generated/released_api_611f73e0.rs"]
+mod generated_611f73e0;

@@ -112,3 +112,13 @@ fn a_directory_of_4f824556_opens_after_a_clean_stop() -> Result<()> {
 fn a_directory_of_4f824556_opens_after_a_crash() -> Result<()> {
     opens_whole(Release("4f824556"), Stop::Crash)
 }
+
+#[test]
+fn a_directory_of_611f73e0_opens_after_a_clean_stop() -> Result<()> {
+    opens_whole(Release("611f73e0"), Stop::Clean)
+}
+
+#[test]
+fn a_directory_of_611f73e0_opens_after_a_crash() -> Result<()> {
+    opens_whole(Release("611f73e0"), Stop::Crash)
+}

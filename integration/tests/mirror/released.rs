@@ -8,6 +8,8 @@ use integration::wire::{await_leaders, create_named};
 use protocol_compat::ErrorCode;
 use serde_json::{Value, json};
 
+use super::clients::{self, first_of};
+use super::contents::assert_same;
 use super::life::{commit, offset_of, write};
 use super::{LIMIT, Site, committed, kelda};
 
@@ -80,6 +82,11 @@ fn a_mirror_of_4f824556_continues() -> Result<()> {
     continues(Release("4f824556"))
 }
 
+#[test]
+fn a_mirror_of_611f73e0_continues() -> Result<()> {
+    continues(Release("611f73e0"))
+}
+
 /// The phases of a whole mirror, by their names in the status. [`continues`] has `mirroring`.
 const PHASES: [&str; 5] = ["promoting", "promoted", "failed_over", "preparing_return", "returning"];
 
@@ -140,8 +147,7 @@ fn record_phase(release: Release, phase: &str) -> Result<()> {
     }
     await_phase(mirror, phase);
     mirror.broker.stop();
-    let mut all = sites.iter().zip(archives_of(phase));
-    all.try_for_each(|(site, archive)| release.pack(&archive, &site.broker.data(), &[]))
+    pack_both(release, phase, &sites)
 }
 
 /// Takes the mirror from its stored phase to the next one in which both sides have the same records.
@@ -149,10 +155,7 @@ fn continues_in_phase(release: Release, phase: &str) -> Result<()> {
     if release.is_recording() {
         record_phase(release, phase)?;
     }
-    let mut sites = unstarted();
-    for (site, archive) in sites.iter().zip(archives_of(phase)) {
-        release.unpack(&archive, &site.broker.data())?;
-    }
+    let mut sites = unpack_both(release, phase)?;
     let [source, mirror] = &mut sites;
     mirror.broker.start_again();
     await_leaders(&mut mirror.client(), "orders", 1);
@@ -195,4 +198,111 @@ fn continues_in_phase(release: Release, phase: &str) -> Result<()> {
 #[test]
 fn a_mirror_of_4f824556_continues_in_each_phase() -> Result<()> {
     PHASES.into_iter().try_for_each(|phase| continues_in_phase(Release("4f824556"), phase))
+}
+
+#[test]
+fn a_mirror_of_611f73e0_continues_in_each_phase() -> Result<()> {
+    PHASES.into_iter().try_for_each(|phase| continues_in_phase(Release("611f73e0"), phase))
+}
+
+/// Records the stopped source and mirror under this name.
+fn pack_both(release: Release, name: &str, sites: &[Site; 2]) -> Result<()> {
+    let mut all = sites.iter().zip(archives_of(name));
+    all.try_for_each(|(site, archive)| release.pack(&archive, &site.broker.data(), &[]))
+}
+
+fn unpack_both(release: Release, name: &str) -> Result<[Site; 2]> {
+    let sites = unstarted();
+    for (site, archive) in sites.iter().zip(archives_of(name)) {
+        release.unpack(&archive, &site.broker.data())?;
+    }
+    Ok(sites)
+}
+
+/// A source whose topics have two records each, and a mirror that has promoted `orders`.
+fn after_the_first_wave(topics: &[&str]) -> [Site; 2] {
+    let mut sites = unstarted();
+    sites.iter_mut().for_each(|site| site.broker.start_again());
+    let [source, mirror] = &sites;
+    for topic in topics {
+        create_named(&mut source.client(), topic, 1, &[]);
+        write(source, topic, &["first", "second"]);
+        clients::commit(&source.router(), "readers", [(first_of(topic), 1)]);
+    }
+    mirror.run("mirror create old --topics orders");
+    mirror.await_copy();
+    mirror.run("mirror promote old --quiet 0.2s");
+    write(mirror, "orders", &["local"]);
+    commit(mirror, "readers", 3);
+    sites
+}
+
+/// The group has moved for `orders`, and still follows the source for `payments`.
+fn continues_between_waves(release: Release) -> Result<()> {
+    const WAVES: [&str; 2] = ["orders", "payments"];
+    if release.is_recording() {
+        let mut sites = after_the_first_wave(&WAVES);
+        let mirror = &sites[1];
+        mirror.run("mirror alter old --topics orders|payments");
+        mirror.await_status("Following: group readers has the source's offsets in payments");
+        sites.iter_mut().rev().for_each(|site| site.broker.stop());
+        pack_both(release, "waves", &sites)?;
+    }
+    let mut sites = unpack_both(release, "waves")?;
+    for site in &mut sites {
+        site.broker.start_again();
+        WAVES.iter().for_each(|topic| await_leaders(&mut site.client(), topic, 1));
+    }
+    let [source, mirror] = &sites;
+    write(source, "payments", &["third"]);
+    clients::commit(&source.router(), "readers", WAVES.map(|topic| (first_of(topic), 2)));
+    mirror.run("mirror promote old --quiet 0.2s");
+    assert_same(&source.router(), &mirror.router(), "payments");
+    assert_eq!(mirror.client().read_committed("payments", 0), ["first", "second", "third"]);
+    assert_eq!(offset_of(mirror, "readers"), Some(3), "the offset of the first wave");
+    Ok(())
+}
+
+#[test]
+fn a_mirror_of_611f73e0_continues_between_waves() -> Result<()> {
+    continues_between_waves(Release("611f73e0"))
+}
+
+/// The source stops before the translation, so that the return cannot end.
+fn record_translation(release: Release) -> Result<()> {
+    let mut sites = after_the_first_wave(&["orders"]);
+    let [source, mirror] = &mut sites;
+    write(source, "orders", &["foreign"]);
+    let refusal = mirror.fail("mirror return old", 1);
+    assert!(refusal.contains("--translate"), "{refusal}");
+    source.broker.stop();
+    start_change(mirror, &json!({"op": "return", "is_final": true, "translates": true}));
+    await_phase(mirror, "returning");
+    mirror.broker.stop();
+    pack_both(release, "translating", &sites)
+}
+
+fn finishes_its_translation(release: Release) -> Result<()> {
+    if release.is_recording() {
+        record_translation(release)?;
+    }
+    let mut sites = unpack_both(release, "translating")?;
+    let [source, mirror] = &mut sites;
+    mirror.broker.start_again();
+    await_phase(mirror, "returning");
+    source.broker.start_again();
+    await_phase(mirror, "mirroring");
+    assert_eq!(
+        source.client().read_committed("orders", 0),
+        ["first", "second", "foreign", "local"]
+    );
+    assert_eq!(offset_of(source, "readers"), Some(4));
+    mirror.await_copy();
+    assert_same(&source.router(), &mirror.router(), "orders");
+    Ok(())
+}
+
+#[test]
+fn a_mirror_of_611f73e0_finishes_its_translation() -> Result<()> {
+    finishes_its_translation(Release("611f73e0"))
 }

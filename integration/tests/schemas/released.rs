@@ -141,3 +141,8 @@ fn the_schemas_and_routes_of_fba3144_respond_as_they_did() -> Result<()> {
 fn the_schemas_and_routes_of_4f824556_respond_as_they_did() -> Result<()> {
     responds_as(Release("4f824556"))
 }
+
+#[test]
+fn the_schemas_and_routes_of_611f73e0_respond_as_they_did() -> Result<()> {
+    responds_as(Release("611f73e0"))
+}

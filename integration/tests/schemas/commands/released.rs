@@ -55,3 +55,8 @@ fn a_profile_of_fba3144_logs_in() -> Result<()> {
 fn a_profile_of_4f824556_logs_in() -> Result<()> {
     logs_in(Release("4f824556"))
 }
+
+#[test]
+fn a_profile_of_611f73e0_logs_in() -> Result<()> {
+    logs_in(Release("611f73e0"))
+}

@@ -94,7 +94,8 @@ fn serves_everything(it: &mut Single, http: &mut Http, end: i64) -> Result<()> {
     Ok(())
 }
 
-fn opens_whole(release: Release) -> Result<()> {
+/// `restored_end` is where `events` ends in the bucket. Since 0.5.0, the backup has the local tail too.
+fn opens_whole(release: Release, restored_end: i64) -> Result<()> {
     if release.is_recording() {
         record(release)?;
     }
@@ -106,23 +107,30 @@ fn opens_whole(release: Release) -> Result<()> {
 
     let (mut restored, mut http) = unstarted();
     release.unpack(BUCKET, &restored.bucket.root())?;
-    assert_has(&restored.restore(&[])?, "events-0: offsets 100 to 103 (not uploaded)");
-    serves_everything(&mut restored, &mut http, 100)
+    let report = restored.restore(&[])?;
+    let names_loss = report.contains("events-0: offsets 100 to 103 (not uploaded)");
+    assert_eq!(names_loss, restored_end == 100, "{report}");
+    serves_everything(&mut restored, &mut http, restored_end)
 }
 
 #[test]
 fn a_bucket_of_504feda_serves_its_node_and_a_restore() -> Result<()> {
-    opens_whole(Release("504feda"))
+    opens_whole(Release("504feda"), 100)
 }
 
 #[test]
 fn a_bucket_of_fba3144_serves_its_node_and_a_restore() -> Result<()> {
-    opens_whole(Release("fba3144"))
+    opens_whole(Release("fba3144"), 100)
 }
 
 #[test]
 fn a_bucket_of_4f824556_serves_its_node_and_a_restore() -> Result<()> {
-    opens_whole(Release("4f824556"))
+    opens_whole(Release("4f824556"), 100)
+}
+
+#[test]
+fn a_bucket_of_611f73e0_serves_its_node_and_a_restore() -> Result<()> {
+    opens_whole(Release("611f73e0"), 104)
 }
 
 const STATES: &str = "bucket-states.tar.gz";
@@ -204,6 +212,11 @@ fn keeps_its_states(release: Release) -> Result<()> {
 #[test]
 fn a_bucket_of_4f824556_keeps_its_earlier_states_and_timelines() -> Result<()> {
     keeps_its_states(Release("4f824556"))
+}
+
+#[test]
+fn a_bucket_of_611f73e0_keeps_its_earlier_states_and_timelines() -> Result<()> {
+    keeps_its_states(Release("611f73e0"))
 }
 
 /// The states of this release do not name their retention.
