@@ -351,6 +351,27 @@ fn removing_the_last_acl_of_a_resource_warns_that_it_opens() -> Result<()> {
 }
 
 #[test]
+fn an_acl_for_a_name_that_resembles_an_existing_one_warns() -> Result<()> {
+    let rig = Rig::start();
+    rig.run("topic create salaries -p 1; user create alice < secret")?;
+    eventually(|| rig.run("topic describe salaries"))?;
+    until("the user exists", || Ok(rig.run("user list")?.contains("alice")))?;
+    let warnings = rig.warnings("acl deny alic -o read -t salarie")?;
+    for doubt in [
+        "topic `salarie` does not exist. Did you mean `salaries`?",
+        "user `alic` does not exist. Did you mean `alice`?",
+    ] {
+        ensure!(warnings.contains(doubt), "{warnings}");
+    }
+    for meant in ["alice -t salaries", "bob -t orders", "* -t salarie --prefixed", "bob -g salarie"]
+    {
+        let warnings = rig.warnings(&format!("acl allow {meant} -o read"))?;
+        ensure!(!warnings.contains("Did you mean"), "{meant}: {warnings}");
+    }
+    Ok(())
+}
+
+#[test]
 fn a_growing_loss_is_shown_again_and_can_then_be_confirmed() -> Result<()> {
     let rig = Rig::start();
     rig.run("topic create t -p 1; produce t < a")?;

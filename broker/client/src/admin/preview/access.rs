@@ -6,12 +6,13 @@ use controller::acl::{
     AccessControlEntry, AclFilter, PatternType, Permission, ResourceType, WILDCARD,
     WILDCARD_PRINCIPAL,
 };
+use kelda_config::nearest::nearest;
 
 use super::{Preview, Weight, counted};
 use crate::admin::quotas::{self, Entity};
 use crate::admin::{Cluster, acl_lint, acls, examples, users};
 use crate::error::CliError;
-use crate::units;
+use crate::{connect, units};
 
 const ALLOW_EVERYONE: &str = "allow.everyone.if.no.acl.found";
 const HEADINGS: [&str; 7] =
@@ -59,6 +60,15 @@ fn is_denial(acl: &AccessControlEntry) -> bool {
     acl.permission_type == Permission::Deny.code()
 }
 
+/// A warning for each of the `names` that is not `known`, but resembles a known one.
+fn near_misses(kind: &str, names: &BTreeSet<&str>, known: &BTreeSet<&str>) -> Vec<String> {
+    let warnings = names.difference(known).filter_map(|name| {
+        let near = nearest(name, known.iter().copied())?;
+        Some(format!("The {kind} `{name}` does not exist. Did you mean `{near}`?"))
+    });
+    warnings.collect()
+}
+
 /// The preview of a new password for a user who exists.
 pub fn password_change(name: &str) -> Preview {
     let text = format!("Clients of user `{name}` can no longer log in with the old password.");
@@ -74,6 +84,9 @@ impl Cluster {
         let mut preview = listing(entries)
             .say(Weight::Plain, format!("This adds {}.", counted(entries.len(), "ACL")));
         for doubt in BTreeSet::from_iter(entries.iter().flat_map(acl_lint::doubts)) {
+            preview = preview.say(Weight::Caution, doubt);
+        }
+        for doubt in self.misspelt_names(entries)? {
             preview = preview.say(Weight::Caution, doubt);
         }
         if entries.iter().any(is_denial) {
@@ -94,6 +107,25 @@ impl Cluster {
             examples(closed.iter().cloned())
         );
         Ok(preview.depends_on(closed).say(Weight::Loss, text))
+    }
+
+    /// Warnings of topics and users that may be misspelt. An ACL may precede its topic or its user,
+    /// so a new name alone is no reason for one. Neither is a list that the caller may not read.
+    fn misspelt_names(&mut self, entries: &[AccessControlEntry]) -> Result<Vec<String>, CliError> {
+        let client = self.bootstrap()?;
+        let topics = entries.iter().map(pattern).filter_map(|(kind, name, is_prefix)| {
+            (kind == ResourceType::Topic.code() && !is_prefix && name != WILDCARD).then_some(name)
+        });
+        let topics = BTreeSet::from_iter(topics);
+        let known = if topics.is_empty() { Vec::new() } else { connect::topics(client, &[])? };
+        let mut warnings =
+            near_misses("topic", &topics, &known.iter().map(connect::name).collect());
+
+        let names = entries.iter().filter_map(|it| it.principal.strip_prefix("User:")).collect();
+        let known = users::describe(client, None).unwrap_or_default();
+        let known = known.iter().map(|it| it.name.as_str()).collect();
+        warnings.extend(near_misses("SCRAM user", &names, &known));
+        Ok(warnings)
     }
 
     /// The preview of deleting ACLs that exist.
