@@ -5,8 +5,9 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use integration::harness::{
-    Broker, Cluster, Kind, Terminal, build_kelda, eventually, free_port_pair,
+    Broker, Cluster, Kind, Terminal, build_kelda, eventually, free_port_pair, http,
 };
+use integration::scrape::Scrape;
 
 use super::released::command_tree;
 
@@ -368,6 +369,34 @@ fn an_acl_for_a_name_that_resembles_an_existing_one_warns() -> Result<()> {
         let warnings = rig.warnings(&format!("acl allow {meant} -o read"))?;
         ensure!(!warnings.contains("Did you mean"), "{meant}: {warnings}");
     }
+    Ok(())
+}
+
+#[test]
+fn the_preview_of_many_groups_takes_fewer_requests_than_groups() -> Result<()> {
+    let admin = format!("127.0.0.1:{}", free_port_pair());
+    let rig = Rig(Broker::start_kind(Kind::Kelda, &[("kelda.admin.listener", &admin)]));
+    rig.run("topic create t -p 1; topic create u -p 1; produce t < a")?;
+    let groups = Vec::from_iter((0..20).map(|it| format!("g{it}")));
+    for group in &groups {
+        rig.run(&format!("group reset {group} -t t -t u --to-latest --execute"))?;
+    }
+    let requests = || {
+        let page = http::get(&admin, "/metrics").expect("metrics");
+        let scrape = Scrape::parse(&page.body).expect("a valid page");
+        scrape.of("kafka_network_requestmetrics_requests_total").map(|it| it.1).sum::<f64>()
+    };
+    for (options, offsets) in [("", "2 offsets"), (" -t u", "1 offset")] {
+        let delete = |groups: &str| rig.warnings(&format!("group delete {groups}{options}"));
+        let singly = groups.iter().map(|it| delete(it)).collect::<Result<String>>()?;
+        let before = requests();
+        assert_eq!(delete(&groups.join(" "))?, singly);
+        assert!((1.0..20.0).contains(&(requests() - before)), "{}", requests() - before);
+        assert_eq!(singly.matches(&format!("deletes {offsets} of")).count(), 20, "{singly}");
+    }
+    let (code, _, errors) =
+        rig.script(&format!("group delete {} gone --dry-run", groups.join(" ")))?;
+    ensure!(code == 3 && errors.contains("group gone not found"), "{errors}");
     Ok(())
 }
 

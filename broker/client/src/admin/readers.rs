@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::{Cluster, Place, SHARE};
 use crate::error::CliError;
 
-const GROUPS_PER_REQUEST: usize = 100;
+pub(super) const GROUPS_PER_REQUEST: usize = 100;
 
 type Readers = BTreeMap<String, BTreeMap<Place, i64>>;
 

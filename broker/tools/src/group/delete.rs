@@ -43,7 +43,12 @@ impl Delete {
 
     fn preview(&self, cluster: &mut Cluster) -> Result<Preview, CliError> {
         let topics = BTreeSet::from_iter(self.topic.iter().map(String::as_str));
+        let ids = self.groups.iter().map(String::as_str).collect();
+        let mut batched = cluster.preview_empty_groups(&ids, &topics);
         self.groups.iter().try_fold(Preview::new(""), |all, id| {
+            if let Some(preview) = batched.remove(id) {
+                return Ok(all.and(preview));
+            }
             let group = described_group(cluster, id)?;
             let is_share = group.kind == SHARE;
             Ok(all.and(match topics.is_empty() {

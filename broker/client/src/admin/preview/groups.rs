@@ -6,9 +6,13 @@ use kelda_config::nearest::nearest;
 
 use super::topics::uncounted;
 use super::{Preview, Weight, counted};
+use crate::admin::readers::GROUPS_PER_REQUEST;
 use crate::admin::topics::topic_ids;
-use crate::admin::{Cluster, Place};
+use crate::admin::{Cluster, Place, SHARE};
 use crate::error::CliError;
+
+/// Fewer groups are not worth a ListGroups request to every broker.
+const BATCH_MIN: usize = 10;
 
 impl Cluster {
     /// The preview of committing `offsets` for a group, which need not exist.
@@ -84,6 +88,29 @@ impl Cluster {
         let mut offsets = self.positions(group, is_share)?;
         offsets.retain(|(topic, _), _| topics.contains(topic.as_str()));
         Ok(offset_deletion(group, &offsets))
+    }
+
+    /// The previews of deleting many empty groups, or their offsets in `topics` if there are any,
+    /// with a few requests for all of them. A group that is left out needs its own preview.
+    pub fn preview_empty_groups(
+        &mut self,
+        groups: &BTreeSet<&str>,
+        topics: &BTreeSet<&str>,
+    ) -> BTreeMap<String, Preview> {
+        if groups.len() < BATCH_MIN {
+            return BTreeMap::new();
+        }
+        let listed = self.list().unwrap_or_default();
+        let empty = listed.iter().filter(|it| it.state == "Empty" && it.kind != SHARE);
+        let ids = Vec::from_iter(empty.map(|it| it.id.as_str()).filter(|it| groups.contains(it)));
+        let batches = ids.chunks(GROUPS_PER_REQUEST);
+        let found = batches.map_while(|batch| self.offsets_of_groups(batch).ok()).flatten();
+        let previews = found.map(|(id, mut offsets)| {
+            offsets.retain(|(topic, _), _| topics.is_empty() || topics.contains(topic.as_str()));
+            let preview = offset_deletion(&id, &offsets);
+            (id, preview)
+        });
+        previews.collect()
     }
 }
 
