@@ -234,6 +234,16 @@ fn a_cancelled_return_leaves_no_transaction_open_and_can_be_finished_later() -> 
 }
 
 #[test]
+fn a_cancelled_return_names_the_topics_that_have_returned() {
+    let (_source, mirror) = promoted(&["orders", "metrics"]);
+    mirror.run("mirror return old --topics metrics");
+    mirror.run("mirror return old --prepare");
+    let said = mirror.run("mirror return old --cancel");
+    assert!(said.contains("read-only until `kelda mirror promote old`: metrics\n"), "{said}");
+    assert!(said.contains("Cancelled the return of 1 topic"), "{said}");
+}
+
+#[test]
 fn a_return_of_64_partitions_keeps_24_batches_in_flight() -> Result<()> {
     const ENOUGH: usize = 24;
     const PARTITIONS: i32 = 64;

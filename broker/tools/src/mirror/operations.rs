@@ -371,7 +371,16 @@ impl Session {
             say!("Would cancel the return of {}.", previews::names(run.operation.topics()));
             return Ok(());
         }
-        let operation = self.finish(run)?.operation;
+        let Run { operation, status, .. } = self.finish(run)?;
+        let copies = status.topics.iter().filter(|it| it.phase.is_copying());
+        let copies = Vec::from_iter(copies.map(|it| it.name.as_str()));
+        if !copies.is_empty() {
+            say!(
+                "Note: these topics have returned or were never promoted, and are read-only until `kelda mirror promote {}`: {}",
+                self.name,
+                print::some_of(&copies)
+            );
+        }
         let topics = counted(operation.topics().len(), "topic");
         say!(
             "Cancelled the return of {topics}: producers can write here, and no transaction is left open at the source."
