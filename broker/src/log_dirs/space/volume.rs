@@ -61,6 +61,8 @@ struct History {
     failures: (u64, Option<Instant>),
     /// The size of the last append that was refused, and when.
     refusal: Option<(i64, Instant)>,
+    /// That size, if the last reading has ended its memory, and otherwise 0.
+    forgotten: u64,
     bytes: Forecast,
     files: Forecast,
 }
@@ -72,7 +74,8 @@ impl History {
         if refused > 0 {
             self.refusal = Some((refused, now));
         }
-        self.refusal.take_if(|(_, at)| now - *at >= REFUSAL_MEMORY);
+        let forgotten = self.refusal.take_if(|(_, at)| now - *at >= REFUSAL_MEMORY);
+        self.forgotten = forgotten.map_or(0, |(bytes, _)| bytes.unsigned_abs());
         self.refusal.map_or(0, |(bytes, _)| bytes)
     }
 }
@@ -123,6 +126,13 @@ impl Volume {
                 tracing::error!(
                     %path, usable_bytes, usable_inodes,
                     "low disk space: {cause}; rejecting Produce requests and pausing replication"
+                );
+            }
+            (None, true) if left < history.forgotten => {
+                history.is_low = false;
+                tracing::warn!(
+                    %path, usable_bytes, bytes_above_mark = left,
+                    "disk space is still nearly exhausted: accepting only Produce requests that fit"
                 );
             }
             (None, true) => {
@@ -365,5 +375,20 @@ impl Volumes {
             let needed = Cost::SAVE.bytes * (volume.logs.load(Ordering::Relaxed) as u64 + 1);
             while volume.lacks_space(needed) && volume.release(Urgency::Append) {}
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_reading_that_forgets_a_refusal_knows_its_size() {
+        let (mut history, start) = (History::default(), monotonic());
+        let mut read = |refused, seconds| {
+            (history.recall(refused, start + Duration::from_secs(seconds)), history.forgotten)
+        };
+        assert_eq!([read(500, 0), read(0, 59)], [(500, 0); 2]);
+        assert_eq!([read(0, 60), read(0, 61)], [(0, 500), (0, 0)]);
     }
 }
