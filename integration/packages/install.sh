@@ -98,12 +98,16 @@ deb() {
   install_package
   [ "$(tail -n 1 root/etc/kelda/server.properties)" = num.partitions=1 ]
 
-  # A purge keeps the data and says so. The next installation serves the first record too.
+  # `kelda health` finds the admin listener in the package's settings.
+  echo kelda.admin.listener=localhost:9414 >> root/etc/kelda/server.properties
+  [ "$(run_unit)" = $'hello\nhello' ]
+
+  # A purge keeps the data and says so. The next installation serves the earlier records too.
   inside dpkg --purge kelda | grep 'data was kept in /var/lib/kelda'
   [ ! -e root/usr/bin/kelda ]
   [ ! -e root/etc/kelda ]
   install_package
-  [ "$(run_unit)" = $'hello\nhello' ]
+  [ "$(run_unit)" = $'hello\nhello\nhello' ]
 }
 
 if [ "${1:-}" = deb-isolated ]; then
