@@ -51,7 +51,8 @@ need() { command -v "$1" > /dev/null || missing+=("$2"); }
 install_missing() {
   local root=(env) apt package available=()
   [ "$EUID" -eq 0 ] || root=(sudo)
-  apt=("${root[@]}" env DEBIAN_FRONTEND=noninteractive apt-get -qq)
+  # On a fresh machine, automatic updates often hold the lock.
+  apt=("${root[@]}" env DEBIAN_FRONTEND=noninteractive apt-get -qq -o DPkg::Lock::Timeout=300)
   command -v apt-get > /dev/null && command -v "${root[0]}" > /dev/null || return 1
   echo "setup.sh: installing ${missing[*]}" >&2
   "${root[@]}" true || return 1
