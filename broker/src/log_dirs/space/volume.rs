@@ -61,22 +61,21 @@ struct History {
     failures: (u64, Option<Instant>),
     /// The size of the last append that was refused, and when.
     refusal: Option<(i64, Instant)>,
-    /// That size, if the last reading has ended its memory, and otherwise 0.
-    forgotten: u64,
     bytes: Forecast,
     files: Forecast,
 }
 
 impl History {
     /// Notes the largest append that was refused since the last reading, or 0. Returns the size that
-    /// must fit before the file system stops counting as low.
-    fn recall(&mut self, refused: i64, now: Instant) -> i64 {
+    /// must fit before the file system stops counting as low, and that of a refusal that has just
+    /// expired. Either is 0 if there is none.
+    fn recall(&mut self, refused: i64, now: Instant) -> (i64, u64) {
         if refused > 0 {
             self.refusal = Some((refused, now));
         }
-        let forgotten = self.refusal.take_if(|(_, at)| now - *at >= REFUSAL_MEMORY);
-        self.forgotten = forgotten.map_or(0, |(bytes, _)| bytes.unsigned_abs());
-        self.refusal.map_or(0, |(bytes, _)| bytes)
+        let expired = self.refusal.take_if(|(_, at)| now - *at >= REFUSAL_MEMORY);
+        let expired = expired.map_or(0, |(bytes, _)| bytes.unsigned_abs());
+        (self.refusal.map_or(0, |(bytes, _)| bytes), expired)
     }
 }
 
@@ -104,7 +103,7 @@ impl Volume {
         let piece_bytes = piece_bytes(reading.bytes.total, self.logs.load(Ordering::Relaxed));
         self.space.edit(|books| books.piece_bytes = piece_bytes);
         let refused = self.space.refused.swap(0, Ordering::Relaxed);
-        let refused = lock(&self.history).recall(refused, monotonic());
+        let (refused, expired) = lock(&self.history).recall(refused, monotonic());
         self.space.refused.fetch_max(refused, Ordering::Relaxed);
         self.space.update(reading, if self.has_log_dirs { mark } else { Some(0) }, taken_bytes());
 
@@ -128,7 +127,7 @@ impl Volume {
                     "low disk space: {cause}; rejecting Produce requests and pausing replication"
                 );
             }
-            (None, true) if left < history.forgotten => {
+            (None, true) if left < expired => {
                 history.is_low = false;
                 tracing::warn!(
                     %path, usable_bytes, bytes_above_mark = left,
@@ -385,9 +384,8 @@ mod tests {
     #[test]
     fn only_the_reading_that_forgets_a_refusal_knows_its_size() {
         let (mut history, start) = (History::default(), monotonic());
-        let mut read = |refused, seconds| {
-            (history.recall(refused, start + Duration::from_secs(seconds)), history.forgotten)
-        };
+        let mut read =
+            |refused, seconds| history.recall(refused, start + Duration::from_secs(seconds));
         assert_eq!([read(500, 0), read(0, 59)], [(500, 0); 2]);
         assert_eq!([read(0, 60), read(0, 61)], [(0, 500), (0, 0)]);
     }
