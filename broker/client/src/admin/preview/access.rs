@@ -83,10 +83,8 @@ impl Cluster {
     ) -> Result<Preview, CliError> {
         let mut preview = listing(entries)
             .say(Weight::Plain, format!("This adds {}.", counted(entries.len(), "ACL")));
-        for doubt in BTreeSet::from_iter(entries.iter().flat_map(acl_lint::doubts)) {
-            preview = preview.say(Weight::Caution, doubt);
-        }
-        for doubt in self.misspelt_names(entries)? {
+        let doubts = BTreeSet::from_iter(entries.iter().flat_map(acl_lint::doubts));
+        for doubt in doubts.into_iter().chain(self.misspelt_names(entries)?) {
             preview = preview.say(Weight::Caution, doubt);
         }
         if entries.iter().any(is_denial) {
@@ -117,7 +115,13 @@ impl Cluster {
             (kind == ResourceType::Topic.code() && !is_prefix && name != WILDCARD).then_some(name)
         });
         let topics = BTreeSet::from_iter(topics);
-        let known = if topics.is_empty() { Vec::new() } else { connect::topics(client, &[])? };
+        let named = Vec::from_iter(topics.iter().map(|it| (*it).to_owned()));
+        let mut known =
+            if named.is_empty() { Vec::new() } else { connect::topics(client, &named)? };
+        // The list of all topics carries every partition, so only a missing name is worth it.
+        if known.iter().any(|it| it.error_code != 0) {
+            known = connect::topics(client, &[])?;
+        }
         let mut warnings =
             near_misses("topic", &topics, &known.iter().map(connect::name).collect());
 
