@@ -241,6 +241,11 @@ fn a_cancelled_return_names_the_topics_that_have_returned() {
     let said = mirror.run("mirror return old --cancel");
     assert!(said.contains("read-only until `kelda mirror promote old`: metrics\n"), "{said}");
     assert!(said.contains("Cancelled the return of 1 topic"), "{said}");
+
+    mirror.run("mirror promote old --quiet 0.1s");
+    for topic in ["orders", "metrics"] {
+        assert_eq!(append_to(&mirror.router(), topic, numbered("after", 0..1)), 3, "{topic}");
+    }
 }
 
 #[test]
