@@ -53,29 +53,56 @@ pub(crate) struct Volume {
     history: Mutex<History>,
 }
 
+/// What the log last said about a file system.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Level {
+    #[default]
+    Normal,
+    /// It no longer counts as low, but the last rejected batch would still not fit.
+    NearlyFull,
+    Low(Shortage),
+}
+
 #[derive(Debug, Default)]
 struct History {
-    is_low: bool,
+    level: Level,
     released: Option<Instant>,
     /// The ledger's count of failed writes, and when it last rose.
     failures: (u64, Option<Instant>),
     /// The size of the last append that was refused, and when.
     refusal: Option<(i64, Instant)>,
+    /// That size, which outlasts the refusal's memory until the level is normal again.
+    rejected_bytes: u64,
     bytes: Forecast,
     files: Forecast,
 }
 
 impl History {
     /// Notes the largest append that was refused since the last reading, or 0. Returns the size that
-    /// must fit before the file system stops counting as low, and that of a refusal that has just
-    /// expired. Either is 0 if there is none.
-    fn recall(&mut self, refused: i64, now: Instant) -> (i64, u64) {
+    /// must fit before the file system stops counting as low.
+    fn recall(&mut self, refused: i64, now: Instant) -> i64 {
         if refused > 0 {
             self.refusal = Some((refused, now));
+            self.rejected_bytes = refused.unsigned_abs();
         }
-        let expired = self.refusal.take_if(|(_, at)| now - *at >= REFUSAL_MEMORY);
-        let expired = expired.map_or(0, |(bytes, _)| bytes.unsigned_abs());
-        (self.refusal.map_or(0, |(bytes, _)| bytes), expired)
+        self.refusal.take_if(|(_, at)| now - *at >= REFUSAL_MEMORY);
+        self.refusal.map_or(0, |(bytes, _)| bytes)
+    }
+
+    /// Returns the new level if a reading with `left` bytes above the mark changes it.
+    fn observe(&mut self, shortage: Option<Shortage>, left: u64) -> Option<Level> {
+        let level = match (shortage, self.level) {
+            (Some(_), Level::Low(_)) => return None,
+            (Some(shortage), _) => Level::Low(shortage),
+            (None, Level::Low(_) | Level::NearlyFull) if left < self.rejected_bytes => {
+                Level::NearlyFull
+            }
+            (None, _) => {
+                self.rejected_bytes = 0;
+                Level::Normal
+            }
+        };
+        (std::mem::replace(&mut self.level, level) != level).then_some(level)
     }
 }
 
@@ -103,7 +130,7 @@ impl Volume {
         let piece_bytes = piece_bytes(reading.bytes.total, self.logs.load(Ordering::Relaxed));
         self.space.edit(|books| books.piece_bytes = piece_bytes);
         let refused = self.space.refused.swap(0, Ordering::Relaxed);
-        let (refused, expired) = lock(&self.history).recall(refused, monotonic());
+        let refused = lock(&self.history).recall(refused, monotonic());
         self.space.refused.fetch_max(refused, Ordering::Relaxed);
         self.space.update(reading, if self.has_log_dirs { mark } else { Some(0) }, taken_bytes());
 
@@ -113,9 +140,8 @@ impl Volume {
         history.bytes.add(now, left, reading.bytes.total);
         reading.files.inspect(|files| history.files.add(now, files_left, files.total));
         let (path, usable_bytes) = (self.path().display(), reading.bytes.usable);
-        match (self.space.shortage(), history.is_low) {
-            (Some(shortage), false) => {
-                history.is_low = true;
+        match history.observe(self.space.shortage(), left) {
+            Some(Level::Low(shortage)) => {
                 let cause = match shortage {
                     Shortage::Bytes => "too little space is free (kelda.low.space.bytes)",
                     Shortage::Inodes => "too few inodes are free",
@@ -127,18 +153,16 @@ impl Volume {
                     "low disk space: {cause}; rejecting Produce requests and pausing replication"
                 );
             }
-            (None, true) if left < expired => {
-                history.is_low = false;
+            Some(Level::NearlyFull) => {
                 tracing::warn!(
                     %path, usable_bytes, bytes_above_mark = left,
                     "disk space is still nearly exhausted: accepting only Produce requests that fit"
                 );
             }
-            (None, true) => {
-                history.is_low = false;
+            Some(Level::Normal) => {
                 tracing::info!(%path, usable_bytes, "disk space recovered: accepting Produce requests");
             }
-            _ => {}
+            None => {}
         }
     }
 
@@ -382,11 +406,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_reading_that_forgets_a_refusal_knows_its_size() {
+    fn a_disk_has_recovered_only_when_the_rejected_batch_fits() {
         let (mut history, start) = (History::default(), monotonic());
-        let mut read =
+        let mut recall =
             |refused, seconds| history.recall(refused, start + Duration::from_secs(seconds));
-        assert_eq!([read(500, 0), read(0, 59)], [(500, 0); 2]);
-        assert_eq!([read(0, 60), read(0, 61)], [(0, 500), (0, 0)]);
+        assert_eq!([recall(500, 0), recall(0, 59), recall(0, 60), recall(0, 61)], [500, 500, 0, 0]);
+
+        let (short, low) = (Some(Shortage::Bytes), Some(Level::Low(Shortage::Bytes)));
+        for (shortage, left, logged) in [
+            (short, 400, low),
+            (short, 400, None),
+            (None, 400, Some(Level::NearlyFull)),
+            (None, 499, None),
+            (short, 0, low),
+            (None, 400, Some(Level::NearlyFull)),
+            (None, 500, Some(Level::Normal)),
+            (None, 400, None),
+            (short, 0, low),
+            (None, 400, Some(Level::Normal)),
+        ] {
+            assert_eq!(history.observe(shortage, left), logged, "{shortage:?} {left}");
+        }
     }
 }
