@@ -7,6 +7,7 @@ use controller::acl::{
     WILDCARD_PRINCIPAL,
 };
 use kelda_config::nearest::nearest;
+use protocol_compat::ErrorCode;
 
 use super::{Preview, Weight, counted};
 use crate::admin::quotas::{self, Entity};
@@ -114,14 +115,13 @@ impl Cluster {
         let topics = entries.iter().map(pattern).filter_map(|(kind, name, is_prefix)| {
             (kind == ResourceType::Topic.code() && !is_prefix && name != WILDCARD).then_some(name)
         });
+        let named = Vec::from_iter(BTreeSet::from_iter(topics).into_iter().map(str::to_owned));
+        let named = if named.is_empty() { Vec::new() } else { connect::topics(client, &named)? };
+        // The list of all topics omits those that the caller may not describe, so it proves no absence.
+        let unknown = ErrorCode::UnknownTopicOrPartition.code();
+        let topics = named.iter().filter(|it| it.error_code == unknown).map(connect::name);
         let topics = BTreeSet::from_iter(topics);
-        let named = Vec::from_iter(topics.iter().map(|it| (*it).to_owned()));
-        let mut known =
-            if named.is_empty() { Vec::new() } else { connect::topics(client, &named)? };
-        // The list of all topics carries every partition, so only a missing name is worth it.
-        if known.iter().any(|it| it.error_code != 0) {
-            known = connect::topics(client, &[])?;
-        }
+        let known = if topics.is_empty() { Vec::new() } else { connect::topics(client, &[])? };
         let mut warnings =
             near_misses("topic", &topics, &known.iter().map(connect::name).collect());
 
