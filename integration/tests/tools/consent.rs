@@ -397,6 +397,42 @@ fn the_preview_of_many_groups_takes_fewer_requests_than_groups() -> Result<()> {
     let (code, _, errors) =
         rig.script(&format!("group delete {} gone --dry-run", groups.join(" ")))?;
     ensure!(code == 3 && errors.contains("group gone not found"), "{errors}");
+
+    let _member = rig.terminal("consume t -g live")?;
+    until("the group is stable", || Ok(rig.run("group describe live")?.contains("Stable")))?;
+    let (code, _, errors) =
+        rig.script(&format!("group delete {} live --dry-run", groups.join(" ")))?;
+    ensure!(code == 1 && errors.contains("group live"), "{errors}");
+
+    assert_eq!(rig.run("group delete g0 g0 g1")?, "deleted group g0\ndeleted group g1\n");
+    Ok(())
+}
+
+#[test]
+fn the_preview_of_many_groups_asks_only_their_coordinators() -> Result<()> {
+    let mut cluster = Cluster::unstarted(3, &[("offsets.topic.num.partitions", "1")]);
+    let admins = [(); 3].map(|()| format!("127.0.0.1:{}", free_port_pair()));
+    for (node, admin) in cluster.nodes.iter().zip(&admins) {
+        node.set("kelda.admin.listener", admin);
+    }
+    cluster.start_all();
+    let rig = Rig(cluster.nodes.remove(0));
+    rig.run("topic create t -p 1; produce t < a")?;
+    let groups = Vec::from_iter((0..10).map(|it| format!("g{it}")));
+    for group in &groups {
+        rig.run(&format!("group reset {group} -t t --to-latest --execute"))?;
+    }
+    let listings = || {
+        admins.each_ref().map(|admin| {
+            let page = http::get(admin, "/metrics").expect("metrics").body;
+            let counts = page.lines().filter(|it| it.contains("_requests_total{"));
+            counts.filter(|it| it.contains("\"ListGroups\"")).collect::<String>()
+        })
+    };
+    let before = listings();
+    let warnings = rig.warnings(&format!("group delete {}", groups.join(" ")))?;
+    assert_eq!(warnings.matches("deletes 1 offset of").count(), 10, "{warnings}");
+    assert_eq!(before.iter().zip(listings()).filter(|(old, new)| *old != new).count(), 1);
     Ok(())
 }
 
@@ -418,7 +454,7 @@ fn a_growing_loss_is_shown_again_and_can_then_be_confirmed() -> Result<()> {
 #[test]
 fn a_user_who_may_only_make_the_change_is_asked_too() -> Result<()> {
     let mut rig = Rig::start();
-    for topic in ["secret", "configs", "partitions"] {
+    for topic in ["secret", "secrets", "configs", "partitions"] {
         rig.run(&format!("topic create {topic} -p 1; produce {topic} < a"))?;
     }
     rig.run("group reset g -t secret --to-latest --execute; acl allow other -o read -t secret")?;
@@ -429,6 +465,8 @@ fn a_user_who_may_only_make_the_change_is_asked_too() -> Result<()> {
     rig.0.stop();
     rig.0.unset("super.users");
     rig.0.start_again();
+    let warnings = rig.warnings("acl deny other -o read -t secret")?;
+    ensure!(!warnings.contains("does not exist"), "{warnings}");
     for (change, preview) in [
         ("config set -t configs retention.ms=1h", "could not be counted"),
         ("topic alter partitions -p 2", "cannot be removed"),

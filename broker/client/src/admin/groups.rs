@@ -167,7 +167,7 @@ impl Cluster {
         Ok(groups)
     }
 
-    fn list_on(&mut self, address: &str) -> Result<Vec<Listed>, Failure> {
+    pub(super) fn list_on(&mut self, address: &str) -> Result<Vec<Listed>, Failure> {
         let response = self.call(address, &ListGroupsRequest::default())?;
         check(response.error_code, None)?;
         let groups = response.groups.into_iter().map(|group| Listed {

@@ -109,26 +109,35 @@ impl Cluster {
         Ok(lags.filter_map(|(place, lag)| Some((place, lag.committed?))).collect())
     }
 
-    /// The committed offsets of many groups, with one request to each coordinator. A group with an
-    /// error is left out, and [`Cluster::positions`] can retry it.
-    pub fn offsets_of_groups(
+    /// The groups by the address of their coordinator. A group without one is left out.
+    pub(super) fn coordinators_of(
         &mut self,
         ids: &[&str],
-    ) -> Result<BTreeMap<String, BTreeMap<Place, i64>>, ClientError> {
-        // These versions name several groups, and their topics by name.
+    ) -> Result<BTreeMap<String, Vec<GroupId>>, ClientError> {
         self.bootstrap()?.version(FindCoordinatorRequest::KEY, 4, 6)?;
         let keys = ids.iter().copied().map(text).collect();
         let found =
             self.call_any(&FindCoordinatorRequest::default().with_coordinator_keys(keys))?;
         let mut by_coordinator: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for it in found.coordinators.into_iter().filter(|it| it.error_code == 0) {
-            let group = OffsetFetchRequestGroup::default().with_group_id(GroupId(it.key));
             let address = format!("{}:{}", it.host.as_str(), it.port);
-            by_coordinator.entry(address).or_default().push(group.with_topics(None));
+            by_coordinator.entry(address).or_default().push(GroupId(it.key));
         }
+        Ok(by_coordinator)
+    }
+
+    /// The committed offsets of many groups, with one request to each coordinator. A group with an
+    /// error is left out, and [`Cluster::positions`] can retry it.
+    pub fn offsets_of_groups(
+        &mut self,
+        ids: &[&str],
+    ) -> Result<BTreeMap<String, BTreeMap<Place, i64>>, ClientError> {
         let mut all = BTreeMap::new();
-        for (address, groups) in by_coordinator {
+        for (address, ids) in self.coordinators_of(ids)? {
+            let group = |id| OffsetFetchRequestGroup::default().with_group_id(id).with_topics(None);
+            let groups = ids.into_iter().map(group).collect();
             let client = self.connection(&address)?;
+            // These versions name several groups, and their topics by name.
             client.version(OffsetFetchRequest::KEY, 8, 9)?;
             let response =
                 client.call_up_to(&OffsetFetchRequest::default().with_groups(groups), 9)?;

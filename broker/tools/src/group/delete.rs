@@ -26,7 +26,9 @@ pub(super) struct Delete {
 }
 
 impl Delete {
-    pub(super) fn run(self, cluster: &mut Cluster) -> Result<(), CliError> {
+    pub(super) fn run(mut self, cluster: &mut Cluster) -> Result<(), CliError> {
+        let mut seen = BTreeSet::new();
+        self.groups.retain(|id| seen.insert(id.clone()));
         let acts = self.mode.consent().obtain(|| self.preview(cluster))?;
         for id in &self.groups {
             match (acts, self.topic.is_empty()) {

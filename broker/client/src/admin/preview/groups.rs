@@ -11,7 +11,7 @@ use crate::admin::topics::topic_ids;
 use crate::admin::{Cluster, Place, SHARE};
 use crate::error::CliError;
 
-/// Fewer groups are not worth a ListGroups request to every broker.
+/// Fewer groups are not worth a ListGroups request to their coordinators.
 const BATCH_MIN: usize = 10;
 
 impl Cluster {
@@ -100,7 +100,12 @@ impl Cluster {
         if groups.len() < BATCH_MIN {
             return BTreeMap::new();
         }
-        let listed = self.list().unwrap_or_default();
+        // A hung broker that coordinates none of the groups must not delay the preview.
+        let ids = Vec::from_iter(groups.iter().copied());
+        let found = ids.chunks(GROUPS_PER_REQUEST).map_while(|it| self.coordinators_of(it).ok());
+        let coordinators = BTreeSet::from_iter(found.flat_map(BTreeMap::into_keys));
+        let listed = coordinators.iter().map_while(|address| self.list_on(address).ok());
+        let listed = Vec::from_iter(listed.flatten());
         let empty = listed.iter().filter(|it| it.state == "Empty" && it.kind != SHARE);
         let ids = Vec::from_iter(empty.map(|it| it.id.as_str()).filter(|it| groups.contains(it)));
         let batches = ids.chunks(GROUPS_PER_REQUEST);
