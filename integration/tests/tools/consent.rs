@@ -398,11 +398,17 @@ fn the_preview_of_many_groups_takes_fewer_requests_than_groups() -> Result<()> {
         rig.script(&format!("group delete {} gone --dry-run", groups.join(" ")))?;
     ensure!(code == 3 && errors.contains("group gone not found"), "{errors}");
 
+    rig.run("group reset live -t t -t u --to-latest --execute")?;
     let _member = rig.terminal("consume t -g live")?;
     until("the group is stable", || Ok(rig.run("group describe live")?.contains("Stable")))?;
     let (code, _, errors) =
         rig.script(&format!("group delete {} live --dry-run", groups.join(" ")))?;
     ensure!(code == 1 && errors.contains("group live"), "{errors}");
+    for mode in ["--dry-run", "--execute"] {
+        let (code, _, errors) = rig.script(&format!("group delete live -t t {mode}"))?;
+        ensure!(code == 1 && errors.contains("is subscribed to topic t"), "{mode}: {errors}");
+    }
+    rig.warnings("group delete live -t u")?;
 
     assert_eq!(rig.run("group delete g0 g0 g1")?, "deleted group g0\ndeleted group g1\n");
     Ok(())

@@ -52,6 +52,10 @@ impl Delete {
                 return Ok(all.and(preview));
             }
             let group = described_group(cluster, id)?;
+            let mut assigned = group.members.iter().flat_map(|it| &it.partitions);
+            if let Some((topic, _)) = assigned.find(|(topic, _)| topics.contains(topic.as_str())) {
+                return Err(CliError::Failed(is_subscribed(id, topic)));
+            }
             let is_share = group.kind == SHARE;
             Ok(all.and(match topics.is_empty() {
                 true if group.is_live() => return Err(is_live(&group, "deleting the group")),
@@ -60,6 +64,10 @@ impl Delete {
             }))
         })
     }
+}
+
+fn is_subscribed(id: &str, topic: &str) -> String {
+    format!("group {id} is subscribed to topic {topic}: stop its members first")
 }
 
 fn delete_group(cluster: &mut Cluster, id: &str) -> Result<(), CliError> {
@@ -96,7 +104,7 @@ fn delete_offsets(cluster: &mut Cluster, id: &str, topics: &[String]) -> Result<
                 continue;
             }
             Some(code) if code == ErrorCode::GroupSubscribedToTopic.code() => {
-                format!("group {id} is subscribed to topic {topic}: stop its members first")
+                is_subscribed(id, topic)
             }
             Some(code) => format!("topic {topic} of group {id}: {}", name_of(code)),
         };
