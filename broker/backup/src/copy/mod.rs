@@ -50,6 +50,9 @@ pub trait Source {
     /// Reads one chunk of verified batches that begin below [`Self::end`], and the offset after them.
     fn read(&self, from: Offset) -> impl Future<Output = Result<(Bytes, Offset), Error>>;
 
+    /// Counts bytes of a read that go to the bucket. The copier may discard a read instead.
+    fn count_upload(&self, _bytes: usize) {}
+
     /// The wall clock.
     fn now(&self) -> Timestamp;
 
@@ -307,6 +310,7 @@ impl Copier {
                 break;
             }
             let chunk = source.with_log(|log| Chunk::of(&bytes, start..end, log))?;
+            source.count_upload(bytes.len());
             let name = self.objects.put(CHUNK, bytes.clone()).await?;
             self.index.chains[at].push(Chunk { name, time: source.now(), ..chunk }, &bytes)?;
             self.objects.count_chunk();

@@ -121,6 +121,9 @@ impl Copier {
         }
         if start < target {
             let (bytes, end) = source.read(start).await?;
+            if bytes.len() >= LARGE_BYTES {
+                return Ok(false);
+            }
             let describe = |log: &Log| {
                 (follow(&mut tip, log) && tip.end == start && end > start)
                     .then(|| (Chunk::of(&bytes, start..end, log), start == floor(log)))
@@ -130,7 +133,7 @@ impl Copier {
             let chunk = tip.chunks[tip.chunks.len() - 1].clone();
             let (key, writer, generation) = (self.key, self.objects.epoch(), self.generation);
             self.packed.bytes += bytes.len();
-            self.packed.needs_flush = bytes.len() >= LARGE_BYTES;
+            source.count_upload(bytes.len());
             packer.push(Piece { key, writer, generation, before, is_first, chunk }, bytes);
         }
         let is_complete = tip.end >= target;

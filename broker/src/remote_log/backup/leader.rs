@@ -59,11 +59,12 @@ impl Leader<'_> {
         packer: &Packer,
         task: Task,
     ) -> Result<bool, Error> {
-        self.with_log(|_| ())?;
+        // The partition's first record may have arrived after the cut.
+        let has_records = self.with_log(|log| self.end(log).0 > 0)?;
         let (store, (key, epoch)) = (self.storage.store(), self.term);
         let copier = match slot {
             Some(copier) => copier,
-            None if !task.copies && !task.is_due => return Ok(true),
+            None if !(task.copies && has_records || task.is_due) => return Ok(true),
             None => slot.insert(Copier::open(store, key, epoch, self.now()).await?),
         };
         copier.set_owner(&self.storage.backup.owner().ok_or(Error::Cancelled)?);
@@ -132,10 +133,12 @@ impl Source for Leader<'_> {
                 .await;
             (chunk, next) = appended.ok().flatten().ok_or_else(|| self.unreadable(next))?;
         }
-        let (backup, size) = (&self.storage.backup, chunk.len() as u64);
-        backup.rate.take(size).await;
-        backup.bytes.fetch_add(size, Ordering::Relaxed);
+        self.storage.backup.rate.take(chunk.len() as u64).await;
         Ok((chunk.into(), next))
+    }
+
+    fn count_upload(&self, bytes: usize) {
+        self.storage.backup.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
     fn now(&self) -> Timestamp {

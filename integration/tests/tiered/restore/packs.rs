@@ -66,6 +66,21 @@ fn with_packs(topics: &[&str]) -> Result<Single> {
 }
 
 #[test]
+fn a_large_append_after_small_ones_is_uploaded_once() -> Result<()> {
+    let mut it = with_packs(&["table"])?;
+    put(&mut it.node().connect(), "table", &"k".repeat(300_000), Some("large value"))?;
+    await_backup(&it.cluster)?;
+    assert_eq!(packs_with(&it, "large value"), Vec::<PathBuf>::new());
+    assert_eq!(it.copies(".chunk").len(), 2);
+    let uploaded = it.cluster.scrape(1).value("kelda_backup_uploaded_bytes_total");
+    assert!(uploaded.is_some_and(|it| (300_000.0..310_000.0).contains(&it)), "{uploaded:?}");
+    it.back_up_and_destroy()?;
+    it.restore(&[])?;
+    assert_eq!(values(&it.router, "table")?[3..], ["table value 3", "large value"]);
+    Ok(())
+}
+
+#[test]
 fn a_deleted_topic_leaves_the_packs_and_the_other_topics_stay() -> Result<()> {
     let mut it = with_packs(&["secret", "kept"])?;
     assert_eq!(packs_with(&it, "secret value").len(), 3);
