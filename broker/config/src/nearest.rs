@@ -3,7 +3,7 @@
 /// Characters of a name that are looked at.
 const CHARS_MAX: usize = 256;
 
-/// The known name that is closest to `wanted`, if one is close: a letter more, less or changed, and one more in each six.
+/// The known name that is closest to `wanted`, if one is close: a letter more, less, changed or swapped with the next, and one more in each six.
 #[must_use]
 pub fn nearest<'a>(wanted: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     // Of a short name something must be left.
@@ -11,7 +11,7 @@ pub fn nearest<'a>(wanted: &str, known: impl Iterator<Item = &'a str>) -> Option
     let folded = |name: &str| name.chars().take(CHARS_MAX).collect::<String>().to_ascii_lowercase();
     known
         .filter(|known| *known != wanted && known.len().abs_diff(wanted.len()) <= limit)
-        .map(|known| (strsim::levenshtein(&folded(known), &folded(wanted)), known))
+        .map(|known| (strsim::osa_distance(&folded(known), &folded(wanted)), known))
         .filter(|(distance, _)| *distance <= limit)
         .min()
         .map(|(_, known)| known)
@@ -29,6 +29,7 @@ mod tests {
         assert_eq!(near("num.partition"), Some("num.partitions"));
         assert_eq!(near("ORDERS"), Some("orders"));
         assert_eq!(near("oders"), Some("orders"));
+        assert_eq!(nearest("lgos", ["logs"].into_iter()), Some("logs"));
         for wanted in ["foo.bar", "p", "share", "orders", ""] {
             assert_eq!(near(wanted), None, "{wanted}");
         }

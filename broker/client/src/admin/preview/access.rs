@@ -61,10 +61,12 @@ fn is_denial(acl: &AccessControlEntry) -> bool {
     acl.permission_type == Permission::Deny.code()
 }
 
-/// A warning for each of the `names` that is not `known`, but resembles a known one.
+/// A warning for each of the `names` that is not `known`, but resembles a known one. Names that
+/// differ only in a number, as `orders-1` and `orders-2` do, are a series.
 fn near_misses(kind: &str, names: &BTreeSet<&str>, known: &BTreeSet<&str>) -> Vec<String> {
+    let stem = |name: &str| name.replace(|it: char| it.is_ascii_digit(), "");
     let warnings = names.difference(known).filter_map(|name| {
-        let near = nearest(name, known.iter().copied())?;
+        let near = nearest(name, known.iter().copied()).filter(|it| stem(it) != stem(name))?;
         Some(format!("The {kind} `{name}` does not exist. Did you mean `{near}`?"))
     });
     warnings.collect()
