@@ -12,6 +12,8 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::{Request, StrBytes};
 use kelda_config::SecurityProtocol;
 use protocol_compat::ErrorCode;
+use protocol_compat::api_table::{APIS, Route};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use crate::security::Security;
 use crate::stream::Stream;
@@ -105,6 +107,8 @@ pub struct Client {
     renewal: Option<Instant>,
     /// Whether the listener has accepted a login or served a request without one.
     is_proven: bool,
+    /// A request has got no valid response, so a late one may still arrive.
+    has_failed: bool,
 }
 
 impl Client {
@@ -202,6 +206,7 @@ impl Client {
                 security: security.clone(),
                 renewal: None,
                 is_proven: false,
+                has_failed: false,
             });
         }
         Err(ClientError::Unreachable { bootstrap: bootstrap.to_owned(), source: failure })
@@ -247,6 +252,18 @@ impl Client {
             && !self.versions.contains_key(&MetadataRequest::KEY)
     }
 
+    /// Whether the node responds to an API only after the active controller has.
+    fn forwards(&self, key: i16) -> bool {
+        !self.is_controller()
+            && APIS.iter().any(|it| it.wire.key == key && it.route == Route::Forwarded)
+    }
+
+    /// Whether a request has failed, or the broker has closed the connection since its last response.
+    pub(crate) fn is_stale(&self) -> bool {
+        let mut sockets = [PollFd::new(self.stream.socket(), PollFlags::IN)];
+        self.has_failed || poll(&mut sockets, Some(&Timespec::default())) == Ok(1)
+    }
+
     /// Whether the broker has a version of a request that is known here.
     #[must_use]
     pub fn serves<R: Request>(&self) -> bool {
@@ -282,6 +299,10 @@ impl Client {
         }
         let response = self.exchange(request, version).map_err(|error| match error {
             ClientError::Broken { .. } => self.lacks_login().unwrap_or(error),
+            ClientError::TimedOut { address, timeout } if self.forwards(R::KEY) => {
+                let address = format!("the controller quorum through {address}");
+                ClientError::TimedOut { address, timeout }
+            }
             _ => error,
         })?;
         self.is_proven = true;
@@ -336,10 +357,13 @@ impl Client {
         request: &R,
         version: i16,
     ) -> Result<R::Response, ClientError> {
-        self.send(request, version)?;
-        transport::read_frame(&mut self.stream)
-            .and_then(|frame| transport::decode::<R>(frame, version, self.correlation_id))
-            .map_err(|source| self.broken(source))
+        let response = self.send(request, version).and_then(|()| {
+            transport::read_frame(&mut self.stream)
+                .and_then(|frame| transport::decode::<R>(frame, version, self.correlation_id))
+                .map_err(|source| self.broken(source))
+        });
+        self.has_failed |= response.is_err();
+        response
     }
 
     fn malformed(&self, what: impl Into<String>) -> ClientError {

@@ -354,8 +354,8 @@ fn removing_the_last_acl_of_a_resource_warns_that_it_opens() -> Result<()> {
 #[test]
 fn an_acl_for_a_name_that_resembles_an_existing_one_warns() -> Result<()> {
     let rig = Rig::start();
-    rig.run("topic create salaries -p 1; user create alice < secret")?;
-    eventually(|| rig.run("topic describe salaries"))?;
+    rig.run("topic create salaries -p 1; topic create zone-1 -p 1; user create alice < secret")?;
+    eventually(|| rig.run("topic describe salaries; topic describe zone-1"))?;
     until("the user exists", || Ok(rig.run("user list")?.contains("alice")))?;
     let warnings = rig.warnings("acl deny alic -o read -t salarie")?;
     for doubt in [
@@ -364,8 +364,13 @@ fn an_acl_for_a_name_that_resembles_an_existing_one_warns() -> Result<()> {
     ] {
         ensure!(warnings.contains(doubt), "{warnings}");
     }
-    for meant in ["alice -t salaries", "bob -t orders", "* -t salarie --prefixed", "bob -g salarie"]
-    {
+    for meant in [
+        "alice -t salaries",
+        "bob -t orders",
+        "bob -t zone-2",
+        "* -t salarie --prefixed",
+        "bob -g salarie",
+    ] {
         let warnings = rig.warnings(&format!("acl allow {meant} -o read"))?;
         ensure!(!warnings.contains("Did you mean"), "{meant}: {warnings}");
     }
@@ -455,6 +460,36 @@ fn a_growing_loss_is_shown_again_and_can_then_be_confirmed() -> Result<()> {
     rig.run("produce t < c")?;
     assert_eq!(terminal.answer("y")?.0, 0);
     until("the topic is deleted", || Ok(rig.run("topic list --exclude-internal")?.is_empty()))
+}
+
+#[test]
+fn a_confirmation_outlasts_its_connection() -> Result<()> {
+    let mut rig = Rig::start();
+    rig.run("topic create t -p 1; produce t < a")?;
+    let mut terminal = rig.terminal("topic delete t")?;
+    terminal.question()?.context("no question")?;
+    rig.0.stop();
+    rig.0.start_again();
+    until("the record is served", || Ok(rig.warnings("topic delete t")?.contains("1 record")))?;
+    let (code, screen) = terminal.answer("y")?;
+    ensure!(code == 0, "{screen}");
+    until("the topic is deleted", || Ok(rig.run("topic list --exclude-internal")?.is_empty()))
+}
+
+#[test]
+fn a_dry_run_without_a_quorum_says_what_it_could_not_do() -> Result<()> {
+    let mut cluster = Cluster::start(&[]);
+    let rig = Rig(cluster.nodes.remove(0));
+    rig.run("topic create t -p 3; produce t < a")?;
+    cluster.nodes.iter_mut().for_each(Broker::kill);
+    // A broker that loses the quorum closes its connections, also during a request.
+    eventually(|| {
+        let warnings = rig.warnings("topic delete t --timeout 1")?;
+        ensure!(warnings.contains("groups that consume there were not checked"), "{warnings}");
+        let (code, _, errors) = rig.script("topic create u --dry-run --timeout 1")?;
+        ensure!(code == 5 && errors.contains("the controller quorum through"), "{errors}");
+        Ok(())
+    })
 }
 
 #[test]

@@ -26,6 +26,7 @@ mod trim;
 pub mod users;
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use kafka_protocol::messages::{BrokerId, TopicName};
 use kafka_protocol::protocol::Request;
@@ -76,12 +77,12 @@ impl Cluster {
 
     /// The connection to a bootstrap server.
     pub fn bootstrap(&mut self) -> Result<&mut Client, ClientError> {
-        self.connections.to(&self.connect, &self.connect.bootstrap_server)
+        self.connections.working(&self.connect, &self.connect.bootstrap_server)
     }
 
     /// The connection to the broker at `HOST:PORT`.
     pub fn connection(&mut self, address: &str) -> Result<&mut Client, ClientError> {
-        self.connections.to(&self.connect, address)
+        self.connections.working(&self.connect, address)
     }
 
     /// Sends a request to the broker at `HOST:PORT`. After a failure, the next call reconnects.
@@ -90,8 +91,7 @@ impl Cluster {
         address: &str,
         request: &R,
     ) -> Result<R::Response, ClientError> {
-        let response = self.connection(address)?.call(request);
-        response.inspect_err(|_| self.connections.remove(address))
+        self.connection(address)?.call(request)
     }
 
     /// As [`Cluster::call`], to a bootstrap server.
@@ -105,6 +105,15 @@ impl Cluster {
         mut attempt: impl FnMut(&mut Self) -> Result<T, Failure>,
     ) -> Result<T, CliError> {
         retry(self.connect.patience(), || attempt(self).inspect_err(|_| self.connections.clear()))
+    }
+
+    /// Runs `work` with retries that end after `limit` at the latest. Each request keeps its timeout.
+    fn retrying_for<T>(&mut self, limit: Duration, work: impl FnOnce(&mut Self) -> T) -> T {
+        let patience = self.connect.patience;
+        self.connect.patience = Some(limit.min(self.connect.patience()));
+        let result = work(self);
+        self.connect.patience = patience;
+        result
     }
 
     /// As [`Cluster::persist`], for an attempt that returns an error code with its result.

@@ -1,10 +1,11 @@
 //! Counts the records that a topic's new configs would no longer keep.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
 
 use kelda_config::tiered::TOPIC_ENABLE;
 
-use super::topics::{WHOLE_SEGMENTS, uncounted};
+use super::topics::{WHOLE_SEGMENTS, unchecked};
 use super::{Preview, Weight, counted};
 use crate::admin::{Cluster, Config, Configs, Place, Sizes};
 use crate::clock::wall_clock;
@@ -108,10 +109,17 @@ fn tightenings(
 impl Cluster {
     /// The extents of those partitions whose leaders report them.
     pub(super) fn extents(&mut self, places: &BTreeSet<Place>) -> BTreeMap<Place, Extent> {
-        let mut extents = BTreeMap::new();
+        let (mut extents, mut failing) = (BTreeMap::new(), Duration::ZERO);
         for leaders in self.by_leader(places) {
-            let Ok(starts) = self.offsets_at(&leaders, EARLIEST) else { continue };
-            let ends = self.offsets_at(&leaders, LATEST).unwrap_or_default();
+            // The leaders that fail share one retry time.
+            let mut offsets = |timestamp| {
+                let (began, left) =
+                    (Instant::now(), self.connect.patience().saturating_sub(failing));
+                let found = self.retrying_for(left, |it| it.offsets_at(&leaders, timestamp));
+                found.inspect_err(|_| failing += began.elapsed())
+            };
+            let Ok(starts) = offsets(EARLIEST) else { continue };
+            let ends = offsets(LATEST).unwrap_or_default();
             extents.extend(starts.into_iter().filter_map(|(place, start)| {
                 let end = *ends.get(&place)?;
                 Some((place, Extent { start, end }))
@@ -209,7 +217,7 @@ impl Cluster {
             preview = preview.with_table(&["Topic", "Deleted"], rows);
         }
         if unknown > 0 {
-            preview = preview.say(Weight::Loss, uncounted(unknown));
+            preview = preview.say(Weight::Loss, unchecked(unknown));
         }
         Ok(self.add_readers(preview, &lost))
     }

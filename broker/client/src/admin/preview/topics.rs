@@ -80,7 +80,7 @@ impl Cluster {
             .say(if records > 0 { Weight::Loss } else { Weight::Plain }, text)
             .with_table(&["Partition", "Start offset", "New start", "End offset", "Deleted"], rows);
         if unknown > 0 {
-            preview = preview.say(Weight::Loss, uncounted(unknown));
+            preview = preview.say(Weight::Loss, unchecked(unknown));
         }
         if trimmed.iter().any(|(_, it, to)| *to < it.end) {
             preview = preview.say(Weight::Plain, WHOLE_SEGMENTS);
@@ -112,12 +112,13 @@ impl Cluster {
             return preview;
         }
         // No API lists the groups of a topic, so the search gets a part of the timeout.
-        let (began, budget, mut unchecked) = (Instant::now(), self.connect.timeout() / 3, 0);
-        let (readers, outcome) =
-            self.readers(&|place| lost.contains_key(place), &mut |done, all| {
-                unchecked = all - done;
+        let (began, budget, mut left) = (Instant::now(), self.connect.timeout() / 3, 0);
+        let (readers, outcome) = self.retrying_for(budget, |cluster| {
+            cluster.readers(&|place| lost.contains_key(place), &mut |done, all| {
+                left = all - done;
                 began.elapsed() < budget
-            });
+            })
+        });
         let mut behind = readers.iter().filter_map(|(group, positions)| {
             let unread = positions.iter().filter_map(|(place, at)| {
                 lost.get(place).map(|(from, to)| to.saturating_sub(*from.max(at)).max(0))
@@ -137,8 +138,8 @@ impl Cluster {
         }
         let gap = match outcome {
             Err(error) => format!("Some groups could not be checked: {error}"),
-            Ok(()) if unchecked > 0 => {
-                format!("The preview had no time to check {}.", counted(unchecked, "group"))
+            Ok(()) if left > 0 => {
+                format!("The preview had no time to check {}.", counted(left, "group"))
             }
             Ok(()) => return preview,
         };
@@ -160,16 +161,19 @@ fn deletion(described: &MetadataResponseTopic, extents: &BTreeMap<Place, Extent>
     let known = extents.range((topic.to_owned(), 0)..=(topic.to_owned(), i32::MAX));
     let unknown = partitions.saturating_sub(known.clone().count());
     let records: i64 = known.map(|(_, it)| it.records()).sum();
+    let loss = match (unknown, records) {
+        (0, _) => counted(records, "record"),
+        (_, 0) => "all records".to_owned(),
+        _ => format!("at least {}", counted(records, "record")),
+    };
     let text = format!(
-        "Deleting topic `{topic}` loses {}{} in {}, and its configs.",
-        if unknown > 0 { "at least " } else { "" },
-        counted(records, "record"),
+        "Deleting topic `{topic}` loses {loss} in {}, and its configs.",
         counted(partitions, "partition")
     );
     let mut preview =
         preview.depends_on((partitions, unknown)).loses(records).say(Weight::Loss, text);
     if unknown > 0 {
-        preview = preview.say(Weight::Loss, uncounted(unknown));
+        preview = preview.say(Weight::Loss, unchecked(unknown));
     }
     let rules = system_topics::rules(topic);
     if rules.owner.is_none() {
@@ -178,6 +182,11 @@ fn deletion(described: &MetadataResponseTopic, extents: &BTreeMap<Place, Extent>
     let text =
         format!("`{topic}` is an internal topic: deleting it loses {}.", rules.deletion_loses);
     preview.say(Weight::Loss, text)
+}
+
+/// As [`uncounted`], for a preview that also names the groups that lose records.
+pub(super) fn unchecked(partitions: usize) -> String {
+    format!("{} The groups that consume there were not checked.", uncounted(partitions))
 }
 
 pub(super) fn uncounted(partitions: usize) -> String {
