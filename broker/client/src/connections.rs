@@ -22,19 +22,6 @@ impl Connections {
         })
     }
 
-    /// As [`Self::to`], but replaces a stale connection. That would hide the failure of a request
-    /// without a response, which a broker reports by closing the connection.
-    pub(crate) fn working(
-        &mut self,
-        connect: &Connect,
-        address: &str,
-    ) -> Result<&mut Client, ClientError> {
-        if self.0.get(address).is_some_and(Client::is_stale) {
-            self.remove(address);
-        }
-        self.to(connect, address)
-    }
-
     pub(crate) fn remove(&mut self, address: &str) {
         self.0.remove(address);
     }

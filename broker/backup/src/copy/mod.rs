@@ -304,20 +304,33 @@ impl Copier {
                 break;
             }
             let (bytes, end) = source.read(start).await?;
-            self.close_outdated(source)?;
-            let chain = &self.index.chains[at];
-            if chain.is_closed || chain.end != start || end <= start {
+            if !self.append(source, at, start..end, bytes).await? {
                 break;
             }
-            let chunk = source.with_log(|log| Chunk::of(&bytes, start..end, log))?;
-            source.count_upload(bytes.len());
-            let name = self.objects.put(CHUNK, bytes.clone()).await?;
-            self.index.chains[at].push(Chunk { name, time: source.now(), ..chunk }, &bytes)?;
-            self.objects.count_chunk();
-            self.packed.count(&bytes);
-            self.is_saved = false;
         }
         Ok(())
+    }
+
+    /// Stores batches that were just read as a chunk. Returns `false` unless they continue the chain.
+    async fn append(
+        &mut self,
+        source: &impl Source,
+        at: usize,
+        offsets: Range<Offset>,
+        bytes: Bytes,
+    ) -> Result<bool, Error> {
+        self.close_outdated(source)?;
+        let chain = &self.index.chains[at];
+        if chain.is_closed || chain.end != offsets.start || offsets.is_empty() {
+            return Ok(false);
+        }
+        let chunk = source.with_log(|log| Chunk::of(&bytes, offsets, log))?;
+        source.count_upload(bytes.len());
+        let name = self.objects.put(CHUNK, bytes.clone()).await?;
+        self.index.chains[at].push(Chunk { name, time: source.now(), ..chunk }, &bytes)?;
+        self.objects.count_chunk();
+        self.is_saved = false;
+        Ok(true)
     }
 }
 

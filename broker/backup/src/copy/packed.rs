@@ -22,9 +22,8 @@ const PACKED_BYTES_MAX: usize = 2 << 20;
 pub(super) struct Packed {
     /// The chain with those records, reduced to one chunk, and the log's count of removed deletes.
     tip: Option<(Chain, Option<u64>)>,
-    /// The bytes in packs, and those that the current flush has written.
+    /// The bytes in packs.
     bytes: usize,
-    flushed_bytes: usize,
     needs_flush: bool,
     has_inherited: bool,
 }
@@ -32,10 +31,6 @@ pub(super) struct Packed {
 impl Packed {
     pub(super) fn chain(&self) -> Option<&Chain> {
         self.tip.as_ref().map(|(chain, _)| chain)
-    }
-
-    pub(super) fn count(&mut self, chunk: &[u8]) {
-        self.flushed_bytes += chunk.len();
     }
 }
 
@@ -74,9 +69,7 @@ impl Copier {
         self.packed.needs_flush = true;
         let is_complete = self.step(source).await?;
         if is_complete {
-            let Packed { bytes, flushed_bytes, .. } = std::mem::take(&mut self.packed);
-            self.packed.needs_flush = flushed_bytes.saturating_sub(bytes) >= LARGE_BYTES;
-            self.packed.has_inherited = true;
+            self.packed = Packed { has_inherited: true, ..Packed::default() };
             packer.release(self.key);
         }
         Ok(is_complete)
@@ -122,6 +115,8 @@ impl Copier {
         if start < target {
             let (bytes, end) = source.read(start).await?;
             if bytes.len() >= LARGE_BYTES {
+                // This read begins the flush, unless packed records precede it.
+                self.append(source, 0, start..end, bytes).await?;
                 return Ok(false);
             }
             let describe = |log: &Log| {

@@ -66,17 +66,20 @@ fn with_packs(topics: &[&str]) -> Result<Single> {
 }
 
 #[test]
-fn a_large_append_after_small_ones_is_uploaded_once() -> Result<()> {
+fn only_large_appends_get_chunks_and_each_is_uploaded_once() -> Result<()> {
     let mut it = with_packs(&["table"])?;
-    put(&mut it.node().connect(), "table", &"k".repeat(300_000), Some("large value"))?;
-    await_backup(&it.cluster)?;
-    assert_eq!(packs_with(&it, "large value"), Vec::<PathBuf>::new());
-    assert_eq!(it.copies(".chunk").len(), 2);
+    let appends = [("large 1", 300_000, 2), ("large 2", 300_001, 3), ("small", 1, 3)];
+    for (value, key_size, chunks) in appends {
+        put(&mut it.node().connect(), "table", &"k".repeat(key_size), Some(value))?;
+        await_backup(&it.cluster)?;
+        assert_eq!(it.copies(".chunk").len(), chunks, "{value}");
+        assert_eq!(packs_with(&it, value).is_empty(), value != "small", "{value}");
+    }
     let uploaded = it.cluster.scrape(1).value("kelda_backup_uploaded_bytes_total");
-    assert!(uploaded.is_some_and(|it| (300_000.0..310_000.0).contains(&it)), "{uploaded:?}");
+    assert!(uploaded.is_some_and(|it| (600_000.0..610_000.0).contains(&it)), "{uploaded:?}");
     it.back_up_and_destroy()?;
     it.restore(&[])?;
-    assert_eq!(values(&it.router, "table")?[3..], ["table value 3", "large value"]);
+    assert_eq!(values(&it.router, "table")?[3..], ["table value 3", "large 1", "large 2", "small"]);
     Ok(())
 }
 
