@@ -109,6 +109,8 @@ pub struct Client {
     is_proven: bool,
     /// A request has got no valid response, so a late one may still arrive.
     has_failed: bool,
+    /// The servers to which a request connects if this connection is stale.
+    reconnects_to: Option<String>,
 }
 
 impl Client {
@@ -207,6 +209,7 @@ impl Client {
                 renewal: None,
                 is_proven: false,
                 has_failed: false,
+                reconnects_to: None,
             });
         }
         Err(ClientError::Unreachable { bootstrap: bootstrap.to_owned(), source: failure })
@@ -224,6 +227,11 @@ impl Client {
     #[must_use]
     pub fn named(self, client_id: &str) -> Self {
         Self { client_id: client_id.to_owned(), ..self }
+    }
+
+    /// Makes each request replace a stale connection first. No request is sent twice.
+    pub(crate) fn reconnecting_to(self, servers: &str) -> Self {
+        Self { reconnects_to: Some(servers.to_owned()), ..self }
     }
 
     /// The server that this client is connected to.
@@ -259,7 +267,7 @@ impl Client {
     }
 
     /// Whether a request has failed, or the broker has closed the connection since its last response.
-    pub(crate) fn is_stale(&self) -> bool {
+    fn is_stale(&self) -> bool {
         let mut sockets = [PollFd::new(self.stream.socket(), PollFlags::IN)];
         self.has_failed || poll(&mut sockets, Some(&Timespec::default())) == Ok(1)
     }
@@ -292,6 +300,9 @@ impl Client {
         request: &R,
         max: i16,
     ) -> Result<R::Response, ClientError> {
+        if let Some(servers) = self.reconnects_to.as_deref().filter(|_| self.is_stale()) {
+            *self = self.connect_to(servers, self.timeout)?.reconnecting_to(servers);
+        }
         let known = R::VERSIONS;
         let version = self.version(R::KEY, known.min, known.max.min(max))?;
         if self.must_reauthenticate() {
@@ -300,7 +311,7 @@ impl Client {
         let response = self.exchange(request, version).map_err(|error| match error {
             ClientError::Broken { .. } => self.lacks_login().unwrap_or(error),
             ClientError::TimedOut { address, timeout } if self.forwards(R::KEY) => {
-                let address = format!("the controller quorum through {address}");
+                let address = format!("{address} or the controller quorum behind it");
                 ClientError::TimedOut { address, timeout }
             }
             _ => error,

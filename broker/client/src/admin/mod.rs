@@ -72,17 +72,17 @@ impl Cluster {
     }
 
     fn unconnected(connect: Connect) -> Self {
-        Self { connect, connections: Connections::default() }
+        Self { connect, connections: Connections::reconnecting() }
     }
 
     /// The connection to a bootstrap server.
     pub fn bootstrap(&mut self) -> Result<&mut Client, ClientError> {
-        self.connections.working(&self.connect, &self.connect.bootstrap_server)
+        self.connections.to(&self.connect, &self.connect.bootstrap_server)
     }
 
     /// The connection to the broker at `HOST:PORT`.
     pub fn connection(&mut self, address: &str) -> Result<&mut Client, ClientError> {
-        self.connections.working(&self.connect, address)
+        self.connections.to(&self.connect, address)
     }
 
     /// Sends a request to the broker at `HOST:PORT`. After a failure, the next call reconnects.
