@@ -99,8 +99,12 @@ pub async fn plan(
     let terms = restore.terms(&backup, true);
     let ending = state.settle((&wanted[..count], &mut all), terms, &mut findings).await?;
     let mut groups = BTreeMap::<String, BTreeMap<_, _>>::new();
-    let deleted_at = state.at.filter(|_| options.at.is_none());
-    let undo_from = deleted_at.map(|at| Timestamp(at.0.saturating_sub(DELETION_LAG_MS)));
+    let deletions = deleted::read_all(&restore.store).await?;
+    // The restore of an earlier state can bring a deleted topic back, and its offsets then count as they are.
+    let ends_state =
+        |time: Timestamp| state.at.is_some_and(|at| at.0 <= time.0.saturating_add(DELETION_LAG_MS));
+    let deletion = deletions.iter().find(|it| it.1 == wanted[0].name.topic_id && ends_state(it.2));
+    let undo_from = deletion.map(|(.., time)| Timestamp(time.0.saturating_sub(DELETION_LAG_MS)));
     for offsets in coordinators {
         findings.notes.extend(offsets.draft.findings.damage);
         let commits =
@@ -124,7 +128,7 @@ pub async fn plan(
             "without kelda.backup.retention.ms, the cluster may delete records during their restore".into(),
         );
     }
-    for (name, id, time) in deleted::read_all(&restore.store).await? {
+    for (name, id, time) in deletions {
         if name == topic && id != wanted[0].name.topic_id && has_retention {
             let note = format!(
                 "another topic of this name was deleted: restore that with --at {}",

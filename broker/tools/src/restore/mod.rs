@@ -157,11 +157,10 @@ impl Restore {
             controller::decide::names::validate(new_name).map_err(CliError::Usage)?;
             let plan = block_on(restore::topic::plan(&config, name, &options, now, &observer))?;
             if checks_all {
-                topic::check_cluster(
-                    &mut Cluster::connect(&self.connect.load()?)?,
-                    &plan,
-                    new_name,
-                )?;
+                let mut cluster = Cluster::connect(&self.connect.load()?)?;
+                if let (brokers, None) = topic::check_cluster(&mut cluster, &plan, new_name)? {
+                    topic::warn_of_fewer_replicas(&plan, brokers);
+                }
             }
             if !applies {
                 say!("Nothing was changed. To restore the topic, run this command with --apply.");

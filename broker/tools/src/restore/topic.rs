@@ -49,6 +49,12 @@ pub(super) fn check_cluster(
     Ok((metadata.brokers.len(), id.transpose()?))
 }
 
+pub(super) fn warn_of_fewer_replicas(plan: &TopicPlan, brokers: usize) {
+    if brokers < plan.replication_factor {
+        errln!("kelda: only {brokers} brokers are running, so the topic gets that many replicas");
+    }
+}
+
 /// Can be repeated after an interruption.
 pub(super) fn restore(mut plan: TopicPlan, name: &str, connect: &Connect) -> Result<(), CliError> {
     let mut cluster = Cluster::connect(connect)?;
@@ -94,9 +100,7 @@ fn create(
     let configs = configs.chain([(PLAN_CONFIG, &*id)]).map(|(name, value)| {
         CreatableTopicConfig::default().with_name(text(name)).with_value(Some(text(value)))
     });
-    if brokers < plan.replication_factor {
-        errln!("kelda: only {brokers} brokers are running, so the topic gets that many replicas");
-    }
+    warn_of_fewer_replicas(plan, brokers);
     let topic = CreatableTopic::default()
         .with_name(TopicName(text(name)))
         .with_num_partitions(plan.end_offsets.len().try_into().unwrap_or(i32::MAX))

@@ -242,7 +242,9 @@ fn a_deleted_topic_gets_its_offsets_although_their_tombstones_were_backed_up_fir
     await_backup(&it.cluster)?;
     it.router.delete("plain")?;
     await_backup(&it.cluster)?;
-    let address = it.node().address();
+    let (address, list) = (it.node().address(), restore(it.node(), &["--list"])?);
+    let time = list.lines().find_map(|it| it.strip_suffix("plain")).context(list.clone())?;
+    assert_has(&restore(it.node(), &["--topic", "plain", "--at", time.trim()])?, "groups 1");
     restore(it.node(), &["--topic", "plain", "--apply", "-b", &address])?;
     assert_eq!(eventually(|| it.router.committed("group"))?, Some(7));
     Ok(())
