@@ -463,6 +463,19 @@ fn a_growing_loss_is_shown_again_and_can_then_be_confirmed() -> Result<()> {
 }
 
 #[test]
+fn a_group_has_not_consumed_the_partitions_without_its_offsets() -> Result<()> {
+    let rig = Rig::start();
+    rig.run("topic create t -p 2; topic create u -p 1; produce u < a")?;
+    rig.run("produce t -p 0 < a; produce t -p 1 < b\nc")?;
+    rig.run("group reset g -t t:0 --to-earliest --execute")?;
+    for (change, unread) in [("topic delete t u", 3), ("topic trim t -p 1 --all", 2)] {
+        let warnings = rig.warnings(change)?;
+        ensure!(warnings.contains(&format!("g has not consumed {unread} records")), "{warnings}");
+    }
+    Ok(())
+}
+
+#[test]
 fn a_confirmation_outlasts_its_connection() -> Result<()> {
     let mut rig = Rig::start();
     rig.run("topic create t -p 1; produce t < a")?;

@@ -1,6 +1,6 @@
 //! Previews of new partitions, a trim and the deletion of a topic.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
 use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
@@ -103,6 +103,7 @@ impl Cluster {
     }
 
     /// Names the groups that have not consumed the records between two offsets of each partition.
+    /// A group of a topic has consumed nothing of a partition in which it has no offset.
     pub(super) fn add_readers(
         &mut self,
         mut preview: Preview,
@@ -113,15 +114,20 @@ impl Cluster {
         }
         // No API lists the groups of a topic, so the search gets a part of the timeout.
         let (began, budget, mut left) = (Instant::now(), self.connect.timeout() / 3, 0);
+        let topics = BTreeSet::from_iter(lost.keys().map(|(topic, _)| topic));
         let (readers, outcome) = self.retrying_for(budget, |cluster| {
-            cluster.readers(&|place| lost.contains_key(place), &mut |done, all| {
+            cluster.readers(&|(topic, _)| topics.contains(topic), &mut |done, all| {
                 left = all - done;
                 began.elapsed() < budget
             })
         });
         let mut behind = readers.iter().filter_map(|(group, positions)| {
-            let unread = positions.iter().filter_map(|(place, at)| {
-                lost.get(place).map(|(from, to)| to.saturating_sub(*from.max(at)).max(0))
+            let topics = BTreeSet::from_iter(positions.keys().map(|(topic, _)| topic));
+            let partitions = topics
+                .into_iter()
+                .flat_map(|topic| lost.range((topic.clone(), 0)..=(topic.clone(), i32::MAX)));
+            let unread = partitions.map(|(place, (from, to))| {
+                to.saturating_sub(*from.max(positions.get(place).unwrap_or(from))).max(0)
             });
             Some((group, unread.sum::<i64>())).filter(|(_, unread)| *unread > 0)
         });
