@@ -50,8 +50,9 @@ pub trait Source {
     /// Reads one chunk of verified batches that begin below [`Self::end`], and the offset after them.
     fn read(&self, from: Offset) -> impl Future<Output = Result<(Bytes, Offset), Error>>;
 
-    /// Counts bytes of a read that go to the bucket. The copier may discard a read instead.
-    fn count_upload(&self, _bytes: usize) {}
+    /// Reports a read that goes to the bucket. It may lack records that others below `compacted_by`
+    /// have replaced. The copier may discard a read instead.
+    fn note_upload(&self, _bytes: usize, _compacted_by: Offset) {}
 
     /// The wall clock.
     fn now(&self) -> Timestamp;
@@ -325,7 +326,7 @@ impl Copier {
             return Ok(false);
         }
         let chunk = source.with_log(|log| Chunk::of(&bytes, offsets, log))?;
-        source.count_upload(bytes.len());
+        source.note_upload(bytes.len(), chunk.compacted_by.unwrap_or_default());
         let name = self.objects.put(CHUNK, bytes.clone()).await?;
         self.index.chains[at].push(Chunk { name, time: source.now(), ..chunk }, &bytes)?;
         self.objects.count_chunk();

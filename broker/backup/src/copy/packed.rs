@@ -128,7 +128,7 @@ impl Copier {
             let chunk = tip.chunks[tip.chunks.len() - 1].clone();
             let (key, writer, generation) = (self.key, self.objects.epoch(), self.generation);
             self.packed.bytes += bytes.len();
-            source.count_upload(bytes.len());
+            source.note_upload(bytes.len(), chunk.compacted_by.unwrap_or_default());
             packer.push(Piece { key, writer, generation, before, is_first, chunk }, bytes);
         }
         let is_complete = tip.end >= target;

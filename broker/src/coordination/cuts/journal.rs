@@ -199,7 +199,9 @@ impl Journal {
         // The high watermarks are read afterwards, so that they cover these markers.
         let commits = self.with_session(cut, |it| std::mem::take(&mut it.report.commits))?;
         self.read(core, cut, Pass::Report).await?;
-        self.with_session(cut, |it| Report { commits, ..it.report.clone() })
+        let spoiled_age_ms =
+            backup::spoiled_cuts(core).map_or(-1, |it| super::millis(monotonic() - it));
+        self.with_session(cut, |it| Report { commits, spoiled_age_ms, ..it.report.clone() })
     }
 
     /// Ends a cut, and makes it the target of the backup if `raised` is given. Returns when it began.

@@ -90,6 +90,8 @@ structures! {
         commits: Vec<Commit>,
         /// The topics that transactions read.
         consumed: BTreeSet<TopicId>,
+        /// The age of [`crate::remote_log::backup::spoiled_cuts`], or -1.
+        @0 spoiled_age_ms: i64 = -1,
     }
 }
 

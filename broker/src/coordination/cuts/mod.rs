@@ -95,6 +95,8 @@ async fn run(core: Rc<Core>, interval: Duration) {
         let mut finish = Finish::default();
         match result {
             Ok(saved_at) => {
+                // The objects of an earlier cut must stay in place of a spoiled one.
+                recorded.retain(|it| Some(*it) > attempt.spoiled);
                 // All brokers have saved the newest cut that began before their last backups did.
                 while recorded.len() > CUTS_REMEMBERED
                     || recorded.get(1).is_some_and(|it| Some(*it) <= saved_at)
@@ -129,6 +131,8 @@ struct Attempt<'a> {
     image: std::sync::Arc<MetadataImage>,
     /// The ends that differ from the brokers' readings, once the cut is stored.
     raised: Option<BTreeMap<Key, Offset>>,
+    /// The latest of the brokers' [`backup::spoiled_cuts`].
+    spoiled: Option<Instant>,
 }
 
 fn members(image: &MetadataImage) -> BTreeSet<BrokerId> {
@@ -137,7 +141,14 @@ fn members(image: &MetadataImage) -> BTreeSet<BrokerId> {
 
 impl<'a> Attempt<'a> {
     fn new(core: &'a Rc<Core>) -> Self {
-        Self { core, id: Uuid::new_v4(), start: monotonic(), image: core.image(), raised: None }
+        Self {
+            core,
+            id: Uuid::new_v4(),
+            start: monotonic(),
+            image: core.image(),
+            raised: None,
+            spoiled: None,
+        }
     }
 
     async fn send(&self, to: BrokerId, step: Step) -> Reply {
@@ -192,6 +203,8 @@ impl<'a> Attempt<'a> {
         }
         let age_ms = age_ms.max(solve::upload_lag_ms(&reports).unsigned_abs());
         let saved_at = monotonic().checked_sub(Duration::from_millis(age_ms));
+        let spoiled = reports.iter().filter_map(|it| u64::try_from(it.spoiled_age_ms).ok()).min();
+        self.spoiled = spoiled.and_then(|ms| monotonic().checked_sub(Duration::from_millis(ms)));
         let (before, image) = (&self.image, self.core.image());
         if let Some(new) = members(&image).difference(&members(before)).next() {
             return Err(Failure::Broker(*new));

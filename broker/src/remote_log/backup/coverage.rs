@@ -102,6 +102,21 @@ impl Gaps {
     }
 }
 
+/// The time up to which a log can no longer end at an unfinished cut, after a step of the backup that
+/// began at `begun`. The step uploaded what compaction up to `by` had left, for a cut's time and end.
+pub(super) fn spoiled(
+    by: Offset,
+    cut: Option<(Instant, Offset)>,
+    [begun, now]: [Instant; 2],
+) -> Option<Instant> {
+    match cut {
+        _ if by == Offset(0) => None,
+        // The cut of the backup itself may end earlier than this one.
+        Some((began, end)) if by <= end => (began > begun).then_some(begun),
+        _ => Some(now),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
@@ -110,6 +125,22 @@ mod tests {
 
     use super::*;
     use crate::runtime::clock::monotonic;
+
+    #[test]
+    fn compaction_spoils_the_cuts_that_it_may_have_passed() {
+        let begun = monotonic();
+        let [later, now] = [1, 2].map(|it| begun + Duration::from_secs(it));
+        for (by, cut, expected) in [
+            (0, None, None),
+            (725, Some(begun), None),
+            (730, Some(begun), Some(now)),
+            (725, Some(later), Some(begun)),
+            (725, None, Some(now)),
+        ] {
+            let cut = cut.map(|began| (began, Offset(725)));
+            assert_eq!(spoiled(Offset(by), cut, [begun, now]), expected, "{by} {cut:?}");
+        }
+    }
 
     #[test]
     fn a_large_tail_is_copied_only_if_no_segment_brings_it_in_time() {

@@ -1,5 +1,6 @@
 //! One step of a partition's copy.
 
+use std::cell::Cell;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -40,6 +41,8 @@ pub(super) struct Leader<'a> {
     pub(super) term: Term,
     /// The end of the partition in the cut that the backup is to have.
     pub(super) target: Option<Offset>,
+    /// The uploads lack records that others below this offset have replaced.
+    pub(super) compacted_by: Cell<Offset>,
 }
 
 /// What a step does.
@@ -137,7 +140,8 @@ impl Source for Leader<'_> {
         Ok((chunk.into(), next))
     }
 
-    fn count_upload(&self, bytes: usize) {
+    fn note_upload(&self, bytes: usize, compacted_by: Offset) {
+        self.compacted_by.set(self.compacted_by.get().max(compacted_by));
         self.storage.backup.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 

@@ -50,6 +50,8 @@ pub(in crate::remote_log) struct Copies {
     backlog: RefCell<Backlog>,
     /// The newest cut, and when it began.
     targets: RefCell<Option<(Instant, Targets)>>,
+    /// Compaction may have kept the bucket from having the unfinished cuts up to this time.
+    spoiled: Cell<Option<Instant>>,
     /// See [`Task::is_due`].
     due: RefCell<BTreeSet<Key>>,
     gaps: RefCell<Gaps>,
@@ -146,6 +148,11 @@ pub(crate) fn set_targets(core: &Core, began: Instant, targets: Targets) {
     if known.as_ref().is_none_or(|it| it.0 <= began) {
         *known = Some((began, targets));
     }
+}
+
+/// The cuts that began before this time, and were not complete by then, may never be complete.
+pub(crate) fn spoiled_cuts(core: &Core) -> Option<Instant> {
+    core.remote_logs.copies.spoiled.get()
 }
 
 /// Whether a copied partition has records in the newest cut that its copy lacks.
@@ -343,13 +350,23 @@ async fn step(
         is_due: copies.due.borrow().contains(&key),
     };
     // A slow cut can set its targets during a backup that began later, and that must not stop at them.
-    let is_current = copies.targets.borrow().as_ref().is_some_and(|it| it.0 >= visit.round.begun);
-    let target = copies.target(term).filter(|_| is_current && !is_schemas);
+    let cut = copies.targets.borrow().as_ref().map(|it| it.0);
+    let target = copies.target(term).filter(|_| cut >= Some(visit.round.begun) && !is_schemas);
+    // A restore keeps all records of any other log.
+    let ends_at_cuts = &*partition.topic.name == OFFSETS_TOPIC
+        || partition.replica.borrow().log().has_transactional_producers();
     let weak = Rc::downgrade(&partition);
     drop(partition);
-    let leader = Leader { core, storage, partition: weak, term, target };
+    let leader =
+        Leader { core, storage, partition: weak, term, target, compacted_by: Cell::default() };
     let end = leader.with_log(|log| leader.end(log))?;
-    let is_complete = run(&leader, packer, task).await?;
+    let result = run(&leader, packer, task).await;
+    if ends_at_cuts {
+        let times = [visit.round.begun, monotonic()];
+        let spoiled = coverage::spoiled(leader.compacted_by.get(), cut.zip(target), times);
+        copies.spoiled.set(copies.spoiled.get().max(spoiled));
+    }
+    let is_complete = result?;
     copies.due.borrow_mut().remove(&key);
 
     let copiers = copies.copiers.borrow();
@@ -382,7 +399,9 @@ pub(super) async fn step_schemas(core: &Rc<Core>, key: Key) -> Result<bool, Erro
     let leader = open_partition(core, key).and_then(|it| Some((term(&it)?, Rc::downgrade(&it))));
     let Some((term, partition)) = leader else { return Ok(true) };
     let task = Task { copies: true, may_pack: false, is_due: false };
-    run(&Leader { core, storage, partition, term, target: None }, &packer, task).await
+    let leader =
+        Leader { core, storage, partition, term, target: None, compacted_by: Cell::default() };
+    run(&leader, &packer, task).await
 }
 
 async fn run(leader: &Leader<'_>, packer: &Packer, task: Task) -> Result<bool, Error> {

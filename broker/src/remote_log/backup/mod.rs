@@ -33,7 +33,7 @@ use tokio::sync::{Notify, Semaphore};
 use tokio::time::sleep;
 
 pub(super) use self::logs::Copies;
-pub(crate) use self::logs::{lacks_cut, set_targets};
+pub(crate) use self::logs::{lacks_cut, set_targets, spoiled_cuts};
 pub(crate) use self::requests::{Last, is_saved, request};
 use super::handle::Handle;
 use super::limits::Rate;
