@@ -54,6 +54,8 @@ fn at_cut(
     (at, branch): (Timestamp, i32),
 ) -> Option<Vec<Chunk>> {
     let is_usable = |it: &Chunk| it.start < limit.end && it.is_whole_at(limit.end, limit.time);
+    // A later leader's pieces beyond the cut would hide those of the leader at that time.
+    let pieces = &Vec::from_iter(pieces.iter().filter(|it| it.chunk.start < limit.end).cloned());
     let version = |chain: &Chain, time: Timestamp| {
         let stored = chain.chunks.iter().take_while(|it| it.time <= time && is_usable(it));
         let mut chunks = Vec::from_iter(stored.cloned());
@@ -176,5 +178,26 @@ fn choose(
     match part.limit {
         Some(limit) => at_cut((index, pieces), (part, limit), time).unwrap_or_default(),
         None => part.run(newest(chain.map_or(&[], |it| &it.chunks), pieces, time)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol_compat::ids::LeaderEpoch;
+
+    use super::*;
+
+    #[test]
+    fn a_cut_finds_its_pieces_behind_those_of_a_later_leader() {
+        let piece = |writer, start, end| {
+            let chunk = Chunk { start: Offset(start), end: Offset(end), ..Chunk::default() };
+            Piece { writer: LeaderEpoch(writer), is_first: true, chunk, ..Piece::default() }
+        };
+        let (pieces, start) = ([piece(0, 484, 512), piece(2, 719, 727)], Offset(508));
+        let limit =
+            Limit { time: Timestamp(1), start: Some(start), end: Offset(512), settled: None };
+        let part = Part { start, follows_segments: false, limit: Some(limit) };
+        let chunks = at_cut((&Index::default(), &pieces), (part, limit), (Timestamp(2), 0));
+        assert_eq!(chunks, Some(vec![pieces[0].chunk.clone()]));
     }
 }
