@@ -499,10 +499,11 @@ fn a_dry_run_without_a_quorum_says_what_it_could_not_do() -> Result<()> {
     eventually(|| {
         let warnings = rig.warnings("topic delete t --timeout 1")?;
         ensure!(warnings.contains("groups that consume there were not checked"), "{warnings}");
-        let (code, _, errors) = rig.script("topic create u --dry-run --timeout 1")?;
-        ensure!(code == 5 && errors.contains("the controller quorum behind it"), "{errors}");
         Ok(())
-    })
+    })?;
+    let (code, _, errors) = rig.script("topic create u --dry-run --timeout 1")?;
+    ensure!(code == 5 && errors.contains("the controller quorum behind it"), "{errors}");
+    Ok(())
 }
 
 #[test]
