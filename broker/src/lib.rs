@@ -5,7 +5,6 @@ pub mod api;
 mod authorization;
 pub mod cli;
 mod cluster;
-mod compat;
 mod coordination;
 pub mod core;
 pub mod fetch;
@@ -32,6 +31,4 @@ pub mod share;
 mod sim;
 pub mod telemetry;
 
-#[doc(hidden)]
-pub use compat::*;
 pub use runtime::budget::set_allocator_purge;

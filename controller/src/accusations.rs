@@ -12,7 +12,6 @@ const ACCUSATION_BYTES: usize = 13;
 
 /// Why a broker should not lead.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-#[non_exhaustive]
 pub enum Reason {
     /// A new connection to its inter-broker listener fails.
     Unreachable = 0,

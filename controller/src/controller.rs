@@ -383,7 +383,6 @@ impl ControllerHandle {
     }
 
     /// Completes when the quorum thread has taken its next turn, or has stopped.
-    #[doc(hidden)]
     pub async fn ping(&self) {
         self.run(|_| Ok(())).await;
     }

@@ -21,7 +21,6 @@ const WAITING_MAX: usize = 4_096;
 /// Why a broker that has just started should not lead yet. Its heartbeats carry this, so that a
 /// new controller knows it too.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum Return {
     /// Its peers cannot connect to it.
     Unreached,
@@ -47,7 +46,6 @@ impl Return {
 
 /// What a node wants of the turn to stop, which one node holds at a time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum Claim {
     /// Only reads the state.
     Look = 0,
@@ -77,7 +75,6 @@ impl Claim {
 
 /// The controller's response to a [`Claim`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
 pub struct Restarts {
     /// The node whose turn it is to stop.
     pub holder: Option<BrokerId>,

@@ -170,12 +170,15 @@ programs() {
 
 # Builds the binaries of the selected jobs, and the broker if they start one.
 build() {
-  local broker=() binary
+  local binary
   [ ${#targets[@]} -gt 0 ] || return 0
-  # cargo builds the programs of a package with its test targets, so `released_api` brings `kelda`.
-  if [[ " ${targets[*]} " = *" --test=live "* && -z ${KELDA_BIN:-} ]]; then broker=(--test=released_api); fi
-  cargo test --locked "${packages[@]}" "${targets[@]}" "${broker[@]}" --no-run \
+  cargo test --locked "${packages[@]}" "${targets[@]}" --no-run \
     --message-format=json-render-diagnostics > "$work/artifacts"
+  if [[ " ${targets[*]} " = *" --test=live "* && -z ${KELDA_BIN:-} ]]; then
+    # Naming a test enables the features of the dev-dependencies, so no crate is built twice.
+    cargo build --locked "${packages[@]}" --bin=kelda --test=tidy \
+      --message-format=json-render-diagnostics | grep -F '"kind":["bin"]' >> "$work/artifacts"
+  fi
   programs true > "$work/binaries"
   while IFS=$'\t' read -ra binary; do plan "${binary[@]}"; done < "$work/binaries"
   # A job that lost its binary must not pass in silence.

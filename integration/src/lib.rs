@@ -14,10 +14,6 @@ pub mod history;
 pub mod load;
 pub mod many_partitions;
 pub mod scrape;
-#[doc(hidden)]
 pub mod stored_size;
 pub mod usage;
 pub mod wire;
-
-#[doc(hidden)]
-pub use chaos::{failover, killclean, killcluster, killcommits, killloop, killtransactions};

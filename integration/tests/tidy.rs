@@ -96,8 +96,8 @@ fn crates_depend_downwards_only() {
 /// The top-level modules of `broker`. A module may import only those after it, and `core`.
 const MODULES: &str = "cli server api metrics cluster mirror schema_registry authorization share produce coordination fetch replication \
     remote_log maintenance partition_client partition replica health log_dirs kraft telemetry net security quota runtime";
-/// The composition root, the crate roots and the released paths may import any module.
-const ROOTS: [&str; 5] = ["core", "lib", "main", "memory", "compat"];
+/// The composition root and the crate roots may import any module.
+const ROOTS: [&str; 4] = ["core", "lib", "main", "memory"];
 
 /// The same order for `storage` and `controller`, and the imports against it that remain.
 const STORAGE: [&str; 2] = [
@@ -187,7 +187,7 @@ const FIELDS: [(&str, &str, &str); 2] = [
         "Core",
         "id shared partitions coordinators share_coordinators txn_coordinators entrances cuts departed \
          shares sessions remote polls following nodes handover in_sync moves updates producer_ids \
-         accepting connections programs partials closed_lines limit_lines change_lines \
+         accepting connections programs closed_lines limit_lines change_lines \
          shortage_lines unpacker in_flight turn counters api_versions listeners journals pushes \
          alarms remote_logs mirrors memory acls image engine connection_numbers clock wall \
          clock_error_ms released completions",

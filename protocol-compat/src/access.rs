@@ -2,7 +2,6 @@
 
 /// What a principal needs in order to use an API.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum Access {
     /// Nothing. The API is served before authentication.
     Open,
@@ -16,7 +15,6 @@ pub enum Access {
 
 /// An ACL operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 #[allow(missing_docs, reason = "the names are those of Kafka's ACLs")]
 pub enum Operation {
     Read,
@@ -31,7 +29,6 @@ pub enum Operation {
 
 /// A kind of ACL resource.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 #[allow(missing_docs, reason = "the names are those of Kafka's ACLs")]
 pub enum Resource {
     Topic,

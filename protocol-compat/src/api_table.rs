@@ -45,7 +45,6 @@ impl ApiRow {
 /// Key of ApiVersions, whose answers always have the oldest header: a client reads them before it knows any version.
 pub const API_VERSIONS: i16 = 18;
 
-#[doc(hidden)]
 #[must_use]
 pub const fn row(key: i16, name: &'static str, min: i16, max: i16, flexible_since: i16) -> ApiRow {
     ApiRow {
@@ -119,7 +118,6 @@ pub struct ApiSpec<A = Api> {
 /// use protocol_compat::api_table::Route;
 /// protocol_compat::api_rows! { Ping = 99, 0..=0, 0, Route::Broker; }
 /// ```
-#[doc(hidden)]
 #[macro_export]
 macro_rules! api_rows {
     ($($name:ident = $key:literal, $min:literal..=$max:literal, $flexible:literal,

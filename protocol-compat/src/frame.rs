@@ -25,24 +25,7 @@ pub struct RequestHeader {
 ///
 /// # Errors
 /// A frame that ends too soon, or a client id that is no text.
-pub fn read_header(frame: Bytes) -> Result<(RequestHeader, Bytes), WireError> {
-    split_header(frame, |key, version| {
-        api_table::find(key).is_some_and(|row| row.is_flexible(version))
-    })
-}
-
-/// As [`read_header`], of a message that has compact fields whatever its API is.
-///
-/// # Errors
-/// As for [`read_header`].
-pub fn read_flexible_header(frame: Bytes) -> Result<(RequestHeader, Bytes), WireError> {
-    split_header(frame, |_, _| true)
-}
-
-fn split_header(
-    mut frame: Bytes,
-    is_flexible: impl FnOnce(i16, i16) -> bool,
-) -> Result<(RequestHeader, Bytes), WireError> {
+pub fn read_header(mut frame: Bytes) -> Result<(RequestHeader, Bytes), WireError> {
     let mut reader = Reader::shared(&frame, 0, false).untrusted();
     let api_key = reader.i16("api_key")?;
     let api_version = reader.i16("api_version")?;
@@ -50,7 +33,7 @@ fn split_header(
     // The client id has a 16-bit length in every version, and any negative length is null.
     let size = usize::try_from(reader.i16("client_id")?).ok();
     let client_id = size.map(|size| reader.take_string("client_id", size)).transpose()?;
-    reader.flexible = is_flexible(api_key, api_version);
+    reader.flexible = api_table::find(api_key).is_some_and(|row| row.is_flexible(api_version));
     reader.no_tags("header tags")?;
     frame.advance(reader.position());
     Ok((RequestHeader { api_key, api_version, correlation_id, client_id }, frame))

@@ -17,7 +17,6 @@ mod schema;
 pub mod system_topics;
 #[cfg(test)]
 mod testdata;
-#[doc(hidden)]
 pub mod threads;
 pub mod wire;
 

@@ -7,7 +7,6 @@ use kafka_protocol::messages::ApiKey;
 
 /// The structure of a message whose tagged fields include a [`PrivateTag`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum Place {
     /// The top level of the request.
     Request,
@@ -32,7 +31,6 @@ impl Place {
 
 /// One tagged field.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct PrivateTag {
     /// The APIs that carry it.
     pub apis: &'static [ApiKey],
@@ -154,7 +152,6 @@ rows! {
 }
 
 /// [`TABLE`] as it appears in `docs/compat.md`.
-#[doc(hidden)]
 #[must_use]
 pub fn markdown() -> String {
     let head = "| API | Tag | Place | Payload | Access | First release |\n\

@@ -8,7 +8,6 @@ const ADMIN_CLIENT_ID: &str = "__admin_client";
 
 /// The feature that keeps its state in a topic.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum Owner {
     /// The group coordinator.
     GroupCoordinator,
@@ -24,7 +23,6 @@ pub enum Owner {
 
 /// Who may make a change. ACLs apply in addition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum Allow {
     /// Every client.
     Anyone,
@@ -51,7 +49,6 @@ impl Allow {
 
 /// The appends that a log directory refuses below its low-space mark.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum LowSpace {
     /// Those of Produce requests and those of followers.
     RefusesAll,
@@ -63,7 +60,6 @@ pub enum LowSpace {
 
 /// When retention deletes segments.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum Retention {
     /// As the topic's configs say, unless `kelda.retention.paused` is set.
     UnlessPaused,
@@ -75,7 +71,6 @@ pub enum Retention {
 
 /// Whether the backup in the bucket has a topic's records.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum Backup {
     /// The topic's configs decide.
     ByConfig,
@@ -87,7 +82,6 @@ pub enum Backup {
 
 /// One row of the table.
 #[derive(PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct TopicRules {
     /// The topic's name. It is empty in [`ORDINARY`].
     pub name: &'static str,

@@ -122,7 +122,6 @@ impl LogCopy {
     ///
     /// # Errors
     /// The copy is of no use any more.
-    #[doc(hidden)]
     pub fn sync(&mut self) -> Result<(), CopyError> {
         self.log.request_sync();
         Ok(self.log.run_blocking()?)

@@ -51,7 +51,6 @@ pub struct DirectoryFailed {
 
 /// Durable data of one log is damaged or missing. The rest of its log directory is not affected.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Damage {
     /// The damaged or missing file.
     pub path: PathBuf,

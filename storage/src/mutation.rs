@@ -43,7 +43,6 @@ impl Safeguard {
 /// A protection of repair and recovery that a simulation can disable. [`Safeguard`] is released
 /// and cannot gain variants.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum Protection {
     /// No producer id or epoch is issued twice after a restore or a metadata repair.
     UniqueIds,

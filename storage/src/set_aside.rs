@@ -20,7 +20,6 @@ pub(crate) const JOURNAL_SUFFIX: &str = ".stray";
 
 /// Why data was set aside.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum Reason {
     /// Apache Kafka or an earlier release set it aside.
     Unknown,

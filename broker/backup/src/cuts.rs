@@ -19,7 +19,6 @@ const BASE_MS: i64 = 3_600_000;
 
 structures! {
     /// One partition at a cut.
-    #[non_exhaustive]
     pub struct Extent {
         /// The log start offset.
         start: Offset,

@@ -53,7 +53,6 @@ pub fn has_format_5(image: &MetadataImage) -> bool {
 
 /// Why a backup or a restore failed.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum Error {
     /// A request to the store failed, or an object is damaged.
     #[error(transparent)]

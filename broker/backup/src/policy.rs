@@ -22,7 +22,6 @@ const SECURITY: &str = "kelda.backup.include.security";
 
 structures! {
     /// The values of the settings of the same names.
-    #[non_exhaustive]
     #[derive(Copy)]
     pub struct Policy {
         /// `i64::MAX` if the value is unknown, which keeps every state.

@@ -33,7 +33,6 @@ pub struct Policy {
 
 /// Where a balancer that is not enabled still replaces the replicas of a dead broker.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
 pub enum Repair {
     /// Nowhere.
     #[default]
@@ -57,7 +56,6 @@ pub enum Need {
 
 /// Why a balancer that may move replicas starts no move, or not all.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum Wait {
     /// A broker is fenced, but not yet for the timeout.
     FencedBroker,

@@ -17,8 +17,6 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use crate::security::Security;
 use crate::stream::Stream;
-#[doc(hidden)]
-pub use crate::transport::frame;
 use crate::{escape, transport};
 
 /// The name that a client gives itself.

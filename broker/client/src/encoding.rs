@@ -6,7 +6,6 @@ use clap::ValueEnum;
 
 /// A text form of a key or a value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
-#[non_exhaustive]
 #[allow(missing_docs, reason = "clap would print a line of help for each variant")]
 pub enum Encoding {
     Text,

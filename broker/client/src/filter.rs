@@ -64,7 +64,6 @@ pub struct Filter {
 
 /// A key or a value after decoding.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub enum Reading<'a> {
     /// The bytes themselves count.
     Raw,

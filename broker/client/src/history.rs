@@ -22,7 +22,6 @@ const VALUES_MAX: usize = 7;
 /// What a plot shows.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum Series {
     /// The values of a [`crate::report::Sample`], in their order. Needs DESCRIBE on the cluster.
     Brokers,
@@ -34,7 +33,6 @@ pub enum Series {
 
 /// What one broker measured at one time.
 #[derive(Clone, PartialEq, Debug)]
-#[non_exhaustive]
 pub struct Point {
     /// The id of the broker.
     pub broker: i32,

@@ -1,7 +1,6 @@
 //! Standard error of commands.
 
 /// As `eprintln!`, but a closed pipe or a full disk drops the line instead of causing a panic.
-#[doc(hidden)]
 #[macro_export]
 macro_rules! errln {
     ($($words:tt)*) => {{

@@ -40,7 +40,6 @@ const RETENTION_MS: &str = "rlmm.config.remote.log.metadata.topic.retention.ms";
 
 /// A node's settings. Some are dynamic, so read them from [`crate::dynamic::effective`].
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct TieredConfig {
     /// `remote.log.manager.task.interval.ms`.
     pub task_interval: Duration,
@@ -120,7 +119,6 @@ impl TieredConfig {
 
 /// The tiering configs of a topic. [`crate::TopicConfig::tiered`] reads them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
 pub struct TieredTopic {
     /// `remote.storage.enable`. Internal and compacted topics are never tiered.
     pub is_enabled: bool,

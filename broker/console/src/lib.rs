@@ -35,7 +35,6 @@ use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::time::Duration;
 
-#[doc(hidden)]
 pub use self::threads::Threads;
 pub use access::unknown_host;
 use controller::acl::AclOperation;
@@ -95,7 +94,6 @@ pub trait Backend: Send + Sync {
 
 /// What an action needs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum Permission<'a> {
     /// An operation on the cluster, for a request of this API.
     Cluster(ApiKey, AclOperation),

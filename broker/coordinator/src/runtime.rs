@@ -380,14 +380,12 @@ impl<S: Shard> Runtime<S> {
     }
 
     /// Whether [`Self::end_turn`] or [`Self::take_changed_deadline`] may have anything to do.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_changes(&self) -> bool {
         !self.changed.partitions().is_empty()
     }
 
     /// As [`Self::next_deadline`], but only of the shards that have changed since the last call.
-    #[doc(hidden)]
     pub fn take_changed_deadline(&mut self) -> Option<Instant> {
         let slots =
             self.changed.partitions().iter().filter_map(|partition| self.shards.get(partition));

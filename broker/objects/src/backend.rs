@@ -12,7 +12,6 @@ const MAX_GET_BYTES: u64 = 1 << 30;
 
 /// An entry of a listing.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct Object {
     /// The whole key.
     pub key: String,
@@ -32,7 +31,6 @@ impl Object {
 
 /// A part of a listing.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct Page {
     /// The objects, which may be none even if more pages follow.
     pub objects: Vec<Object>,
@@ -50,7 +48,6 @@ impl Page {
 
 /// What a put does if the key exists.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum PutMode {
     /// Replaces the object.
     Overwrite,

@@ -4,7 +4,6 @@ use std::{fmt, io};
 
 /// What a caller can do about an [`Error`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum ErrorKind {
     /// The store responded, and has no such object.
     NotFound,
@@ -22,7 +21,6 @@ pub enum ErrorKind {
 
 /// A setting that the store's response shows to be wrong.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum Mistake {
     /// The key or token.
     Credentials,

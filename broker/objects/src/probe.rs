@@ -12,7 +12,6 @@ pub const KEY_PREFIX: &str = "kelda-doctor-";
 
 /// What a passed probe observed.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Passed {
     /// The operations that worked.
     pub operations: Vec<&'static str>,
@@ -29,7 +28,6 @@ pub struct Passed {
 /// The first operation that failed.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{operation} failed: {}", error.detail())]
-#[non_exhaustive]
 pub struct Failed {
     /// The operation's name.
     pub operation: &'static str,

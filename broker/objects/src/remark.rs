@@ -2,7 +2,6 @@
 
 /// A policy of a bucket that affects Kelda.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct Remark {
     /// The policy and its effect.
     pub text: String,

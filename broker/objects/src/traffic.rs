@@ -17,7 +17,6 @@ const LABELS: [&str; 5] = ["get", "head", "put", "list", "delete"];
 
 /// The totals of one kind of request. Each retry and each step of a multipart upload is a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct RequestStats {
     /// `get`, `head`, `put`, `list` or `delete`.
     pub kind: &'static str,

@@ -20,7 +20,6 @@ const RESPONSE_BYTES_MAX: u64 = 16 << 20;
 
 /// The response to [`Client::get`].
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Reply {
     /// The HTTP status.
     pub status: u16,

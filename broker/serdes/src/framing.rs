@@ -33,7 +33,6 @@ impl fmt::Display for Guid {
 
 /// What follows the magic byte.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-#[non_exhaustive]
 pub enum SchemaId {
     /// An id within one context.
     Number(i32),

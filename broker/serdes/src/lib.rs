@@ -26,7 +26,6 @@ const MESSAGE_BYTES_MAX: usize = 1000;
 
 /// A schema language.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[non_exhaustive]
 pub enum Format {
     /// Apache Avro.
     Avro,

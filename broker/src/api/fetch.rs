@@ -21,7 +21,7 @@ use crate::fetch::closest::send_away;
 use crate::fetch::gather::Visits;
 use crate::fetch::incremental::{self, Incremental};
 use crate::fetch::long_poll::{Wait, read_without_session};
-use crate::fetch::messages::{BATCHES_SINCE, read_messages_until};
+use crate::fetch::messages::{BATCHES_SINCE, read_messages};
 use crate::fetch::read::{Read, ReadRules};
 use crate::fetch::session::{Context, Planned, Reader};
 use crate::net::addresses::is_inter_broker;
@@ -284,7 +284,7 @@ impl Fetch<'_> {
             None
         } else if version < BATCHES_SINCE {
             let until = connection.poll_interrupted(wait.max);
-            Some(Box::pin(read_messages_until(core, version, &planned, rules, wait, until)).await)
+            Some(Box::pin(read_messages(core, version, &planned, rules, wait, until)).await)
         } else {
             send_away(core, &connection.peer, &request.rack_id, &planned, rules).await
         };

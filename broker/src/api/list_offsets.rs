@@ -16,8 +16,6 @@ use protocol_compat::mentions::{distinct, repeated};
 use storage::log::Beginning;
 
 use crate::core::Core;
-#[doc(hidden)]
-pub use crate::fetch::offsets::offset_at;
 use crate::fetch::offsets::{
     Asked, Bound, EARLIEST_PENDING_UPLOAD, LATEST_TIERED, MAX_TIMESTAMP, find_boxed,
 };

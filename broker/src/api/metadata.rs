@@ -23,8 +23,6 @@ use crate::cluster::peer_watch;
 use crate::core::Core;
 use crate::health::suspects::replaced;
 use crate::kraft::auto_create::create_for;
-#[doc(hidden)]
-pub use crate::kraft::auto_create::{create, create_dead_letter_topic, create_own};
 use crate::net::addresses;
 use crate::net::context::Context;
 use crate::quota::ClientLimits;

@@ -45,17 +45,6 @@ pub mod telemetry;
 pub mod topics;
 pub mod write_txn_markers;
 
-#[doc(hidden)]
-pub use crate::kraft::{changes, codes};
-#[doc(hidden)]
-pub use crate::partition::each_partition;
-
-#[doc(hidden)]
-pub use crate::net::context::is_produce;
-
-#[doc(hidden)]
-pub use crate::net::context::Context;
-
 pub use protocol_compat::frame::RequestHeader;
 
 pub use self::route::handle;

@@ -27,21 +27,11 @@ use crate::net::connection::{CloseReason, Connection};
 use crate::net::pending_produce::Unwritten;
 use crate::net::{addresses, link};
 use crate::partition::{Place, Topic, prefetch};
-#[doc(hidden)]
-pub use crate::produce::append_own;
 use crate::produce::{Sent, append_at, invalid_acks, rules};
 use crate::quota::ClientLimits;
 use crate::replica::Acks;
 use crate::runtime::clock::monotonic;
 use crate::runtime::placement::CoreId;
-
-#[doc(hidden)]
-pub use crate::partition::outcome::{
-    AppendTarget, Outcome, RemoteProduces, place_error, refuse, refuse_records,
-};
-
-#[doc(hidden)]
-pub use crate::net::pending_produce::{PendingProduce, ProduceError, without_storage_error};
 
 fn unanswered(index: PartitionIndex) -> ProducePartitionResponse {
     ProducePartitionResponse {

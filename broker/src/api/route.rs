@@ -38,9 +38,6 @@ use crate::quota::limit::Limit;
 use crate::quota::{self, ClientLimits};
 use crate::runtime::clock::monotonic;
 
-#[doc(hidden)]
-pub use crate::net::context::{FETCH, PRODUCE};
-
 /// Only brokers send AddPartitionsToTxn from this version on (KIP-890).
 const VERIFICATION_SINCE: i16 = 4;
 
@@ -296,14 +293,12 @@ async fn timed(
 }
 
 /// The first half of [`handle`]: reads the header and checks that brokers serve the request.
-#[doc(hidden)]
 pub fn open(frame: Bytes) -> Result<(RequestHeader, Bytes), CloseReason> {
     let (header, body) = read_header(frame)?;
     spec_of(ListenerKind::Broker, &header).map(|_| (header, body))
 }
 
 /// The second half of [`handle`], with the caller's choice of quotas.
-#[doc(hidden)]
 pub async fn answer(
     core: &Rc<Core>,
     connection: &Rc<Connection>,

@@ -68,7 +68,7 @@ async fn write(
             indexes.map(move |index| (Arc::clone(&name), PartitionIndex(*index), marker))
         })
     });
-    let mut codes = markers::write_numbered(core, asked, serial).await.into_iter();
+    let mut codes = markers::write_each(core, asked, serial).await.into_iter();
     let markers = request.markers.into_iter().map(|asked| {
         let topics = asked.topics.into_iter().map(|topic| {
             let refusal = refused.contains(&*topic.name).then_some(ErrorCode::PolicyViolation);

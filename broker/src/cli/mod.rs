@@ -13,8 +13,6 @@ use std::process::ExitCode;
 use clap::{CommandFactory, Parser, Subcommand};
 
 use kelda_client::escape;
-#[doc(hidden)]
-pub use kelda_client::{CliError, Client, ClientError, client};
 use kelda_tools::{Tool, say, stock, version};
 
 #[derive(Debug, Parser)]

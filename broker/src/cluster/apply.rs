@@ -21,11 +21,7 @@ use super::topic_configs::TopicConfigs;
 use crate::coordination::host;
 use crate::core::Core;
 use crate::core::mailbox::Mailbox;
-#[doc(hidden)]
-pub use crate::kraft::updates::Updates;
 use crate::log_dirs;
-#[doc(hidden)]
-pub use crate::log_dirs::replicas::{assigned, directory_of, is_known};
 use crate::net::limits::{LimitConfig, room_for_connections};
 use crate::partition::place::{Fate, place, release};
 use crate::partition::{Place, Topic};

@@ -19,8 +19,6 @@ use super::restart::{Local, reach};
 use crate::core::shared::Shared;
 use crate::health::watchdog;
 use crate::kraft::assignments;
-#[doc(hidden)]
-pub use crate::kraft::assignments::assign;
 use crate::runtime::clock::monotonic;
 use crate::runtime::host::{EventLoop, Thread};
 use crate::runtime::tasks::{self, Task};

@@ -13,9 +13,6 @@ mod turn;
 
 pub use self::turn::Turn;
 
-#[doc(hidden)]
-pub use crate::runtime::{placement, pool};
-
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, HashMap};
 use std::rc::{Rc, Weak};
@@ -47,7 +44,6 @@ use crate::kraft::updates::Updates;
 use crate::mirror::Mirrors;
 use crate::net::listener::OpenListeners;
 use crate::net::nodes::Nodes;
-use crate::net::partial::Partials;
 use crate::net::pending_produce::PendingProduce;
 use crate::net::software::Programs;
 use crate::net::{CloseReason, Connection};
@@ -124,9 +120,6 @@ pub struct Core {
     pub connections: RefCell<HashMap<u64, Rc<Connection>>>,
     /// What programs the clients are.
     pub programs: Programs,
-    /// Released API that the broker no longer uses.
-    #[doc(hidden)]
-    pub partials: Partials,
     /// Lines of the log about connections that were closed for what their peer did.
     pub closed_lines: Quiet,
     pub(crate) limit_lines: [Quiet; Limit::COUNT],
@@ -216,7 +209,6 @@ impl Core {
             producer_ids: RefCell::default(),
             connections: RefCell::default(),
             programs: Programs::default(),
-            partials: Partials::default(),
             closed_lines: Quiet::new(5, Duration::from_secs(1)),
             limit_lines: std::array::from_fn(|_| Quiet::new(1, Duration::from_secs(60))),
             shortage_lines: Quiet::new(1, Duration::from_secs(1)),

@@ -16,15 +16,10 @@ use tokio::sync::oneshot;
 use super::Core;
 use super::mailbox::{Inbox, Message};
 use super::shared::Shared;
-#[doc(hidden)]
-pub use crate::runtime::clock::monotonic;
 use crate::runtime::host::{EventLoop, Thread, on_unpark};
 use crate::runtime::log_limiter::Quiet;
 use crate::runtime::placement::CoreId;
 use crate::runtime::tasks::{self, Task};
-
-#[doc(hidden)]
-pub use kelda_client::clock::wall_clock;
 
 /// Messages taken from the mailbox before other tasks run.
 const MESSAGES_A_STEP: usize = 256;

@@ -27,31 +27,11 @@ const TIMESTAMPS_SINCE: i16 = 2;
 /// Most bytes of one answer: they are in memory until they are sent, where batches are in their files.
 const ANSWER_BYTES_MAX: u32 = 4 << 20;
 
-/// Reads like [`read_enough`] and makes messages of what was read.
+/// Reads records and down-converts them to messages. The wait ends once `until` has completed.
 ///
-/// Where there is nothing in a part of the log that such a consumer could read (markers of transactions, what compaction left),
-/// it is read on from behind that part: the consumer itself could not get on.
-pub async fn read_messages(
-    core: &Rc<Core>,
-    version: i16,
-    planned: &[Planned],
-    rules: ReadRules,
-    min_bytes: u64,
-    wait: Duration,
-) -> Vec<Read> {
-    read_messages_until(
-        core,
-        version,
-        planned,
-        rules,
-        Wait { min_bytes, max: wait },
-        std::future::pending(),
-    )
-    .await
-}
-
-/// As [`read_messages`], and waits no longer once `until` has completed.
-pub(crate) async fn read_messages_until(
+/// The read continues past transaction markers and compacted ranges, which an old consumer cannot
+/// skip by itself.
+pub(crate) async fn read_messages(
     core: &Rc<Core>,
     version: i16,
     planned: &[Planned],

@@ -17,9 +17,6 @@ use crate::partition::Place;
 use crate::replica::waiters::PollRef;
 use crate::runtime::placement::CoreId;
 
-#[doc(hidden)]
-pub use crate::partition::each_partition::{check_epoch, refusal};
-
 /// How a request reads, the same for all of its partitions.
 #[derive(Clone, Copy, Debug)]
 pub struct ReadRules {

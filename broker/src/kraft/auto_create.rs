@@ -60,11 +60,7 @@ fn topic_of_defaults(core: &Core, name: TopicName) -> CreatableTopic {
         .with_replication_factor(factor)
 }
 
-/// Creates a topic that takes the dead letters of share groups.
-pub async fn create_dead_letter_topic(core: &Rc<Core>, name: &str) {
-    let _ = try_create_dead_letter_topic(core, name).await;
-}
-
+/// Creates a topic for the dead letters of share groups.
 pub(crate) async fn try_create_dead_letter_topic(
     core: &Rc<Core>,
     name: &str,

@@ -37,9 +37,6 @@ use crate::core::Core;
 use crate::runtime::background::Background;
 use crate::runtime::host::sync_group_min;
 
-#[doc(hidden)]
-pub use crate::runtime::disks::engine;
-
 /// The topic of the metadata log.
 const METADATA_TOPIC: &str = "__cluster_metadata";
 

@@ -9,8 +9,6 @@ mod forecast;
 pub(crate) mod usage;
 pub(crate) mod volume;
 
-#[doc(hidden)]
-pub use crate::runtime::disks::{DiskSpace, disk_space};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 

@@ -68,7 +68,7 @@ pub(super) async fn measure(
         let mut lags = super::unless_blocked(shared, read_offsets(shared, groups, sources)).await?;
         measurement.fill(groups, &mut lags).await;
         spend(&mut measurement.ages_left, |timeout| {
-            ages_within(shared, &mut lags, wall_clock(), timeout)
+            fill_ages(shared, &mut lags, wall_clock(), timeout)
         })
         .await;
         lags.0.iter().for_each(|group| measured.add(group));
@@ -342,11 +342,7 @@ async fn add_share_offsets(
 }
 
 /// Fills in the age of the first unconsumed batch of each partition in which a group lags.
-pub async fn fill_ages(shared: &Arc<Shared>, lags: &mut Lags, now: Timestamp) {
-    ages_within(shared, lags, now, STEP_TIMEOUT).await;
-}
-
-async fn ages_within(shared: &Shared, lags: &mut Lags, now: Timestamp, timeout: Duration) {
+async fn fill_ages(shared: &Shared, lags: &mut Lags, now: Timestamp, timeout: Duration) {
     let all = lags.0.iter().flat_map(|group| &group.partitions);
     let lagging = all.filter(|lag| lag.records > Some(0)).map(position);
     let lagging = by_leader(&shared.controller.image(), lagging);

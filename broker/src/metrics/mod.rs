@@ -23,11 +23,6 @@ pub(crate) mod security;
 mod tiered;
 pub mod view;
 
-#[doc(hidden)]
-pub use crate::runtime::stats::{counters, latency, quorum, recent};
-#[doc(hidden)]
-pub use kelda_exposition::{beans, dialect, meters, text};
-
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 

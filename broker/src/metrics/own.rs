@@ -11,8 +11,6 @@ use crate::health::laggards::Trouble;
 use crate::runtime::device::{Resource, View};
 use crate::runtime::stats::counters::FOLLOWER_FETCH;
 use crate::runtime::stats::latency::BOUNDS_US;
-#[doc(hidden)]
-pub use crate::runtime::stats::registry::Metrics;
 
 /// What happened in groups; nothing of those in which nothing did.
 fn groups(text: &mut Text, scrape: &Scrape) {

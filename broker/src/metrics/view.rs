@@ -24,8 +24,6 @@ use crate::runtime::stats::queues::CoreQueues;
 use crate::runtime::stats::recent::Recent;
 use crate::runtime::tasks::{self, Task};
 use crate::share::ShareView;
-#[doc(hidden)]
-pub use kelda_coordinator::view::GroupView;
 
 /// So long after the longest time-out of transactions one that is open still hangs, as Kafka has it.
 const LATE_AFTER_MS: i64 = 5 * 60_000;

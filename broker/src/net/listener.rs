@@ -22,9 +22,6 @@ use crate::runtime::host::{self, BoundListener, TcpListener, TcpStream};
 use crate::runtime::lock;
 use crate::runtime::tasks::{self, Task};
 
-#[doc(hidden)]
-pub use crate::runtime::bind::{SocketOptions, bind};
-
 /// Pause after `accept` failed, such as for want of descriptors.
 const RETRY: Duration = Duration::from_millis(100);
 

@@ -16,8 +16,6 @@ pub mod listener;
 pub(crate) mod memory;
 pub mod nodes;
 pub(crate) mod outbound;
-#[doc(hidden)]
-pub mod partial;
 pub(crate) mod peer;
 pub(crate) mod pending_produce;
 pub(crate) mod principal;
@@ -30,9 +28,6 @@ mod tls;
 pub(crate) mod transport;
 pub(crate) mod versions;
 mod window;
-
-#[doc(hidden)]
-pub use crate::runtime::{log_limiter as quiet, out_queue};
 
 pub use connection::{CloseReason, Connection};
 pub use sockets::OpenSockets;

@@ -223,20 +223,6 @@ pub(crate) fn reject(
     target.deliver(core, Err(error), log_start);
 }
 
-/// Tells that so many bytes were not taken for what is in them.
-pub fn refuse_records(
-    core: &Rc<Core>,
-    topic: &Topic,
-    target: AppendTarget,
-    size_bytes: usize,
-    error: BatchError,
-) {
-    if error.code == ErrorCode::MessageTooLarge {
-        core.count(topic, Flow::BytesRejected, size_bytes as u64);
-    }
-    refuse(core, topic, target, error.into());
-}
-
 /// Tells that records were not taken, and counts it as Kafka does: what a client could not know before is no failure of its
 /// request.
 pub fn refuse(core: &Rc<Core>, topic: &Topic, target: AppendTarget, error: ProduceError) {

@@ -10,8 +10,6 @@ use std::time::{Duration, Instant};
 use kelda_config::Settings;
 
 use super::bucket::Bucket;
-#[doc(hidden)]
-pub use kelda_config::throttled::{Replica, Throttled};
 
 /// What this broker's throttled replicas may send, or get.
 #[derive(Debug)]

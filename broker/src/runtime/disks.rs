@@ -18,12 +18,6 @@ pub struct DiskSpace {
     pub usable: u64,
 }
 
-/// Asks the file system that holds a path. Blocks.
-#[must_use]
-pub fn disk_space(path: &Path) -> Option<DiskSpace> {
-    measure(path).map(|reading| reading.bytes)
-}
-
 /// Everything that a file system can run out of.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Reading {

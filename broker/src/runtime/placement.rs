@@ -39,7 +39,6 @@ impl Placement {
     }
 
     /// Spreads a topic's partitions by index alone. The broker uses `runtime::owners` instead.
-    #[doc(hidden)]
     #[must_use]
     pub fn owner(self, topic: TopicId, partition: PartitionIndex) -> CoreId {
         let (high, low) = topic.0.as_u64_pair();

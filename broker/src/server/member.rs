@@ -61,14 +61,6 @@ fn controller_listeners(config: &BrokerConfig) -> impl Iterator<Item = &kelda_co
     config.listeners.iter().filter(|it| config.roles.controller && names.contains(&it.name))
 }
 
-/// Opens the controller's first listener, if one is set.
-///
-/// # Errors
-/// Its address cannot be had.
-pub fn bind_controller(config: &BrokerConfig) -> Result<Option<BoundListener>, ServerError> {
-    Ok(bind_controllers(config)?.into_iter().next().map(|(_, socket)| socket))
-}
-
 pub(super) fn bind_controllers(config: &BrokerConfig) -> Result<Sockets, ServerError> {
     let options = SocketOptions {
         backlog: config.socket_listen_backlog_size,

@@ -17,11 +17,6 @@ pub(crate) mod remote;
 pub mod session;
 pub mod state;
 
-#[doc(hidden)]
-pub use self::{acquire as take, dead_letter_queue as letters};
-#[doc(hidden)]
-pub use kelda_coordinator::share_partition as partition;
-
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;

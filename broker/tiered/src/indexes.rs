@@ -13,7 +13,6 @@ use crate::{EpochEntry, Error};
 
 /// The index files of a segment, in Kafka's formats.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
 pub struct Indexes {
     /// The `.index` file.
     pub offset: Bytes,

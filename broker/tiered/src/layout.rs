@@ -10,7 +10,6 @@ const ID_CHARS: usize = 22;
 
 /// The objects of a segment.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-#[non_exhaustive]
 pub enum Kind {
     /// The segment file.
     Log,
@@ -76,7 +75,6 @@ fn overrides(custom_metadata: &[u8]) -> Decoded<[Option<&str>; 2]> {
 
 /// The parts of an object's key.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct ParsedKey {
     /// The partition.
     pub partition: TopicIdPartition,

@@ -18,7 +18,6 @@ const DELETE_PARTITION: u32 = 2;
 
 /// A change to the remote segments of one partition.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct Record {
     /// The partition.
     pub partition: TopicIdPartition,
@@ -28,7 +27,6 @@ pub struct Record {
 
 /// The kinds of record.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum Change {
     /// An upload began: `RemoteLogSegmentMetadataRecord`.
     Add(Segment),
@@ -40,7 +38,6 @@ pub enum Change {
 
 /// A change of a segment's state.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct Update {
     /// The segment.
     pub id: SegmentId,
@@ -56,7 +53,6 @@ pub struct Update {
 
 /// A step in the deletion of all segments of a partition.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct PartitionDeletion {
     /// 0 is marked, 1 started and 2 finished.
     pub state: i8,

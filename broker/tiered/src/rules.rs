@@ -10,7 +10,6 @@ use crate::{Catalog, History, Segment, SegmentId, State};
 
 /// A segment on the replica's disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct LocalSegment {
     /// The base offset.
     pub base: Offset,
@@ -32,7 +31,6 @@ impl LocalSegment {
 
 /// A limit by age and a limit by size. `None` never applies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
 pub struct Limits {
     /// The age in milliseconds.
     pub ms: Option<i64>,

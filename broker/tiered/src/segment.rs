@@ -11,7 +11,6 @@ use crate::{EpochEntry, Error};
 
 /// A partition of one incarnation of a topic.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-#[non_exhaustive]
 pub struct TopicIdPartition {
     /// The topic's name.
     pub topic: Arc<str>,
@@ -67,7 +66,6 @@ impl FromStr for SegmentId {
 
 /// The states of a remote segment, in the order in which it passes them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-#[non_exhaustive]
 pub enum State {
     /// Some of the objects may exist.
     CopyStarted = 0,
@@ -93,7 +91,6 @@ impl State {
 
 /// The metadata of a remote segment.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct Segment {
     /// The upload's id.
     pub id: SegmentId,

@@ -17,7 +17,6 @@ macro_rules! say {
     };
 }
 
-#[doc(hidden)]
 pub fn print_line(line: &str) {
     print_raw(escape::line(line).as_bytes());
 }

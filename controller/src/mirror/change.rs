@@ -12,7 +12,6 @@ use super::{
 /// One change of a link. Fields that earlier releases lack are omitted while they have their defaults.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(tag = "op", rename_all = "snake_case", deny_unknown_fields)]
-#[non_exhaustive]
 #[allow(missing_docs, reason = "the variants explain their fields")]
 pub enum Change {
     Create {
@@ -138,7 +137,6 @@ fn given<'de, T: Deserialize<'de>, D: Deserializer<'de>>(field: D) -> Result<Opt
 /// The [`LinkSettings`] that change.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-#[non_exhaustive]
 #[allow(missing_docs, reason = "named as the settings")]
 pub struct SettingsChange {
     #[serde(skip_serializing_if = "is_default")]
@@ -193,7 +191,6 @@ impl SettingsChange {
 /// A topic as the source describes it.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct SourceTopic {
     /// The same on both sides.
     pub name: String,
@@ -210,7 +207,6 @@ pub struct SourceTopic {
 /// A leader's change of the [note](super::PartitionNote) on its partition.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-#[non_exhaustive]
 pub struct NoteChange {
     /// The topic's id.
     pub topic: String,

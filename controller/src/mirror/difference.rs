@@ -6,7 +6,6 @@ use super::is_default;
 
 /// What a difference means for an operator.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-#[non_exhaustive]
 pub enum Severity {
     /// The commands name it, and succeed.
     Note,
@@ -23,7 +22,6 @@ pub enum Severity {
     Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize, thiserror::Error,
 )]
 #[serde(tag = "kind", rename_all = "snake_case")]
-#[non_exhaustive]
 #[allow(missing_docs, reason = "each text explains its variant")]
 pub enum Cause {
     #[error("exists here, and is copied only after `kelda mirror resync {mirror}`")]
@@ -246,7 +244,6 @@ impl Cause {
 
 /// One difference, of a topic, of a group, or of neither.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Difference {
     /// Why the sides differ.
     #[serde(flatten)]

@@ -14,7 +14,6 @@ use crate::image::MetadataImage;
 /// The cluster in which a selected group consumes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum GroupHome {
     /// Its offsets follow the source's, and its members wait.
     Source,

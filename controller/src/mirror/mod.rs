@@ -86,7 +86,6 @@ pub const COPIED_CONFIGS: &[&str] = &[
 /// What an operator chooses for a link.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct LinkSettings {
     /// A regular expression for the whole name.
     pub topics: String,
@@ -113,7 +112,6 @@ pub struct LinkSettings {
 /// A link to a source cluster.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct MirrorLink {
     /// The operator's choices.
     pub settings: LinkSettings,
@@ -138,7 +136,6 @@ pub struct MirrorLink {
 
 /// A request to make topics writable without a loss.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Promotion {
     /// Unique for the link. It changes when a topic joins the promotion.
     pub id: i64,
@@ -158,7 +155,6 @@ pub struct Promotion {
 
 /// The state of a link when its source became unreachable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Outage {
     /// The time of the last contact.
     pub since_ms: i64,
@@ -177,7 +173,6 @@ impl Outage {
 /// Which side writes to a mirrored topic.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum Phase {
     /// The source. The topic is read-only here.
     Mirroring,
@@ -215,7 +210,6 @@ impl Phase {
 
 /// A topic that is, or was, a copy of a source's topic.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct MirroredTopic {
     /// Empty once the link is deleted.
     pub link: String,
@@ -262,7 +256,6 @@ impl MirroredTopic {
 /// Why a partition is not copied until an operator decides.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum StopCause {
     /// The source has other records, or fewer, than the copy.
     Diverged,
@@ -277,7 +270,6 @@ pub enum StopCause {
 /// What a partition's next leader must know.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct PartitionNote {
     /// With a sentence for the operator.
     pub stopped: Option<(StopCause, String)>,
@@ -344,7 +336,6 @@ impl PartitionNote {
 /// Where a return continues at other offsets. One producer appends the committed records that the
 /// source lacks, so its sequence there tells the next leader how many it has.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Translation {
     /// Both sides have the same offsets below this one.
     pub equal_end: i64,
@@ -360,7 +351,6 @@ pub struct Translation {
 
 /// A limit for the offsets of all groups in a partition, beyond which a resync replaces the records.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Rewind {
     /// The highest offset that a group may have.
     pub offset: i64,
@@ -373,7 +363,6 @@ pub type ReturnProducer = (Option<String>, i64, i16);
 
 /// The links and topics whose metadata differs between two images.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct MirrorChanges {
     /// By name.
     pub links: BTreeSet<String>,

@@ -35,7 +35,6 @@ const RECORD_BYTES: usize = 100_000;
 
 /// Which broker runs, and with how much memory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum Setup {
     /// Kelda on default settings.
     Default,
@@ -105,7 +104,6 @@ impl Party<'_> {
 
 /// What happened in a cell.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Outcome {
     /// The bystander's throughput, as a fraction of its fair throughput, or its first error.
     pub bystander: Result<f64>,

@@ -156,7 +156,6 @@ pub fn run(rounds: u32, settings: &[(&str, &str)]) -> Result<Gaps> {
 ///
 /// # Panics
 /// As [`run`].
-#[doc(hidden)]
 pub fn run_on(kind: Kind, rounds: u32, settings: &[(&str, &str)]) -> Result<Gaps> {
     let network = Network::new(3).context("only root may cut a network")?;
     let mut cluster = Cluster::unstarted_in(kind, &network, settings);

@@ -49,7 +49,6 @@ const LIMIT: Duration = Duration::from_secs(60);
 
 /// What happens to the disk in each round.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum Faults {
     /// Its power is cut.
     Cuts,
@@ -59,7 +58,6 @@ pub enum Faults {
 
 /// The totals of a run.
 #[derive(Default, Debug)]
-#[non_exhaustive]
 pub struct Summary {
     /// Power cuts.
     pub cuts: u32,

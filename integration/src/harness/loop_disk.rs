@@ -21,7 +21,6 @@ const NO_LOG_FLUSH: u32 = 2;
 
 /// The file system of a [`LoopDisk`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum FileSystem {
     /// ext4.
     Ext4,

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 /// An HTTP request with its whole body.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Request {
     /// `METHOD TARGET`, without the version.
     pub line: String,
@@ -94,7 +93,6 @@ impl Drop for HttpServer {
 
 /// What the proxy does to a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum Fault {
     /// Responds with 503 SlowDown.
     SlowDown,

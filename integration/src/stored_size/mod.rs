@@ -40,7 +40,6 @@ const SETTINGS: &[(&str, &str)] = &[
 
 /// What one operation has cost the measured node.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Cost {
     /// Opens of the replica's segments and indexes.
     pub opens: u64,
@@ -58,7 +57,6 @@ pub struct Cost {
 
 /// Something that happens to a replica.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Operation {
     /// Its key in the results.
     pub name: &'static str,

@@ -2,7 +2,6 @@
 //!
 //! `KELDA_RECORD_RELEASE=COMMIT`, run in the tree of a release, writes the lists in
 //! `data/released/COMMIT`.
-//! `broker/tests/released_api.rs` checks the public Rust items.
 
 use std::collections::BTreeSet;
 use std::fs;

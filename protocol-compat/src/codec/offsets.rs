@@ -125,7 +125,6 @@ impl OffsetCommitRequest {
     ///
     /// # Errors
     /// As [`decode_request`].
-    #[doc(hidden)]
     pub fn parse(version: i16, body: Bytes) -> Result<Self, CodecError> {
         const KEY: i16 = 8;
         let flexible = served(KEY, version)?.is_flexible(version);

@@ -50,7 +50,6 @@ structures! {
     }
 
     /// A [`WriteTxnMarkersRequest`] with Kelda's own tagged fields, which Kafka ignores.
-    #[non_exhaustive]
     pub struct TaggedMarkersRequest {
         markers: Vec<WritableTxnMarker>,
         /// The id of the coordinator's core, and that core's number for the transaction.
@@ -59,7 +58,6 @@ structures! {
         @CUT_TAG cut: Bytes,
     }
     /// The response to a [`TaggedMarkersRequest`].
-    #[non_exhaustive]
     pub struct TaggedMarkersResponse {
         markers: Vec<WritableTxnMarkerResult>,
         @CUT_TAG cut: Bytes,

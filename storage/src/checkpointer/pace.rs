@@ -85,7 +85,6 @@ impl Pace {
     ///
     /// Small logs may together leave as much unscanned as the load allows. Their checkpoints cover
     /// twice the recent appends, so they keep up with a load, and follow a burst at a slow pace.
-    #[doc(hidden)]
     pub fn select<T>(&self, call: u32, load: Load, logs: impl Iterator<Item = (u64, T)>) -> Vec<T> {
         let mut dirty: Vec<(u64, T)> = logs.filter(|(bytes, _)| *bytes > 0).collect();
         let share = self.total_bytes / (dirty.len().max(1) as u64);

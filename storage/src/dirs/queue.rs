@@ -29,7 +29,6 @@ pub struct QueuedJob(u64);
 
 /// Chooses the logs that leave the sync of their segment to the close. Their data stays dirty
 /// meanwhile, and too much of it would keep all closes from forming groups.
-#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct CloseBudget {
     taken_bytes: u64,

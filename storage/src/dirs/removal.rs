@@ -17,7 +17,6 @@ use crate::small_files::{self, if_present};
 
 /// What the files of a directory with a partition's name prove.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum Provenance {
     /// A broker created it under this name.
     Own,

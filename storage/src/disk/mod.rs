@@ -89,7 +89,6 @@ pub trait File: Any + Send + Sync + Debug {
     ///
     /// # Errors
     /// A writeback of this file has failed since its last sync.
-    #[doc(hidden)]
     fn check_writeback(&self) -> io::Result<()> {
         self.sync_data()
     }
@@ -197,7 +196,6 @@ pub trait FileSystem: Send + Sync + Debug {
 
     /// A read of so many bytes costs about as much as a read of one. An index up to this size is
     /// read whole, and a larger one is searched.
-    #[doc(hidden)]
     fn small_read_bytes(&self) -> u64 {
         SMALL_READ_BYTES
     }
@@ -359,11 +357,9 @@ pub trait Engine: Debug {
 
     /// Declares that [`Engine::readiness`] is watched edge-triggered, so that the engine need not
     /// clear it.
-    #[doc(hidden)]
     fn use_edge_trigger(&mut self) {}
 
     /// Whether [`Engine::reap`] has work, if the engine can tell without a system call.
-    #[doc(hidden)]
     fn needs_reap(&mut self) -> Option<bool> {
         None
     }

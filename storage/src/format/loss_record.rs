@@ -17,8 +17,6 @@ use super::names::PartitionDirName;
 
 /// The transaction coordinator's topic.
 pub const TOPIC: &str = system_topics::TRANSACTIONS.name;
-/// The schema registry's topic.
-pub const SCHEMAS_TOPIC: &str = system_topics::SCHEMAS.name;
 /// The record's key: a record type far above those that Kafka assigns in sequence.
 pub const KEY: &[u8] = &19_269_i16.to_be_bytes();
 /// Version 0, without fields.

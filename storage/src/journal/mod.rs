@@ -21,7 +21,6 @@ use bytes::Bytes;
 use protocol_compat::ids::Uuid;
 
 use self::backlog::{Activity, Backlog};
-#[doc(hidden)]
 pub use self::drain::STEP;
 use self::frame::{FrameBuilder, Spare};
 use self::regions::Regions;
@@ -65,7 +64,6 @@ pub enum JournalIo<O> {
 
 /// What a journal has done since the last [`Journal::tick`].
 #[derive(Clone, Copy, Default, Debug)]
-#[non_exhaustive]
 pub struct JournalStats {
     /// Frames that were written.
     pub frames: u64,
@@ -172,19 +170,16 @@ impl<O> Journal<O> {
     }
 
     /// Changes how far the file may grow. Returns that limit, which is never below its size.
-    #[doc(hidden)]
     pub fn set_max_bytes(&mut self, max_bytes: u64) -> u64 {
         self.regions.set_max_bytes(max_bytes)
     }
 
     /// On a disk with known limits, the syncs of segments should not come in waves.
-    #[doc(hidden)]
     pub fn spread_syncs(&mut self, is_even: bool) {
         self.backlog.is_even = is_even;
     }
 
     /// The journals of a log directory are replayed in the order of their paths.
-    #[doc(hidden)]
     #[must_use]
     pub fn path(&self) -> &Path {
         self.regions.path()
@@ -210,7 +205,6 @@ impl<O> Journal<O> {
 
     /// As [`Journal::buffer`]. A small append of a log that `is_alone` in the shell's pass is taken
     /// even if its write must follow at once, so that [`Journal::lone_frame`] can overlap that write.
-    #[doc(hidden)]
     pub fn buffer_in_pass(&mut self, log: &mut Log, owner: impl Fn() -> O, is_alone: bool) -> bool {
         let room = self.buffers_bytes.saturating_sub(self.deferred_bytes.get());
         let is_buffered = log.buffer_staged(BufferOffer {
@@ -242,7 +236,6 @@ impl<O> Journal<O> {
 
     /// The [`JournalIo::Write`] of a frame that need not wait for the end of the shell's pass,
     /// because the journal has taken all batches of the only log with work.
-    #[doc(hidden)]
     pub fn lone_frame(&mut self, log: &Log) -> Option<(u64, Op)> {
         (log.written() == log.staged()).then(|| self.next_frame())?
     }
@@ -449,7 +442,6 @@ impl<O> Journal<O> {
     }
 
     /// Call every [`STEP`]. Returns whether [`Journal::next_io`] may have new work.
-    #[doc(hidden)]
     pub fn step(&mut self) -> bool {
         self.backlog.step(self.regions.consumed_bytes(), self.regions.capacity_bytes())
     }

@@ -19,7 +19,6 @@ const BOUNDARIES_MAX: usize = 8192;
 
 impl Log {
     /// Starts to load the memory outside the log itself that a small append touches.
-    #[doc(hidden)]
     #[inline]
     pub fn prefetch(&self) {
         self.segments.last().into_iter().for_each(prefetch::value);

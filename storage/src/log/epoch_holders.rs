@@ -36,7 +36,6 @@ impl Log {
     ///
     /// # Errors
     /// As for [`Self::read`].
-    #[doc(hidden)]
     pub fn read_for_consumer(
         &mut self,
         mut from: Offset,

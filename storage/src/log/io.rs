@@ -190,7 +190,6 @@ impl LogJob {
     }
 
     /// Whether the job takes the place of a [`LogIo::Sync`].
-    #[doc(hidden)]
     #[must_use]
     pub fn is_sync(&self) -> bool {
         self.slot == Slot::Sync
@@ -199,7 +198,6 @@ impl LogJob {
     /// Gives the result that stands in for this job's own if the job panics. A compaction then leaves
     /// its log uncleanable, and any other job fails the log. `None` if the job may hold acknowledged
     /// records that only a replay of the journal restores.
-    #[doc(hidden)]
     #[must_use]
     pub fn on_panic(&self) -> Option<impl FnOnce(DirectoryFailed) -> LogJobDone + use<>> {
         let (slot, is_slow) = (self.slot, self.is_slow);
@@ -282,7 +280,6 @@ pub struct LogJobDone {
 
 impl LogJobDone {
     /// See [`LogJob::is_sync`].
-    #[doc(hidden)]
     #[must_use]
     pub fn is_sync(&self) -> bool {
         self.slot == Slot::Sync

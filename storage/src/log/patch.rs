@@ -29,7 +29,6 @@ const ALIGN_BYTES: u64 = 64 << 10;
 
 /// What a [`Patch`] needs next.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum PatchStep {
     /// The leader's batches from this offset on.
     Fetch(Offset),

@@ -8,7 +8,6 @@ use protocol_compat::ids::Offset;
 
 /// What a log uses memory for. Each use has its own limit, so a backfill cannot evict a tail.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum MemoryUse {
     /// Direct writes, in flight or kept for readers.
     Tail,
@@ -31,7 +30,6 @@ pub trait IoBudget: Debug + Send + Sync {
     fn take_space(&self, bytes: u64) -> bool;
 
     /// The size to which a cold read is limited now, so that it does not occupy a slow disk for long.
-    #[doc(hidden)]
     fn read_bytes_max(&self) -> Option<u64> {
         None
     }

@@ -218,7 +218,6 @@ impl Log {
     }
 
     /// Whether the log start is about to become durable. It is not while the disk is full.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_saving_log_start(&self) -> bool {
         self.durable_log_start() < self.log_start_offset() && !self.starts.is_deferred()

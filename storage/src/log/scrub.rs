@@ -62,7 +62,6 @@ impl ScrubCursor {
 
 /// The result of one step.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct ScrubStep {
     /// Where the pass continues.
     pub cursor: ScrubCursor,

@@ -8,7 +8,6 @@ use super::types::Starts;
 /// The retention of a log whose segments are uploaded. It replaces `retention.ms` and
 /// `retention.bytes`, and never moves the log start.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct LocalRetention {
     /// `local.retention.ms`; `None` is unlimited.
     pub ms: Option<i64>,

@@ -29,7 +29,6 @@ pub struct SealedSegment {
 
 /// The contents of the files beside a sealed segment.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct SegmentIndexes {
     /// `.index`.
     pub offset: Vec<u8>,

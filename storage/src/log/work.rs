@@ -305,7 +305,6 @@ impl Log {
 
     /// The unscanned bytes that a background checkpoint may cover. The journal decides when deferred
     /// appends are written.
-    #[doc(hidden)]
     #[must_use]
     pub fn checkpoint_bytes(&self) -> u64 {
         if self.writer.is_deferred() { 0 } else { self.unscanned_bytes() }

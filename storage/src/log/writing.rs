@@ -234,7 +234,6 @@ impl Log {
     }
 
     /// Whether the next work is to write a buffer that no append has used for a whole tick.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_idle_write_buffer(&self) -> bool {
         self.writer.has_buffer() && !self.writer.is_deferred() && self.writer.is_unused()
@@ -336,13 +335,11 @@ impl Log {
     }
 
     /// Keeps appends in the page cache for the next few ticks, so that readers find them there.
-    #[doc(hidden)]
     pub fn pause_direct_writes(&mut self) {
         self.writer.pause_direct_writes();
     }
 
     /// Whether appends go into space that was preallocated for direct writes.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_direct(&self) -> bool {
         self.writer.is_direct()
@@ -456,21 +453,18 @@ impl Log {
 
     /// On a disk with known limits, sets the size from which a sync of the segment costs less than
     /// a second copy in the journal, and the size from which writes wait for that sync.
-    #[doc(hidden)]
     #[inline]
     pub fn set_sync_bytes(&mut self, bytes: [Option<NonZeroU32>; 2]) {
         self.writer.set_sync_bytes(bytes);
     }
 
     /// While its disk is saturated, a log with enough in flight leaves the journal altogether.
-    #[doc(hidden)]
     #[inline]
     pub fn gather_appends(&mut self, gathers: bool) {
         self.writer.gathers = gathers;
     }
 
     /// The bytes that producers wait for, if the sync that makes them durable could start now.
-    #[doc(hidden)]
     #[must_use]
     pub fn gathered_bytes(&self) -> usize {
         let is_due = self.sync.is_wanted() && self.sync.in_flight().is_none();
@@ -478,7 +472,6 @@ impl Log {
     }
 
     /// While a sync is held, [`Log::next_io`] does not start it, and appends gather for it.
-    #[doc(hidden)]
     #[inline]
     pub fn hold_sync(&mut self, is_held: bool) {
         self.sync.hold(is_held);
@@ -488,7 +481,6 @@ impl Log {
     /// shell must give it to no journal, and call [`Log::bypass_journal`] after each write.
     ///
     /// [replayed later]: crate::journal::Journal::path
-    #[doc(hidden)]
     pub fn leave_journal(&mut self) -> bool {
         if self.writer.journaled.is_pinned() && !Protection::JournalHandover.is_disabled() {
             self.release_journal();
@@ -526,7 +518,6 @@ impl Log {
 
     /// As [`Log::release_journal`] if [`Log::close`] follows. If the journal has made everything
     /// durable, the sync is left to that job, which can share it with other logs.
-    #[doc(hidden)]
     pub fn prepare_close(&mut self) {
         if self.durable() < self.staged {
             self.release_journal();
@@ -571,7 +562,6 @@ impl Log {
     }
 
     /// Makes the write that has just completed durable by a sync of its segment.
-    #[doc(hidden)]
     pub fn bypass_journal(&mut self) {
         if self.writer.journaled.completed(self.written).is_some() {
             self.writer.journaled.add_pending(None, self.written, self.flush_target());

@@ -21,7 +21,6 @@ const SETTLED_AFTER_MS: i64 = 60_000;
 
 /// A directory or file that is set aside.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Entry {
     /// Its path relative to the log directory.
     pub name: String,
@@ -39,7 +38,6 @@ pub struct Entry {
 
 /// Where a set-aside replica ends.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct ReplicaEnd {
     /// The id of its topic.
     pub topic_id: TopicId,

@@ -43,7 +43,6 @@ use crate::{Error, deleted, format, intact, metadata, states};
 
 /// How a restore ends if the bucket has records beyond its newest complete cut.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum Choice {
     /// At that cut, so that each transaction is whole or absent.
     Consistent,
@@ -53,7 +52,6 @@ pub enum Choice {
 
 /// What a run without [`Options::applies`] checks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
 pub enum Checks {
     /// It verifies the objects, and reports what it finds.
     #[default]
@@ -66,7 +64,6 @@ pub enum Checks {
 
 /// The operator's choices.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Options {
     /// Carries the plan out, instead of only reporting it.
     pub applies: bool,
@@ -101,7 +98,6 @@ impl Options {
 
 /// The earlier states that the bucket keeps.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct History {
     /// The times of the brokers' backups, ascending.
     pub times: Vec<Timestamp>,
@@ -111,7 +107,6 @@ pub struct History {
 
 /// What a restore tells its caller.
 #[derive(Debug)]
-#[non_exhaustive]
 pub enum Event<'a> {
     /// A step begins.
     Step(&'a str),

@@ -42,7 +42,6 @@ structures! {
 
 /// A topic as the backup has it.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct TopicPlan {
     /// The cluster of the backup.
     pub cluster_id: String,

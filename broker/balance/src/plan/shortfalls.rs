@@ -6,16 +6,13 @@ use crate::cluster::Cluster;
 
 /// A goal that no move can reach.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum Shortfall {
     /// A disk exceeds [`Options::max_disk_percent`].
-    #[non_exhaustive]
     FullDisk {
         /// Its broker.
         broker: i32,
     },
     /// Moves would even out the cluster, if the disks had room for them.
-    #[non_exhaustive]
     NoSpace {
         /// How many.
         moves: usize,
@@ -23,7 +20,6 @@ pub enum Shortfall {
         bytes: u64,
     },
     /// Two brokers store very different amounts, and no partition has a size that would help.
-    #[non_exhaustive]
     UnevenBytes {
         /// The broker that stores most.
         heavy: i32,

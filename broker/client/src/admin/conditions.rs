@@ -8,7 +8,6 @@ use super::{Area, Problem};
 /// How much a [`Condition`] matters.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-#[non_exhaustive]
 pub enum Severity {
     /// An operator should act, but no health check fails.
     Warning,
@@ -30,7 +29,6 @@ macro_rules! conditions {
     ($($name:ident: $code:literal, $area:ident, $severity:ident, $summary:literal, $fix:expr;)*) => {
         /// A kind of trouble of one node.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-        #[non_exhaustive]
         pub enum Condition { $(#[doc = $summary] $name),* }
 
         impl Condition {

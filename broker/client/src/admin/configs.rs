@@ -37,7 +37,6 @@ pub enum Resource<'a> {
 
 /// Any owner of configs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum ConfigOwner<'a> {
     /// A topic, by name.
     Topic(&'a str),
@@ -55,7 +54,6 @@ pub enum ConfigOwner<'a> {
 
 /// A config with its description.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct ConfigEntry {
     /// The effective value.
     pub config: Config,
@@ -249,16 +247,6 @@ impl Cluster {
             (it.name.to_string(), entry)
         });
         Ok(entries.collect())
-    }
-
-    /// The value that a broker gives a topic without one of its own. A topic's synonyms omit the
-    /// settings in other units, such as `log.retention.hours`.
-    pub fn topic_default(&mut self, broker: i32, name: &str) -> Option<String> {
-        let known = definition::topic().iter().find(|it| it.name == name)?;
-        let configs = self.configs(Resource::Broker(broker)).ok()?;
-        known.synonyms.iter().find_map(|it| {
-            Some(units::converted(it.name, name, configs.get(it.name)?.value.as_deref()?))
-        })
     }
 
     /// Every value that a broker has for a config, strongest first, with its source. Values of

@@ -15,7 +15,6 @@ const THREADS_MAX: usize = 64;
 
 /// What an operator should do about a cluster or a node.
 #[derive(Default, Debug)]
-#[non_exhaustive]
 pub struct Diagnosis {
     /// Causes come before their effects.
     pub problems: Vec<Problem>,

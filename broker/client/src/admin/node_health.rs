@@ -72,7 +72,6 @@ impl Finding {
 
 /// The findings of one node.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct NodeHealth {
     /// The id of a broker that has reached the quorum.
     pub node: Option<i32>,

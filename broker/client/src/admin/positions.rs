@@ -13,7 +13,6 @@ use crate::error::CliError;
 
 /// The target of a move.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum Way {
     /// The log start offset.
     Earliest,
@@ -31,7 +30,6 @@ pub enum Way {
 
 /// The current and the new position in one partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct Move {
     /// The current position, if there is one.
     pub from: Option<i64>,

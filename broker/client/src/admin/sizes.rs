@@ -11,7 +11,6 @@ use super::{Place, by_topic};
 
 /// The size of a replica's log. Uploaded segments that are still on its disk count in both tiers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct Sizes {
     /// The bytes on the broker's disk.
     pub local: u64,

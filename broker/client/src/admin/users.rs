@@ -23,7 +23,6 @@ pub const ITERATIONS_MAX: i32 = 16384;
 
 /// A user, with the iterations of each mechanism that has a credential.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct User {
     /// The name, without `User:`.
     pub name: String,

@@ -25,7 +25,6 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 /// What a client or another broker asks in [`MIRROR_TAG`].
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(tag = "op", rename_all = "snake_case")]
-#[non_exhaustive]
 #[allow(missing_docs, reason = "the variants explain their fields")]
 pub enum Query {
     /// A list of [`MirrorStatus`], for one link or for all. With `refresh`, the brokers compare the
@@ -74,7 +73,6 @@ impl Query {
 /// What a link with some settings would find at its source.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Findings {
     /// The source's id.
     pub cluster_id: Option<String>,

@@ -11,7 +11,6 @@ use super::is_default;
 /// One link. `kelda mirror status --json` prints a list of these.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct MirrorStatus {
     /// The link's name.
     pub name: String,
@@ -62,7 +61,6 @@ pub struct MirrorStatus {
 
 /// When the oldest part of a comparison began.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Comparison {
     /// The time since then.
     pub age_ms: u64,
@@ -72,7 +70,6 @@ pub struct Comparison {
 
 /// A problem, and the brokers that have it.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct BrokerProblem {
     /// For an operator.
     pub text: String,
@@ -82,7 +79,6 @@ pub struct BrokerProblem {
 
 /// One topic of a link.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct TopicStatus {
     /// The same on both sides.
     pub name: String,
@@ -103,7 +99,6 @@ pub struct TopicStatus {
 /// What removes the first record after a cut.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum ReturnLimit {
     /// `retention.ms`.
     Retention,
@@ -116,7 +111,6 @@ pub enum ReturnLimit {
 /// What the leader of a partition does for its link.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum CopyState {
     /// No leader has reported.
     #[default]
@@ -150,7 +144,6 @@ impl fmt::Display for CopyState {
 /// A partition as its leader reports it.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct PartitionStatus {
     /// Its index.
     pub partition: i32,

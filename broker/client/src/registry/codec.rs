@@ -62,7 +62,6 @@ struct Imports<'a> {
 
 /// A key or value as JSON.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Decoded {
     /// The schema id.
     pub id: i32,

@@ -26,7 +26,6 @@ pub trait Transport {
 
 /// A schema's import of a version of another subject.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Reference {
     /// The Avro type name, Protobuf import path or JSON Schema `$ref`.
     pub name: String,
@@ -85,7 +84,6 @@ impl Definition {
 
 /// A version of a subject.
 #[derive(Clone, Debug, Deserialize)]
-#[non_exhaustive]
 pub struct Version {
     /// The subject.
     pub subject: String,
@@ -100,7 +98,6 @@ pub struct Version {
 
 /// The result of a compatibility check.
 #[derive(Clone, Default, Debug)]
-#[non_exhaustive]
 pub struct Verdict {
     /// Why the registry rejects the schema; empty if it accepts it.
     pub reasons: Vec<String>,

@@ -762,7 +762,6 @@ impl Shard for GroupShard {
 }
 
 #[cfg(any(test, feature = "testkit"))]
-#[doc(hidden)]
 #[allow(clippy::new_without_default, clippy::should_implement_trait, reason = "test fixtures")]
 pub mod testkit;
 #[cfg(test)]

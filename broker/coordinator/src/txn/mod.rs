@@ -777,7 +777,6 @@ impl Shard for TxnShard {
 }
 
 #[cfg(any(test, feature = "testkit"))]
-#[doc(hidden)]
 #[allow(clippy::new_without_default, clippy::should_implement_trait, reason = "test fixtures")]
 pub mod testkit;
 #[cfg(test)]

@@ -58,7 +58,6 @@ impl CacheConfig {
 
 /// The counters and sizes of a [`Cache`]. A read counts once for each part that it touches.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-#[non_exhaustive]
 pub struct CacheStats {
     /// Reads served from memory.
     pub memory_hits: u64,

@@ -22,7 +22,6 @@ type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// Where to look for credentials.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct AwsOptions {
     /// A profile of the shared credentials file. It excludes every other source.
     pub profile: Option<String>,

@@ -29,7 +29,6 @@ const MESSAGE_BYTES_MAX: usize = 8 << 10;
 
 /// What a request does to a subject.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum Operation {
     /// Shows it in a list. A denial only hides it.
     List,
@@ -107,7 +106,6 @@ impl<'a> Environment<'a> {
 
 /// The outcome of a request.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Response {
     /// The HTTP status.
     pub status: u16,

@@ -65,7 +65,6 @@ pub trait Sides {
 
 /// One batch for `_schemas`.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Changes {
     /// The keys and values.
     pub records: Vec<Record>,
@@ -75,7 +74,6 @@ pub struct Changes {
 
 /// How much of the source a round reads.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum Depth {
     /// Only the first subjects.
     Sample,
@@ -117,7 +115,6 @@ impl Options {
 
 /// Why a round has ended early.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum Stop<E> {
     /// An error of the [`Sides`].
     #[error("{0}")]
@@ -138,7 +135,6 @@ pub enum Stop<E> {
 
 /// Why a version or a config differs. No text repeats a message of the source.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[non_exhaustive]
 #[allow(missing_docs, reason = "each text explains its variant")]
 pub enum Reason {
     #[error("the source's registry responded with status {0}{code}", code = error_code(*.1))]
@@ -216,7 +212,6 @@ impl Findings {
 
 /// What differs after a round.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Report {
     /// What the source has, and this registry lacks.
     pub losses: Findings,

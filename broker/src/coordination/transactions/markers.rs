@@ -21,8 +21,6 @@ use crate::partition::each_partition::on_partition;
 use crate::partition::origin::{AppendOrigin, commit_trusted};
 use crate::partition::{Partition, Place};
 use crate::runtime::tasks::{self, Task};
-#[doc(hidden)]
-pub use kelda_coordinator::marker::Marker;
 
 /// Most markers of one transaction or request that are under way.
 const AT_ONCE: usize = 256;
@@ -57,7 +55,7 @@ pub async fn write_all(core: &Rc<Core>, shard: PartitionIndex, mut markers: Mark
         );
     }
     let asked = own.iter().map(|(topic, index)| (Arc::clone(topic), *index, marker));
-    let codes = write_numbered(core, asked, serial).await;
+    let codes = write_each(core, asked, serial).await;
     let elsewhere = elsewhere.join_all().await.into_iter().flatten();
     let mut failed = None;
     for ((topic, index), code) in own.into_iter().zip(codes).chain(elsewhere) {
@@ -84,16 +82,8 @@ pub async fn write_all(core: &Rc<Core>, shard: PartitionIndex, mut markers: Mark
     markers
 }
 
-/// Writes markers, many at once; what became of each, in their order.
-pub async fn write_each(
-    core: &Rc<Core>,
-    markers: impl Iterator<Item = (Arc<str>, PartitionIndex, Marker)>,
-) -> Vec<ErrorCode> {
-    write_numbered(core, markers, Serial::default()).await
-}
-
-/// As [`write_each`], for the markers of the transaction `serial`.
-pub(crate) async fn write_numbered(
+/// Writes markers of the transaction `serial` concurrently, and returns their results in order.
+pub(crate) async fn write_each(
     core: &Rc<Core>,
     markers: impl Iterator<Item = (Arc<str>, PartitionIndex, Marker)>,
     serial: Serial,

@@ -19,8 +19,6 @@ use super::remote::ask_anywhere;
 use crate::core::Core;
 use crate::partition::{Partition, Place};
 use crate::runtime::tasks::{self, Task};
-#[doc(hidden)]
-pub use kelda_coordinator::marker::Transactional;
 
 /// How a partition gets into a transaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -31,7 +31,6 @@ pub struct Catalog {
 
 /// A readable segment, and the offsets that the log takes from it.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct Found {
     /// The segment.
     pub segment: Segment,

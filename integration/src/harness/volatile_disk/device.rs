@@ -11,10 +11,8 @@ const FLUSH_WAIT: Duration = Duration::from_millis(200);
 
 /// A request that a [`super::VolatileDisk`] can fail.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub enum DiskRequest<'a> {
     /// If it fails, any of its sectors may still be written.
-    #[non_exhaustive]
     Write {
         /// The position on the disk, in bytes.
         position: usize,

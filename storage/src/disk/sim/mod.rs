@@ -306,7 +306,6 @@ impl SimDisk {
     }
 
     /// As [`SimDisk::new`]. With an even seed, even a tiny index is treated as a large one.
-    #[doc(hidden)]
     #[must_use]
     pub fn varied(seed: u64) -> Self {
         let disk = Self::new(seed);

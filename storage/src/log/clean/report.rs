@@ -44,7 +44,6 @@ pub struct CleaningReport {
 
 /// The tombstones and transaction markers that compaction has removed from a log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
 pub struct RemovedDeletes {
     /// None was removed at or above this offset.
     pub end: Offset,

@@ -31,7 +31,6 @@ pub trait Pace: std::fmt::Debug + Send + Sync {
     fn took(&self, bytes: u64, stop: &AtomicBool);
 
     /// The output is synced whenever this much of it is not, so that it reaches the disk at the pace.
-    #[doc(hidden)]
     fn unsynced_bytes_max(&self) -> u64 {
         u64::MAX
     }

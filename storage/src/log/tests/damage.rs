@@ -7,7 +7,7 @@ use protocol_compat::ids::{Offset, TopicId, Uuid};
 
 use super::node::{
     Harm, NOW, Node, ROOT, Stop, TOPIC, UNIQUE, config, files, files_in, formatted, open_dir,
-    partition,
+    partition, truncate_damaged,
 };
 use super::testkit::{DIR, Spec, T, args, batch, marker};
 use crate::disk::FileSystem;
@@ -83,8 +83,7 @@ fn damaged_records_are_reported_and_a_follower_keeps_only_a_verified_prefix() {
                 assert!(failure.to_string().contains("`kelda log repair /data/t-0`"));
                 assert_eq!(files(&disk, ".log"), before, "{case}");
 
-                let repaired = open_dir(&disk)
-                    .and_then(|dir| dir.repair_for_replication(&partition(), TOPIC, UNIQUE));
+                let repaired = open_dir(&disk).and_then(|dir| truncate_damaged(&dir));
                 let stray = repaired.expect(&case).map(|dir| files_in(&disk, &dir, ".log"));
                 let after = files(&disk, ".log")
                     .into_values()

@@ -84,7 +84,7 @@ impl Rig {
         for _ in 0..batches {
             self.stage();
             while self.log.durable() < self.log.staged() {
-                match self.log.next_direct_write() {
+                match self.log.next_direct_piece(None) {
                     Some(write) => self.write(write),
                     None => self.log.run_blocking().expect("no failure"),
                 }
@@ -156,7 +156,7 @@ fn a_reader_at_the_tail_gets_direct_writes_from_memory_before_they_complete() {
         let mut writes = Vec::new();
         for _ in 0..2 {
             rig.stage();
-            writes.extend(std::iter::from_fn(|| rig.log.next_direct_write()));
+            writes.extend(std::iter::from_fn(|| rig.log.next_direct_piece(None)));
         }
         assert_eq!(
             (rig.log.written(), rig.log.crash_safe(), writes.len()),
@@ -168,7 +168,7 @@ fn a_reader_at_the_tail_gets_direct_writes_from_memory_before_they_complete() {
         // The block that both appends share is written last.
         writes.into_iter().rev().for_each(|write| rig.write(write));
         assert_eq!(rig.log.durable(), Offset(7));
-        let shared = rig.log.next_direct_write().expect("the shared block");
+        let shared = rig.log.next_direct_piece(None).expect("the shared block");
         rig.write(shared);
         assert_eq!(rig.log.flushed(), Offset(8));
         rig.idle(3);

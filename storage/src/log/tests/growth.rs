@@ -7,7 +7,7 @@ use protocol_compat::ids::{LeaderEpoch, Offset, PartitionIndex, Timestamp, Topic
 
 use super::node::{Fallible, Harm, NOW, Node, Stop, TOPIC, UNIQUE, config, formatted, open_dir};
 use super::testkit::{DIR, Spec, T, batch};
-use crate::checkpointer::Pace;
+use crate::checkpointer::{Load, Pace};
 use crate::dirs::LogDir;
 use crate::disk::FileSystem;
 use crate::disk::sim::{Call, Fault, PowerLoss, SimDisk};
@@ -234,10 +234,15 @@ fn many_small_logs_stay_within_the_bound_on_unscanned_bytes() {
     let spec = Spec { value_bytes: 930, ..Spec::default() };
     logs.iter_mut().for_each(|log| write(log, spec).expect("written"));
     let pace = Pace { total_bytes: 20_000, ..Pace::default() };
-    assert_eq!(pace.request(1, logs.iter_mut()), 30);
+    let select = |call, logs: &[Log]| {
+        pace.select(call, Load::default(), logs.iter().map(Log::checkpoint_bytes).zip(0_usize..))
+    };
+    let due = select(1, &logs);
+    assert_eq!(due.len(), 30);
+    due.into_iter().for_each(|index| logs[index].request_checkpoint());
     logs.iter_mut().for_each(|log| log.run_blocking().expect("checkpointed"));
     assert_eq!(logs.iter().map(Log::unscanned_bytes).sum::<u64>(), 10_000);
-    assert_eq!(pace.request(2, logs.iter_mut()), 0);
+    assert_eq!(select(2, &logs), [0; 0]);
 }
 
 #[test]

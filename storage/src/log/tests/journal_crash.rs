@@ -236,7 +236,7 @@ impl Process<'_> {
             }
         }
         for at in 0..LOGS {
-            while let Some((id, op)) = self.logs[at].next_direct_write() {
+            while let Some((id, op)) = self.logs[at].next_direct_piece(None) {
                 if !self.logs[at].is_cutting() {
                     self.world.expected[at].before_truncation = None;
                 }

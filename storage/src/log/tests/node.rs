@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
 use protocol_compat::batch::produce::CheckedBatch;
@@ -287,4 +288,10 @@ impl Harm {
         }
         all
     }
+}
+
+/// Prepares the damaged log for replication, and returns the directory with the removed segments.
+pub(super) fn truncate_damaged(dir: &LogDir) -> Result<Option<PathBuf>, DirectoryFailed> {
+    let log = dir.survey_damage(&partition(), TOPIC, UNIQUE, &AtomicBool::new(false))?;
+    dir.truncate_damaged(log, true)
 }

@@ -6,6 +6,7 @@ use protocol_compat::ids::Offset;
 
 use super::node::{
     Harm, Node, ROOT, Stop, TOPIC, UNIQUE, config, files, files_in, open_dir, partition,
+    truncate_damaged,
 };
 use super::testkit::DIR;
 use crate::dirs::DirError;
@@ -122,9 +123,7 @@ fn a_repair_that_a_power_loss_interrupts_can_be_repeated() {
             if is_offline {
                 return tool(disk).repair(DIR.as_ref(), UNIQUE).is_ok();
             }
-            open_dir(disk)
-                .and_then(|it| it.repair_for_replication(&partition(), TOPIC, UNIQUE))
-                .is_ok()
+            open_dir(disk).and_then(|dir| truncate_damaged(&dir)).is_ok()
         };
         let view = |disk: &SimDisk| Node::start(disk, config()).and_then(|mut it| it.view());
         let whole = stopped.kill();

@@ -293,7 +293,12 @@ fn a_restarted_log_completes_a_transaction_of_its_remote_part() {
     let (_, part) = open_transaction();
     let (disk, end) = (formatted(3), part.end);
     let dir = open_dir(&disk).expect("opened");
-    dir.create_log_after_remote(&partition(), TOPIC, part, UNIQUE, NOW).expect("created");
+    let config = LogConfig { producer_id_expiration_ms: i64::MAX, ..LogConfig::default() };
+    let (mut log, _) =
+        dir.open_tiered_log(&partition(), TOPIC, config, UNIQUE, NOW).expect("opened");
+    log.restart_after_remote(part);
+    log.run_blocking().expect("restarted");
+    dir.close_log(&partition(), log).expect("closed");
     dir.close(1).expect("closed");
     let mut node = restart(&disk.power_loss(PowerLoss::DropUnsynced));
     assert_continues_transaction(&node.log, end);

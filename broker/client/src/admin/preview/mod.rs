@@ -21,7 +21,6 @@ pub use self::schemas::{schema_deletion, schema_registration};
 
 /// How much a line of a preview matters.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-#[non_exhaustive]
 pub enum Weight {
     /// The change as it was understood.
     Plain,

@@ -6,7 +6,6 @@ use controller::mirror::{Change, Difference};
 
 /// What the driver must do next.
 #[derive(Clone, PartialEq, Debug)]
-#[non_exhaustive]
 pub enum Step {
     /// Pause, and query again. The number is that of the records that are left.
     Wait(Activity, u64),
@@ -18,7 +17,6 @@ pub enum Step {
 
 /// What a command waits for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[non_exhaustive]
 #[allow(missing_docs, reason = "each text explains its variant")]
 pub enum Activity {
     #[error("Reading the source")]
@@ -45,7 +43,6 @@ pub enum Activity {
 
 /// Why a command has not succeeded. The status has the details.
 #[derive(Clone, PartialEq, Debug, thiserror::Error)]
-#[non_exhaustive]
 #[allow(missing_docs, reason = "each text explains its variant")]
 pub enum Failure {
     #[error("the mirror is paused: resume it")]

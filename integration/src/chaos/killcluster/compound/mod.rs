@@ -51,7 +51,6 @@ const SETTINGS: [(&str, &str); 11] = [
 
 /// What a run without an anomaly did.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Summary {
     /// How often each fault was injected.
     pub faults: BTreeMap<String, u32>,

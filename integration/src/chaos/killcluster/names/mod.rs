@@ -40,7 +40,6 @@ const SETTINGS: [(&str, &str); 4] = [
 
 /// What a run without an anomaly did.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Summary {
     /// The episodes that ran. None can run without root.
     pub episodes: u32,

@@ -98,7 +98,6 @@ const PROCEDURES: &[Procedure] = &[
 
 /// What a run without an anomaly did.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Summary {
     /// How often each procedure was performed.
     pub procedures: BTreeMap<&'static str, u32>,

@@ -45,7 +45,7 @@ fn a_full_buffer_is_written_directly_without_delaying_the_next_append() {
     let write = loop {
         process.append(0, VALUE_BYTES);
         assert!(process.journals[0].buffer(&mut process.logs[0], || 0));
-        match process.logs[0].next_direct_write() {
+        match process.logs[0].next_direct_piece(None) {
             Some(write) => break write,
             None => process.finish_work().expect("durable"),
         }
