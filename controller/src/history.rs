@@ -10,7 +10,7 @@ use bytes::Bytes;
 use kafka_protocol::messages::BrokerRegistrationRequest;
 use protocol_compat::ids::{LeaderEpoch, Offset, PartitionIndex, ProducerId, TopicId, Uuid};
 use protocol_compat::private_tags;
-use storage::mutation::Protection;
+use storage::mutation::Safeguard;
 
 use crate::image::configs::ConfigResourceKind;
 use crate::image::{ConfigResource, MetadataImage};
@@ -181,7 +181,7 @@ pub fn announce(request: &mut BrokerRegistrationRequest, image: &MetadataImage) 
 pub(crate) fn is_foreign(request: &BrokerRegistrationRequest, image: &MetadataImage) -> bool {
     let announced = request.unknown_tagged_fields.get(&QUORUM_ID_TAG);
     announced.zip(quorum_id(image)).is_some_and(|(theirs, own)| theirs[..] != own.as_bytes()[..])
-        && !Protection::QuorumIdentity.is_disabled()
+        && !Safeguard::QuorumIdentity.is_disabled()
 }
 
 /// An epoch above all that can have followed `known` in metadata that is lost.

@@ -20,30 +20,6 @@ pub enum Safeguard {
     StallDetection,
     /// A record counts as durable only after the write of its journal frame has completed.
     JournalAcknowledgement,
-}
-
-thread_local! {
-    static DISABLED: Cell<Option<Safeguard>> = const { Cell::new(None) };
-}
-
-impl Safeguard {
-    /// Disables this safeguard on the calling thread.
-    pub fn disable(self) {
-        DISABLED.set(Some(self));
-    }
-
-    /// Always false without debug assertions.
-    #[inline]
-    #[must_use]
-    pub fn is_disabled(self) -> bool {
-        cfg!(debug_assertions) && DISABLED.get() == Some(self)
-    }
-}
-
-/// A protection of repair and recovery that a simulation can disable. [`Safeguard`] is released
-/// and cannot gain variants.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Protection {
     /// No producer id or epoch is issued twice after a restore or a metadata repair.
     UniqueIds,
     /// Data is deleted only with proof that it is Kelda's own and obsolete.
@@ -141,19 +117,19 @@ pub enum Protection {
 }
 
 thread_local! {
-    static DISABLED_PROTECTION: Cell<Option<Protection>> = const { Cell::new(None) };
+    static DISABLED: Cell<Option<Safeguard>> = const { Cell::new(None) };
 }
 
-impl Protection {
-    /// Disables this protection on the calling thread.
+impl Safeguard {
+    /// Disables this safeguard on the calling thread.
     pub fn disable(self) {
-        DISABLED_PROTECTION.set(Some(self));
+        DISABLED.set(Some(self));
     }
 
     /// Always false without debug assertions.
     #[inline]
     #[must_use]
     pub fn is_disabled(self) -> bool {
-        cfg!(debug_assertions) && DISABLED_PROTECTION.get() == Some(self)
+        cfg!(debug_assertions) && DISABLED.get() == Some(self)
     }
 }

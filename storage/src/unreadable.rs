@@ -14,7 +14,7 @@ use bytes::Bytes;
 use crate::disk::{File, FileRef, FileSystem, forward};
 use crate::failure::Damage;
 use crate::format::names::META_PROPERTIES;
-use crate::mutation::Protection;
+use crate::mutation::Safeguard;
 
 const BLOCK_BYTES: u64 = 4096;
 /// Replaces unreadable bytes. Unlike zeros, it is no valid index entry and no end of a segment.
@@ -31,7 +31,7 @@ struct Unreadable {
 pub(crate) fn is_media_error(error: &io::Error) -> bool {
     use libc::{EBADMSG, EILSEQ, EIO, ENODATA, EUCLEAN};
     matches!(error.raw_os_error(), Some(EIO | EBADMSG | EUCLEAN | EILSEQ | ENODATA))
-        && !Protection::RepairBudget.is_disabled()
+        && !Safeguard::RepairBudget.is_disabled()
 }
 
 /// As [`File::read_at`], with an error that [`classify`] can turn into damage.

@@ -10,7 +10,7 @@ use kelda_config::tiered::TieredConfig;
 use kelda_objects::Store;
 use protocol_compat::ids::{BrokerId, Timestamp};
 use protocol_compat::wire::structures;
-use storage::mutation::Protection;
+use storage::mutation::Safeguard;
 
 use crate::owner::Owners;
 use crate::states::Retention;
@@ -122,7 +122,7 @@ impl Keeper {
         registered: &BTreeSet<BrokerId>,
         now: Timestamp,
     ) -> Result<Policy, Error> {
-        if Protection::StoredPolicy.is_disabled() {
+        if Safeguard::StoredPolicy.is_disabled() {
             return Ok(self.own.or(Policy::default()));
         }
         let objects = store.list(&format::key(store, "policies/")).await?;

@@ -13,7 +13,7 @@ use controller::{MetadataDelta, MetadataImage};
 use kelda_config::dynamic;
 use protocol_compat::ids::{TopicId, TopicPartition};
 use storage::log::Log;
-use storage::mutation::{Protection, Safeguard};
+use storage::mutation::Safeguard;
 use storage::set_aside::Reason;
 use tokio::task::JoinSet;
 
@@ -170,7 +170,7 @@ async fn apply(core: &Rc<Core>, image: Arc<MetadataImage>, delta: &MetadataDelta
 fn follows(old: &PartitionImage, new: &PartitionImage) -> bool {
     const STEP_MAX: i32 = 64;
     (1..=STEP_MAX).contains(&new.partition_epoch.saturating_sub(old.partition_epoch))
-        || Protection::ProofOfDeletion.is_disabled()
+        || Safeguard::ProofOfDeletion.is_disabled()
 }
 
 /// Waits until every core has renamed the directories of the topics deleted so far. A new topic
@@ -211,7 +211,7 @@ async fn delete_topics(core: &Rc<Core>, deleted: &BTreeMap<TopicId, Arc<TopicIma
     let proven: BTreeSet<_> =
         core.image().topics().deleted().filter(|id| deleted.contains_key(id)).collect();
     for (id, image) in deleted {
-        let is_proven = proven.contains(id) || Protection::ProofOfDeletion.is_disabled();
+        let is_proven = proven.contains(id) || Safeguard::ProofOfDeletion.is_disabled();
         let Some(topic) = core.partitions.remove_topic(*id) else { continue };
         for partition in topic.here() {
             if partition.replica.borrow().leads() {

@@ -17,7 +17,7 @@ use kafka_protocol::protocol::Request;
 use kelda_config::topic::is_self_healing;
 use protocol_compat::ids::BrokerId;
 use protocol_compat::private_tags;
-use storage::mutation::Protection;
+use storage::mutation::Safeguard;
 use tokio::time::timeout;
 
 use crate::core::shared::{BrokerState, Shared};
@@ -112,7 +112,7 @@ async fn check_fencing(shared: &Shared) {
     loop {
         tasks::pause(STEP).await;
         let is_doubtful = || shared.is_unheard() && shared.state.get() == BrokerState::Running;
-        if !is_doubtful() || shared.is_stale() || Protection::StaleBrokers.is_disabled() {
+        if !is_doubtful() || shared.is_stale() || Safeguard::StaleBrokers.is_disabled() {
             continue;
         }
         let image = shared.controller.image();

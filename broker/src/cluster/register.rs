@@ -13,7 +13,7 @@ use kafka_protocol::messages::{
 use kelda_client::client::text;
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::{TopicId, Uuid};
-use storage::mutation::{Protection, Safeguard};
+use storage::mutation::Safeguard;
 
 use super::restart::{Local, reach};
 use crate::core::shared::Shared;
@@ -212,8 +212,7 @@ async fn heartbeat(shared: &Shared, offset: i64, want_shut_down: bool) -> Broker
     log_report::attach_full_directories(&mut request, &shared.directories.full());
     let image = shared.controller.image();
     controller::accusations::attach(&mut request, &shared.laggards.accusations(&image));
-    if let Some(state) = shared.rejoin.report().filter(|_| !Protection::ReachedFirst.is_disabled())
-    {
+    if let Some(state) = shared.rejoin.report().filter(|_| !Safeguard::ReachedFirst.is_disabled()) {
         state.attach(&mut request);
     }
     if let Some(cordoned) = shared.directories.unreported_cordon(&image, shared.node_id()) {

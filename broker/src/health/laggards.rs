@@ -16,7 +16,7 @@ use controller::decide::maintenance::demotion;
 use kelda_client::admin::{Condition, Finding};
 use kelda_client::escape;
 use protocol_compat::ids::{BrokerEpoch, BrokerId};
-use storage::mutation::Protection;
+use storage::mutation::Safeguard;
 
 pub(crate) use self::slowness::Samples;
 use self::slowness::{Change, Slowness};
@@ -87,7 +87,7 @@ impl Laggards {
 
     /// Takes what a core has measured.
     pub(crate) fn note(&self, samples: Samples, now: Instant) {
-        if !samples.is_empty() && self.is_enabled() && !Protection::SlowFollowers.is_disabled() {
+        if !samples.is_empty() && self.is_enabled() && !Safeguard::SlowFollowers.is_disabled() {
             lock(&self.state).slowness.note(samples, now);
         }
     }
@@ -109,7 +109,7 @@ impl Laggards {
         for id in silent.keys().filter(|id| !unreachable.contains_key(id)) {
             samples.add(*id, Timing::Delay(PATIENCE));
         }
-        if !Protection::SlowFollowers.is_disabled() {
+        if !Safeguard::SlowFollowers.is_disabled() {
             slowness.note(samples, now);
         }
         if !is_enabled {
@@ -154,7 +154,7 @@ impl Laggards {
 
     /// What the next heartbeat reports.
     pub(crate) fn accusations(&self, image: &MetadataImage) -> Vec<Accusation> {
-        if Protection::Demotion.is_disabled() {
+        if Safeguard::Demotion.is_disabled() {
             return Vec::new();
         }
         let slow = self.slow().and_then(|id| Some((id, image.broker(id)?.epoch, Reason::Slow)));

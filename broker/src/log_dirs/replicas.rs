@@ -14,7 +14,7 @@ use storage::dirs::{FoundPartition, LogDir, Provenance};
 use storage::disk::FileSystem;
 use storage::format::names::{LOG_SUFFIX, PartitionDirKind};
 use storage::log::{Damage, DirectoryFailed};
-use storage::mutation::Protection;
+use storage::mutation::Safeguard;
 use storage::set_aside::Reason;
 use uuid::Uuid;
 
@@ -124,7 +124,7 @@ impl Directories {
     /// a sole replica has no other log to be compared with, and stays offline.
     fn find_old_copies(&mut self, image: &MetadataImage, node: BrokerId) {
         let last = image.broker(node).filter(|it| controller::log_report::sends_reports(it));
-        let Some(last) = last.filter(|_| !Protection::FileProvenance.is_disabled()) else { return };
+        let Some(last) = last.filter(|_| !Safeguard::FileProvenance.is_disabled()) else { return };
         for directory @ Directory { log_dir, .. } in &self.list {
             let epoch = log_dir.previous_broker_epoch().filter(|epoch| *epoch < last.epoch.0);
             if epoch.is_none() || !last.log_dirs.contains(&log_dir.id()) {
@@ -173,7 +173,7 @@ impl Directories {
             let is_copy = topic.is_some_and(|topic| *topic.name() != found.partition.topic);
             let provenance = log_dir.provenance(&found.partition);
             let is_deleted = found.topic_id.is_some_and(|id| deleted.contains(&id));
-            if Protection::ProofOfDeletion.is_disabled() {
+            if Safeguard::ProofOfDeletion.is_disabled() {
                 if is_deleted || found.topic_id.is_none() || is_reassigned(image, node, found) {
                     obsolete.insert(found.path.clone());
                 }
@@ -206,7 +206,7 @@ impl Directories {
                         == (future.topic_id, future.partition.partition)
                     && !has_no_records(fs, it)
             });
-            if has_source || has_no_records(fs, future) || Protection::ProofOfDeletion.is_disabled()
+            if has_source || has_no_records(fs, future) || Safeguard::ProofOfDeletion.is_disabled()
             {
                 continue;
             }

@@ -10,7 +10,7 @@ use controller::mirror::PartitionNote;
 use protocol_compat::batch::produce::CheckedBatch;
 use protocol_compat::hot::replication::Place as Key;
 use protocol_compat::ids::{LeaderEpoch, Offset};
-use storage::mutation::Protection;
+use storage::mutation::Safeguard;
 use tokio::time::Instant;
 
 use super::dispatcher::Route;
@@ -151,7 +151,7 @@ impl Copier {
         let awaits = self.leader()?.topic.mirrored().is_some_and(|it| it.awaits_acls)
             && self.purpose == Purpose::Copy
             && link.definition().settings.acls;
-        if awaits && !Protection::AclsFirst.is_disabled() { Err(Wait::Acls.into()) } else { Ok(()) }
+        if awaits && !Safeguard::AclsFirst.is_disabled() { Err(Wait::Acls.into()) } else { Ok(()) }
     }
 
     /// Takes the offset range of the source's log.
@@ -186,7 +186,7 @@ impl Copier {
             }
             _ => self.cursor.borrow_mut().located(local, source),
         };
-        let is_trusted = self.purpose == Purpose::Copy && Protection::OverlapCheck.is_disabled();
+        let is_trusted = self.purpose == Purpose::Copy && Safeguard::OverlapCheck.is_disabled();
         let verdict = if is_trusted { self.cursor.borrow_mut().confirm() } else { verdict };
         self.follow(core, link, verdict)
     }
@@ -471,7 +471,7 @@ impl Copier {
         let topic = partition.topic.mirrored();
         let topic = topic.filter(|it| {
             !(it.has_old_records && log.reaches_back_to(LeaderEpoch(it.epoch - 1)))
-                || Protection::FreshTombstones.is_disabled()
+                || Safeguard::FreshTombstones.is_disabled()
         });
         let known = [
             topic.map(|it| it.since_ms),
@@ -490,7 +490,7 @@ impl Copier {
     /// a later batch does.
     pub(super) fn found_nothing(&self, core: &Rc<Core>) -> Result<(), Halt> {
         self.withheld.set(Some(self.position()));
-        if Protection::ProvenGaps.is_disabled() && self.cursor.borrow().is_copying() {
+        if Safeguard::ProvenGaps.is_disabled() && self.cursor.borrow().is_copying() {
             let end = self.source.get().unwrap_or_default().1;
             self.append(core, vec![batches::filler(end).map_err(Failure::from)?])?;
         }
@@ -510,7 +510,7 @@ async fn check_all(
     mut batches: Vec<CheckedBatch>,
 ) -> (Vec<CheckedBatch>, Result<(), Failure>) {
     let mut decompressed = 0;
-    for at in (0..batches.len()).filter(|_| !Protection::SourceBounds.is_disabled()) {
+    for at in (0..batches.len()).filter(|_| !Safeguard::SourceBounds.is_disabled()) {
         match local::check(core, &batches[at]).await {
             Ok(was_compressed) => decompressed += usize::from(was_compressed),
             Err(failure) => match local::renumber(core, &batches[at]).await {

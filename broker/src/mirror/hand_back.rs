@@ -7,7 +7,7 @@ use controller::mirror::{self, Change, GroupHome, Phase};
 use futures_util::future::join_all;
 use kelda_client::mirror::Query;
 use protocol_compat::ids::PartitionIndex;
-use storage::mutation::Protection;
+use storage::mutation::Safeguard;
 
 use super::groups::{self, Leadership, LocalGroups};
 use super::halt::{Failure, Halt, Subject, Wait};
@@ -42,7 +42,7 @@ pub(super) async fn run(core: &Rc<Core>, link: &LocalLink) -> Result<(), Halt> {
     }
     let mut returning = Topics::from_iter(ready.keys().cloned());
     let outcome = hand_back(core, link, &mut returning).await?;
-    if !leadership.is_current(core) && !Protection::HandBackLeadership.is_disabled() {
+    if !leadership.is_current(core) && !Safeguard::HandBackLeadership.is_disabled() {
         return Err(Wait::HandBack.into());
     }
     done.extend(returning.iter().map(|name| (name.to_string(), ready[name])));

@@ -8,7 +8,7 @@ use std::time::Duration;
 use controller::mirror::{Cause, Change, Difference, Outage, Phase, Promotion, Severity};
 use kelda_client::mirror::CopyState;
 use protocol_compat::system_topics::OFFSETS;
-use storage::mutation::Protection;
+use storage::mutation::Safeguard;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::halt::{Failure, Halt, Subject, Wait};
@@ -120,7 +120,7 @@ async fn await_records(
     patience: &mut Patience,
 ) -> Result<(Marks, ClusterReport), Halt> {
     let first = promoted_marks(core, link, promotion).await?;
-    if Protection::PromotionWait.is_disabled() {
+    if Safeguard::PromotionWait.is_disabled() {
         return Ok((first, report::collect(core, link).await));
     }
     tasks::pause(Duration::from_millis(promotion.quiet_ms.min(1 << 40))).await;
@@ -153,7 +153,7 @@ async fn find_losses(
     promotion: Promotion,
     (marks, cluster): (&Marks, &ClusterReport),
 ) -> Result<Vec<Difference>, Halt> {
-    if Protection::PromotionWait.is_disabled() {
+    if Safeguard::PromotionWait.is_disabled() {
         return Ok(Vec::new());
     }
     let mut differences = survey::survey(core, link, Depth::Asked).await?;

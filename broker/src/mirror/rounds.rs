@@ -14,7 +14,7 @@ use controller::mirror::{self, Cause, Change, Difference, GroupHome, Phase};
 use kelda_client::mirror::CopyState;
 use protocol_compat::ids::{PartitionIndex, TopicId};
 use protocol_compat::system_topics::OFFSETS;
-use storage::mutation::Protection;
+use storage::mutation::Safeguard;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -301,7 +301,7 @@ impl Rounds {
         round.marks.append(&mut link.client.offsets_at(&view, wanted, LATEST).await.0);
         let reports = report::collect(core, link).await.partitions;
         let mut laggards = self.laggards(&round, &reports)?;
-        laggards.retain(|_| !Protection::OffsetsBehindRecords.is_disabled());
+        laggards.retain(|_| !Safeguard::OffsetsBehindRecords.is_disabled());
         match self.barrier.assess(&laggards, round.start.instant, Instant::now()) {
             Verdict::Wait(wait) => {
                 self.round = Some(round);

@@ -6,7 +6,7 @@ mod silence;
 use std::cell::{Cell, RefCell};
 
 use protocol_compat::ids::BrokerId;
-use storage::mutation::Protection;
+use storage::mutation::Safeguard;
 
 use self::silence::Silences;
 use super::Partition;
@@ -73,7 +73,7 @@ impl Laggards {
         shared.note(self.samples.take(), core.now());
         let slow = shared.slow().filter(|id| *id != core.shared.node_id());
         let mut has_news = self.has_news.take() | (self.slow.replace(slow) != slow);
-        let is_enabled = shared.is_enabled() && !Protection::SilentFollowers.is_disabled();
+        let is_enabled = shared.is_enabled() && !Safeguard::SilentFollowers.is_disabled();
         let is_in_service =
             |id| is_enabled && core.image().broker(id).is_some_and(|it| it.is_active());
         let is_missed = |id, or_outside: bool| {

@@ -58,7 +58,7 @@ use protocol_compat::ids::{
 };
 use storage::checkpointer::LogPositions;
 use storage::log::{Appended, CleaningOutcome, DirectoryFailed, Log};
-use storage::mutation::Protection;
+use storage::mutation::Safeguard;
 
 pub use self::append::{append, refuse_queue, trusted_batch};
 use self::append_queue::AppendQueue;
@@ -745,7 +745,7 @@ pub fn progress(core: &Rc<Core>, partition: &Rc<Partition>) {
     let memory = &core.shared.memory;
     let is_worthwhile =
         has_followers || memory.used(Kind::Request) > memory.limit(Kind::Request) / 4;
-    if is_worthwhile && !Protection::EarlyRelease.is_disabled() {
+    if is_worthwhile && !Safeguard::EarlyRelease.is_disabled() {
         replica.newly_written().for_each(|(target, _)| target.written(core));
     }
     if replica.log().is_saving_log_start() {

@@ -8,7 +8,7 @@ use controller::image::topics::{DIRECTORY_LOST, DIRECTORY_WITHDRAWN, is_director
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::{DirectoryId, Offset, PartitionIndex, TopicId, TopicPartition};
 use storage::log::Log;
-use storage::mutation::Protection;
+use storage::mutation::Safeguard;
 use tokio::task::JoinSet;
 
 use super::{Partition, Place, Topic, offline, reopen, restoring};
@@ -204,7 +204,7 @@ fn assume(core: &Rc<Core>, partition: &Rc<Partition>, image: &PartitionImage) {
     let is_registered = registered == Some(core.shared.incarnation);
     // Batches of a lower epoch would corrupt the log's epoch history, and fence coordinators.
     let ahead = replica.log().latest_leader_epoch().filter(|epoch| *epoch > image.leader_epoch);
-    let ahead = ahead.filter(|_| !Protection::UniqueIds.is_disabled());
+    let ahead = ahead.filter(|_| !Safeguard::UniqueIds.is_disabled());
     if core.shared.replicas.set_epoch_ahead((topic.id, index), ahead) {
         tracing::warn!(
             partition = %partition.name(),

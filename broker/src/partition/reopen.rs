@@ -13,7 +13,7 @@ use std::time::Duration;
 use protocol_compat::hot::replication::Place as Key;
 use protocol_compat::ids::{DirectoryId, PartitionIndex};
 use storage::log::Log;
-use storage::mutation::Protection;
+use storage::mutation::Safeguard;
 use tokio::sync::Mutex;
 
 use super::place;
@@ -127,7 +127,7 @@ pub(super) async fn run(
         }
         let attempt = Rc::new(Attempt::default());
         attempts.0.borrow_mut().insert(key, Rc::clone(&attempt));
-        let still = Some(still).filter(|_| Protection::RepairBudget.is_disabled());
+        let still = Some(still).filter(|_| Safeguard::RepairBudget.is_disabled());
         let opened = open(&core, &topic, index, directory, &attempt, &mut history).await;
         drop(still);
         let _still = tasks::idle(core.updates.hold()).await;

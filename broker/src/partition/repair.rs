@@ -18,7 +18,7 @@ use protocol_compat::hot::replication::Place as Key;
 use protocol_compat::ids::{DirectoryId, Offset, PartitionIndex};
 use storage::dirs::{DamagedLog, LogDir};
 use storage::log::{DirectoryFailed, Patch, PatchStep};
-use storage::mutation::Protection;
+use storage::mutation::Safeguard;
 use uuid::Uuid;
 
 use super::reopen::Attempt;
@@ -54,7 +54,7 @@ impl Repair<'_> {
     pub(super) async fn run(&self, history: &mut History) -> Option<()> {
         let may_patch = history.failed_patches < FAILED_PATCHES_MAX
             && history.waiting.is_none()
-            && !Protection::RepairBudget.is_disabled();
+            && !Safeguard::RepairBudget.is_disabled();
         history.failed_patches += u32::from(may_patch);
         if !(may_patch && self.patch().await?) {
             self.truncate(history).await?;
@@ -114,7 +114,7 @@ impl Repair<'_> {
         };
         let bytes = log.truncated_bytes();
         let promise = self.core.shared.directories.space(self.directory).promise(bytes);
-        let sets_aside = bytes == 0 || promise.is_some() || Protection::RepairBudget.is_disabled();
+        let sets_aside = bytes == 0 || promise.is_some() || Safeguard::RepairBudget.is_disabled();
         if !sets_aside && !self.is_on_leader(&log, &mut history.confirmation).await {
             if !std::mem::replace(&mut history.has_warned, true) {
                 tracing::error!(%partition, bytes, "too little disk space to set a damaged log aside, and the leader may lack its records: the repair waits for free space");

@@ -10,7 +10,7 @@ use kelda_backup::restore::topic::{self, FINISHED, PLAN_CONFIG};
 use kelda_backup::restore::{Downloads, Fill, State};
 use kelda_tiered::TopicIdPartition;
 use protocol_compat::ids::{LeaderEpoch, PartitionIndex};
-use storage::mutation::Protection;
+use storage::mutation::Safeguard;
 use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
 
 use super::{RemoteStorage, metadata};
@@ -56,7 +56,7 @@ impl RemoteStorage {
         plan_id(core, topic).is_some()
             || has_lost_log
                 && (topic.tiered.get().is_enabled || is_copied())
-                && !Protection::Refill.is_disabled()
+                && !Safeguard::Refill.is_disabled()
     }
 
     /// Limits the replicas that download at the same time.

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use protocol_compat::ids::{BrokerId, Offset};
 use storage::log::RemovedDeletes;
-use storage::mutation::Protection;
+use storage::mutation::Safeguard;
 
 /// The followers that have copied this leader's log from its start, with the state of its
 /// compaction at that time. What was removed by then, they have no trace of.
@@ -25,7 +25,7 @@ impl Copies {
         log_start: Offset,
         removed: RemovedDeletes,
     ) -> bool {
-        if offset >= removed.end || Protection::CompactionAgreement.is_disabled() {
+        if offset >= removed.end || Safeguard::CompactionAgreement.is_disabled() {
             self.0.remove(&follower);
             return true;
         }

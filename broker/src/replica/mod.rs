@@ -28,7 +28,7 @@ use protocol_compat::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, Timestamp
 use storage::log::{
     AppendError, Appended, Durability, LeaderAppend, Log, LogConfig, RemotePart, StageOutcome,
 };
-use storage::mutation::Protection;
+use storage::mutation::Safeguard;
 
 use crate::health::laggards::timing::Timing;
 use crate::replica::copies::Copies;
@@ -459,7 +459,7 @@ impl<T> Replica<T> {
     pub(crate) fn has_min_isr(&self) -> bool {
         let members = self.isr().map(Isr::members);
         let has_racks = |ids: &[BrokerId]| {
-            self.min_racks.is_met_by(ids.iter().copied()) || Protection::MinRacks.is_disabled()
+            self.min_racks.is_met_by(ids.iter().copied()) || Safeguard::MinRacks.is_disabled()
         };
         members.is_some_and(|it| it.len() >= self.min_isr && has_racks(it))
     }

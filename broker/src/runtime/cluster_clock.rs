@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Instant;
 
 use protocol_compat::ids::Timestamp;
-use storage::mutation::Protection;
+use storage::mutation::Safeguard;
 
 use super::clock::monotonic;
 
@@ -59,7 +59,7 @@ impl ClusterClock {
     pub(crate) fn error_ms(&self, now: Instant, wall: Timestamp) -> i64 {
         // A caller that sees a new time must then see its doubt.
         let agreed = self.agreed_offset_ms.load(Ordering::SeqCst);
-        if agreed == OWN || Protection::ClockAgreement.is_disabled() {
+        if agreed == OWN || Safeguard::ClockAgreement.is_disabled() {
             return 0;
         }
         let error = self.offset(now, wall).saturating_sub(agreed);
@@ -74,7 +74,7 @@ impl ClusterClock {
     /// How far the agreed time is ahead of the time that two clocks have reached. Whatever expires
     /// must wait that much longer. `i64::MAX` until a second clock is known, if there is one.
     pub(crate) fn doubt_ms(&self) -> i64 {
-        if Protection::ClockAgreement.is_disabled() {
+        if Safeguard::ClockAgreement.is_disabled() {
             0
         } else {
             self.doubt_ms.load(Ordering::SeqCst)
@@ -85,7 +85,7 @@ impl ClusterClock {
     /// other broker confirms nothing once there is one.
     pub(crate) fn doubt_ms_given(&self, has_peers: bool) -> i64 {
         let is_outdated = has_peers && self.was_alone.load(Ordering::SeqCst);
-        if is_outdated && !Protection::ClockAgreement.is_disabled() {
+        if is_outdated && !Safeguard::ClockAgreement.is_disabled() {
             i64::MAX
         } else {
             self.doubt_ms()

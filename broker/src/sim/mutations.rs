@@ -1,44 +1,15 @@
 //! The planted faults: each switch of [`storage::mutation`], the scenario that finds it, and how.
 
-use std::fmt;
+use storage::mutation::Safeguard::{self, *};
 
-use storage::mutation::Protection::*;
-use storage::mutation::Safeguard::*;
-use storage::mutation::{Protection, Safeguard};
-
-use self::Mutation::{Protection as P, Safeguard as S};
 use self::Runs::{Always, OnRequest};
 use self::Scenario::*;
 
-/// A switch of [`storage::mutation`].
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Mutation {
-    Safeguard(Safeguard),
-    Protection(Protection),
-}
-
-impl fmt::Debug for Mutation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            S(safeguard) => fmt::Debug::fmt(safeguard, f),
-            P(protection) => fmt::Debug::fmt(protection, f),
-        }
-    }
-}
-
-impl Mutation {
-    pub(super) fn all() -> Vec<Self> {
-        let mut all = Vec::from_iter(TABLE.iter().map(|row| row.0));
-        all.dedup();
-        all
-    }
-
-    pub(super) fn apply(self) {
-        match self {
-            S(safeguard) => safeguard.disable(),
-            P(protection) => protection.disable(),
-        }
-    }
+/// The safeguards that the table plants faults in.
+pub(super) fn safeguards() -> Vec<Safeguard> {
+    let mut all = Vec::from_iter(TABLE.iter().map(|row| row.0));
+    all.dedup();
+    all
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -69,68 +40,68 @@ enum Runs {
 
 /// A fault, its scenario, and the symptoms that count. A switch also changes the schedule, so any
 /// other violation proves nothing. `PROCEDURE: TEXT` counts only after that procedure of the operator.
-type Row = (Mutation, Scenario, Runs, &'static [&'static str]);
+type Row = (Safeguard, Scenario, Runs, &'static [&'static str]);
 
 #[rustfmt::skip]
 const TABLE: &[Row] = &[
-    (S(TopicIdentity), RandomFaults, Always, &["/churn-"]),
-    (S(CrashElection), RandomFaults, OnRequest, &["no service with two nodes", "below the high watermark"]),
-    (S(EmptyVoter), RandomFaults, OnRequest, &["committed metadata was overwritten"]),
-    (S(DamageDetection), RandomFaults, OnRequest, &["is lost", "returned", "a transaction that was", "replicas are wrong"]),
-    (S(CheckpointOrder), RandomFaults, OnRequest, &["deleted records returned", "a transaction that was"]),
-    (S(StallDetection), RandomFaults, OnRequest, &["a hung disk keeps leading"]),
-    (S(JournalAcknowledgement), PowerFailure, Always, &["is lost", "below the high watermark", "is damaged"]),
-    (P(DirectAcknowledgement), CrashModel, Always, &["record is lost"]),
-    (P(JournalHandover), CrashModel, Always, &["record is lost"]),
-    (P(UniqueIds), RandomFaults, OnRequest, &["Restore: issued twice", "LostMetadata: issued twice"]),
-    (P(UniqueIds), Registry, Always, &["has two schemas"]),
-    (P(ProofOfDeletion), RandomFaults, OnRequest, &["ForeignDirectory: deleted without proof"]),
-    (P(FileProvenance), RandomFaults, OnRequest, &["MoveWithoutDotFiles: is lost", "StaleRestore: passes verification"]),
-    (P(RepairBudget), RandomFaults, OnRequest, &["SmallDisk: unexplained", "BadSector: unexplained", "SlowRepair: blocks failover"]),
-    (P(CompactionAgreement), RandomFaults, OnRequest, &["LongAbsence: a transaction that was", "LongAbsence: a deleted key"]),
-    (P(ClockAgreement), RandomFaults, OnRequest, &["ClockAhead: is lost", "Retention: expires early", "ClockBack: does not time out"]),
-    (P(QuorumIdentity), RandomFaults, OnRequest, &["LateDisks: spliced"]),
-    (P(UploadBeforeDeletion), Tiered, Always, &["is in neither tier"]),
-    (P(SilenceTimeouts), Isolation, Always, &["does not finish", "does not arrive"]),
-    (P(ArrivalCharging), Isolation, Always, &["is not served"]),
-    (P(OwnerFairness), Isolation, Always, &["is not served"]),
-    (P(EarlyRelease), Isolation, Always, &["is not served"]),
-    (P(ExclusivePrefix), Backup, Always, &["a second copy writes"]),
-    (P(Timelines), Backup, OnRequest, &["are mixed", "needs is gone"]),
-    (P(Refill), Backup, OnRequest, &["the plan hides the loss"]),
-    (P(PartitionDates), Backup, OnRequest, &["the plan hides the loss"]),
-    (P(ConsistentPlan), Backup, OnRequest, &["an intact bucket has damage"]),
-    (P(SchemasFirst), Backup, OnRequest, &["is restored without schema"]),
-    (P(RetainedStates), Backup, OnRequest, &["is gone"]),
-    (P(ConsistentCut), Backup, OnRequest, &["results are not exact"]),
-    (P(StoredPolicy), Backup, OnRequest, &["is gone", "a complete backup lacks"]),
-    (P(TailCopies), Backup, OnRequest, &["the backup stays incomplete"]),
-    (P(EarlierProofs), Backup, OnRequest, &["the owner does not back up"]),
-    (P(OffsetsBehindRecords), Mirror, Always, &["the pipeline skips"]),
-    (P(OverlapCheck), Mirror, OnRequest, &["the copy is spliced"]),
-    (P(PromotionWait), Mirror, OnRequest, &["a promotion loses", "the pipeline skips"]),
-    (P(RewindFirst), Mirror, OnRequest, &["a local group skips"]),
-    (P(HandBackLeadership), Mirror, OnRequest, &["the pipeline repeats"]),
-    (P(WholeComparison), MirrorCommands, Always, &["leaves out"]),
-    (P(FreshTombstones), MirrorCommands, OnRequest, &["a deleted key"]),
-    (P(IndependentTopics), MirrorCommands, OnRequest, &["one topic blocks"]),
-    (P(ProvenGaps), MirrorCommands, OnRequest, &["empty responses make a gap"]),
-    (P(AclsFirst), MirrorCommands, OnRequest, &["are open to"]),
-    (P(HeldAllows), MirrorCommands, OnRequest, &["a DENY for a role", "are open to"]),
-    (P(SourceBounds), MirrorCommands, OnRequest, &["overflow", "noise cannot be read"]),
-    (P(CommitFloor), FullDisks, Always, &["the reserve is used up", "commits do not stop"]),
-    (P(RewriteAfterFullDisk), FullDisks, Always, &["is lost", "is damaged", "corrupt"]),
-    (P(StaleBrokers), PartialFailures, OnRequest, &["stall for", "starves"]),
-    (P(SilentFollowers), PartialFailures, OnRequest, &["stall for"]),
-    (P(SlowFollowers), PartialFailures, OnRequest, &["stay slow"]),
-    (P(Demotion), PartialFailures, OnRequest, &["stall for", "stay slow"]),
-    (P(MinRacks), Racks, Always, &["in one rack"]),
-    (P(ReachedFirst), Evictions, Always, &["leads unreached"]),
-    (P(SafeStop), Evictions, OnRequest, &["stall for"]),
-    (P(StopTurns), Evictions, OnRequest, &["stall for"]),
+    (TopicIdentity, RandomFaults, Always, &["/churn-"]),
+    (CrashElection, RandomFaults, OnRequest, &["no service with two nodes", "below the high watermark"]),
+    (EmptyVoter, RandomFaults, OnRequest, &["committed metadata was overwritten"]),
+    (DamageDetection, RandomFaults, OnRequest, &["is lost", "returned", "a transaction that was", "replicas are wrong"]),
+    (CheckpointOrder, RandomFaults, OnRequest, &["deleted records returned", "a transaction that was"]),
+    (StallDetection, RandomFaults, OnRequest, &["a hung disk keeps leading"]),
+    (JournalAcknowledgement, PowerFailure, Always, &["is lost", "below the high watermark", "is damaged"]),
+    (DirectAcknowledgement, CrashModel, Always, &["record is lost"]),
+    (JournalHandover, CrashModel, Always, &["record is lost"]),
+    (UniqueIds, RandomFaults, OnRequest, &["Restore: issued twice", "LostMetadata: issued twice"]),
+    (UniqueIds, Registry, Always, &["has two schemas"]),
+    (ProofOfDeletion, RandomFaults, OnRequest, &["ForeignDirectory: deleted without proof"]),
+    (FileProvenance, RandomFaults, OnRequest, &["MoveWithoutDotFiles: is lost", "StaleRestore: passes verification"]),
+    (RepairBudget, RandomFaults, OnRequest, &["SmallDisk: unexplained", "BadSector: unexplained", "SlowRepair: blocks failover"]),
+    (CompactionAgreement, RandomFaults, OnRequest, &["LongAbsence: a transaction that was", "LongAbsence: a deleted key"]),
+    (ClockAgreement, RandomFaults, OnRequest, &["ClockAhead: is lost", "Retention: expires early", "ClockBack: does not time out"]),
+    (QuorumIdentity, RandomFaults, OnRequest, &["LateDisks: spliced"]),
+    (UploadBeforeDeletion, Tiered, Always, &["is in neither tier"]),
+    (SilenceTimeouts, Isolation, Always, &["does not finish", "does not arrive"]),
+    (ArrivalCharging, Isolation, Always, &["is not served"]),
+    (OwnerFairness, Isolation, Always, &["is not served"]),
+    (EarlyRelease, Isolation, Always, &["is not served"]),
+    (ExclusivePrefix, Backup, Always, &["a second copy writes"]),
+    (Timelines, Backup, OnRequest, &["are mixed", "needs is gone"]),
+    (Refill, Backup, OnRequest, &["the plan hides the loss"]),
+    (PartitionDates, Backup, OnRequest, &["the plan hides the loss"]),
+    (ConsistentPlan, Backup, OnRequest, &["an intact bucket has damage"]),
+    (SchemasFirst, Backup, OnRequest, &["is restored without schema"]),
+    (RetainedStates, Backup, OnRequest, &["is gone"]),
+    (ConsistentCut, Backup, OnRequest, &["results are not exact"]),
+    (StoredPolicy, Backup, OnRequest, &["is gone", "a complete backup lacks"]),
+    (TailCopies, Backup, OnRequest, &["the backup stays incomplete"]),
+    (EarlierProofs, Backup, OnRequest, &["the owner does not back up"]),
+    (OffsetsBehindRecords, Mirror, Always, &["the pipeline skips"]),
+    (OverlapCheck, Mirror, OnRequest, &["the copy is spliced"]),
+    (PromotionWait, Mirror, OnRequest, &["a promotion loses", "the pipeline skips"]),
+    (RewindFirst, Mirror, OnRequest, &["a local group skips"]),
+    (HandBackLeadership, Mirror, OnRequest, &["the pipeline repeats"]),
+    (WholeComparison, MirrorCommands, Always, &["leaves out"]),
+    (FreshTombstones, MirrorCommands, OnRequest, &["a deleted key"]),
+    (IndependentTopics, MirrorCommands, OnRequest, &["one topic blocks"]),
+    (ProvenGaps, MirrorCommands, OnRequest, &["empty responses make a gap"]),
+    (AclsFirst, MirrorCommands, OnRequest, &["are open to"]),
+    (HeldAllows, MirrorCommands, OnRequest, &["a DENY for a role", "are open to"]),
+    (SourceBounds, MirrorCommands, OnRequest, &["overflow", "noise cannot be read"]),
+    (CommitFloor, FullDisks, Always, &["the reserve is used up", "commits do not stop"]),
+    (RewriteAfterFullDisk, FullDisks, Always, &["is lost", "is damaged", "corrupt"]),
+    (StaleBrokers, PartialFailures, OnRequest, &["stall for", "starves"]),
+    (SilentFollowers, PartialFailures, OnRequest, &["stall for"]),
+    (SlowFollowers, PartialFailures, OnRequest, &["stay slow"]),
+    (Demotion, PartialFailures, OnRequest, &["stall for", "stay slow"]),
+    (MinRacks, Racks, Always, &["in one rack"]),
+    (ReachedFirst, Evictions, Always, &["leads unreached"]),
+    (SafeStop, Evictions, OnRequest, &["stall for"]),
+    (StopTurns, Evictions, OnRequest, &["stall for"]),
 ];
 
-/// `Protection` is not exhaustive for this crate, so the test reads the variants in the source.
+/// An enum cannot list its variants, so the test reads them in the source.
 #[test]
 fn every_switch_has_a_row() {
     let source = include_str!("../../../storage/src/mutation.rs");
@@ -138,7 +109,7 @@ fn every_switch_has_a_row() {
     let lines = bodies.flat_map(|body| body.lines().skip(1)).map(str::trim);
     let mut switches = Vec::from_iter(lines.filter_map(|it| it.strip_suffix(',')));
     switches.retain(|it| !it.starts_with("//"));
-    let mut rows = Vec::from_iter(Mutation::all().iter().map(|it| format!("{it:?}")));
+    let mut rows = Vec::from_iter(safeguards().iter().map(|it| format!("{it:?}")));
     switches.sort_unstable();
     rows.sort_unstable();
     assert_eq!(rows, switches);
@@ -183,7 +154,7 @@ mod detection {
 
     /// Plants each selected fault of a scenario until a seed shows its symptom, and passes without it.
     fn assert_detected(scenario: Scenario, runner: &Runner) {
-        let selected = selection("KELDA_SIM_MUTATIONS", &Mutation::all());
+        let selected = selection("KELDA_SIM_MUTATIONS", &safeguards());
         let is_selected = |(mutation, own, runs, _): &&Row| {
             *own == scenario
                 && selected.as_ref().map_or(*runs == Always, |it| it.contains(mutation))

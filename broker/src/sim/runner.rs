@@ -10,7 +10,9 @@ use std::sync::Mutex;
 use std::sync::mpsc;
 use std::time::Duration;
 
-use super::mutations::Mutation;
+use storage::mutation::Safeguard;
+
+use super::mutations::safeguards;
 use super::operator::Procedure;
 use super::os::tasks::LAST_POLLED;
 use super::os::{interpose, process};
@@ -50,7 +52,7 @@ impl Runner {
     }
 
     /// Returns the summary of a run that passed, or the violation.
-    pub(super) fn run(&self, seed: u64, disabled: Option<Mutation>) -> Result<String, String> {
+    pub(super) fn run(&self, seed: u64, disabled: Option<Safeguard>) -> Result<String, String> {
         let logs =
             if env::var_os("KELDA_LOG").is_some() { Stdio::inherit() } else { Stdio::null() };
         let output = Command::new(env::current_exe().expect("the test binary"))
@@ -108,7 +110,7 @@ fn run_child<F: Future<Output = usize> + 'static>(seed: u64, scenario: fn() -> F
     let (running, ended) = mpsc::channel();
     let simulate = move || {
         running.send(ThreadClock::current()).expect("a receiver");
-        selection(DISABLE, &Mutation::all()).into_iter().flatten().for_each(Mutation::apply);
+        selection(DISABLE, &safeguards()).into_iter().flatten().for_each(Safeguard::disable);
         process::simulate(seed, async move {
             report(0, &format!("{} records{}", scenario().await, coverage::summary()))
         });

@@ -5,7 +5,7 @@ use kafka_protocol::messages::{
     AllocateProducerIdsRequest, AllocateProducerIdsResponse, BrokerHeartbeatRequest,
 };
 use protocol_compat::ids::BrokerId;
-use storage::mutation::Protection;
+use storage::mutation::Safeguard;
 
 use super::Core;
 use crate::decide::epochs::Cause;
@@ -25,7 +25,7 @@ impl Core {
         }
         let recorded = history::epoch_floor(self.replay.image());
         let floor = self.node.epoch_after_last_loss().filter(|floor| Some(*floor) > recorded);
-        let Some(floor) = floor.filter(|_| !Protection::UniqueIds.is_disabled()) else {
+        let Some(floor) = floor.filter(|_| !Safeguard::UniqueIds.is_disabled()) else {
             return Ok(());
         };
         // Every floor that was recorded after the backup is above the backup's epoch.
@@ -45,7 +45,7 @@ impl Core {
 
     /// Runs before every append, so that a new leader learns of a loss no later than of its election.
     pub(super) fn record_losses(&mut self, next: &[MetadataRecord]) -> Result<(), ControllerError> {
-        if Protection::UniqueIds.is_disabled() {
+        if Safeguard::UniqueIds.is_disabled() {
             return Ok(());
         }
         if epochs::may_lose_schemas(self.replay.image(), next) {
@@ -83,7 +83,7 @@ impl Core {
         &mut self,
         request: &AllocateProducerIdsRequest,
     ) -> Result<AllocateProducerIdsResponse, ControllerError> {
-        let skips = !self.has_skipped_ids && !Protection::UniqueIds.is_disabled();
+        let skips = !self.has_skipped_ids && !Safeguard::UniqueIds.is_disabled();
         let skip_at_ms = skips.then(clock::now_ms);
         let response = self.decide(|it, _, _| producer_ids::allocate(it, request, skip_at_ms))?;
         self.has_skipped_ids |= response.error_code == 0;

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use bytes::{Buf, BufMut, Bytes};
 use protocol_compat::batch::BatchHeader;
 use protocol_compat::ids::{LeaderEpoch, Uuid};
-use storage::mutation::Protection;
+use storage::mutation::Safeguard;
 
 use crate::history::is_after_loss;
 
@@ -37,7 +37,7 @@ impl Lineage {
     pub fn conflicts_with(&self, other: &Self) -> bool {
         let ids_differ = self.quorum_id.zip(other.quorum_id).is_some_and(|(a, b)| a != b);
         let differs = |(epoch, crc)| other.epochs.get(epoch).is_some_and(|theirs| theirs != crc);
-        (ids_differ || self.epochs.iter().any(differs)) && !Protection::QuorumIdentity.is_disabled()
+        (ids_differ || self.epochs.iter().any(differs)) && !Safeguard::QuorumIdentity.is_disabled()
     }
 
     /// Whether this node was restored from a backup, and a candidate whose log ends in `last` was

@@ -11,7 +11,7 @@ use crate::disk::FileSystem;
 use crate::format::manifest::is_later_generation;
 use crate::format::names::{self, LOG_SUFFIX};
 use crate::log::{DirectoryFailed, evidence, tail};
-use crate::mutation::Protection;
+use crate::mutation::Safeguard;
 use crate::set_aside::{self, Reason};
 use crate::small_files::{self, if_present};
 
@@ -60,7 +60,7 @@ impl LogDir {
 
     /// Whether a partition directory was copied from one with another name.
     pub(super) fn is_copy(&self, dir: &Path) -> Result<bool, DirectoryFailed> {
-        Ok(!Protection::FileProvenance.is_disabled()
+        Ok(!Safeguard::FileProvenance.is_disabled()
             && evidence::has_own_name(&*self.fs, dir)? == Some(false))
     }
 
@@ -87,7 +87,7 @@ impl LogDir {
     pub fn is_redundant(&self, partition: &TopicPartition, other: &Path) -> bool {
         let (fs, dir) = (&*self.fs, self.path_of(partition));
         if evidence::list(fs, &dir).is_ok_and(|it| it.is_empty())
-            || Protection::ProofOfDeletion.is_disabled()
+            || Safeguard::ProofOfDeletion.is_disabled()
         {
             return true;
         }
@@ -118,7 +118,7 @@ impl LogDir {
             it.generation == recorded.generation
                 || is_later_generation(recorded.generation, it.generation)
         });
-        if !is_same_log || Protection::FileProvenance.is_disabled() {
+        if !is_same_log || Safeguard::FileProvenance.is_disabled() {
             return Ok(());
         }
         self.checkpoints.durable().adopt(partition, recorded);
@@ -221,7 +221,7 @@ impl LogDir {
     fn hides_loss(&self, partition: &TopicPartition) -> bool {
         let Some(recorded) = self.checkpoints.durable().get(partition) else { return false };
         let dir = self.path_of(partition);
-        !Protection::FileProvenance.is_disabled()
+        !Safeguard::FileProvenance.is_disabled()
             && (matches!(self.topic_id(&dir), Ok(Some(id)) if id != recorded.topic_id)
                 || self.is_copy(&dir).unwrap_or(false))
     }

@@ -14,7 +14,7 @@ use crate::failure::failed;
 use crate::format::checked_line;
 use crate::format::names::{CLEAN_SHUTDOWN, JOURNAL_LIST};
 use crate::log::{DirectoryFailed, evidence};
-use crate::mutation::Protection;
+use crate::mutation::Safeguard;
 use crate::small_files;
 
 type Result<T> = std::result::Result<T, DirectoryFailed>;
@@ -60,7 +60,7 @@ pub(crate) fn left_behind(
     dir: &Path,
     checkpoints: &Checkpoints,
 ) -> Result<Option<String>> {
-    let missing = missing(fs, dir)?.filter(|_| !Protection::FileProvenance.is_disabled());
+    let missing = missing(fs, dir)?.filter(|_| !Safeguard::FileProvenance.is_disabled());
     let Some((run, journal)) = missing else { return Ok(None) };
     match checkpoints.durable().run() {
         Run::Unnamed => return Ok(None),

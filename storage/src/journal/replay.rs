@@ -20,7 +20,7 @@ use crate::format::manifest::is_later_generation;
 use crate::format::names;
 use crate::log::DirectoryFailed;
 use crate::log::evidence::{self, current_partitions};
-use crate::mutation::Protection;
+use crate::mutation::Safeguard;
 use crate::set_aside::JOURNAL_SUFFIX;
 
 type Result<T> = std::result::Result<T, DirectoryFailed>;
@@ -288,7 +288,7 @@ impl<'a> Replay<'a> {
         let Some(log) = self.logs.get_mut(&key) else {
             self.has_unknown_entries |= !self.is_found[&key]
                 && !self.has_checkpoint
-                && !Protection::ProofOfDeletion.is_disabled();
+                && !Safeguard::ProofOfDeletion.is_disabled();
             return Ok(());
         };
         (self.visit)(log, self.fs, entry, batches)
@@ -304,7 +304,7 @@ impl<'a> Replay<'a> {
             return target(dir, name);
         }
         let durable = checkpoints.durable();
-        if !self.has_checkpoint || Protection::ProofOfDeletion.is_disabled() {
+        if !self.has_checkpoint || Safeguard::ProofOfDeletion.is_disabled() {
             return Ok(None);
         }
         let recorded = self.recorded.get_or_insert_with(|| {

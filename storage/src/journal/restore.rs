@@ -22,7 +22,7 @@ use crate::log::evidence::{self, Evidence};
 use crate::log::scan::intact_end;
 use crate::log::tracker::replace_epoch_checkpoint;
 use crate::log::{DirectoryFailed, tail};
-use crate::mutation::Protection;
+use crate::mutation::Safeguard;
 use crate::set_aside::{self, Reason};
 use crate::{small_files, syncs, unreadable};
 
@@ -148,7 +148,7 @@ impl Target {
         if (self.base == NO_SEGMENT || entry.segment > self.base)
             && let Some(last) = BatchIter::new(batches).map_while(Result::ok).last()
             && last.header.next_offset() > self.synced
-            && !Protection::ProofOfDeletion.is_disabled()
+            && !Safeguard::ProofOfDeletion.is_disabled()
         {
             // If the missing files return, the log must not open without these batches.
             self.durable = self.durable.max(last.header.next_offset());

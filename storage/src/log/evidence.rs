@@ -16,7 +16,7 @@ use crate::format::names::{
     self, DAMAGE_MARKER, LOG_SUFFIX, MANIFEST, PartitionDirKind, PartitionDirName,
 };
 use crate::format::{checked_line, partition_metadata};
-use crate::mutation::{Protection, Safeguard};
+use crate::mutation::Safeguard;
 use crate::small_files::{self, if_present};
 
 /// The topic of the metadata log, which the controller opens and recovers itself.
@@ -102,7 +102,7 @@ impl Evidence {
                     it.topic_id == manifest.topic_id
                         && ![0, manifest.generation].contains(&it.generation)
                         && !is_later_generation(manifest.generation, it.generation)
-                        && !Protection::FileProvenance.is_disabled()
+                        && !Safeguard::FileProvenance.is_disabled()
                 });
                 let is_outdated = replaced
                     .is_some_and(|it| is_later_generation(it.generation, manifest.generation));

@@ -16,7 +16,7 @@ use crate::disk::{File, FileSystem, OpenMode};
 use crate::failure::failed;
 use crate::format::manifest::SegmentEntry;
 use crate::format::names::{self, LOG_SUFFIX};
-use crate::mutation::Protection;
+use crate::mutation::Safeguard;
 use crate::unreadable;
 
 /// A segment whose contents are not those that the log had.
@@ -43,7 +43,7 @@ pub(crate) fn outdated(
     found: &[(Offset, u64)],
     reads: Reads,
 ) -> Result<Vec<Outdated>, DirectoryFailed> {
-    let manifest = evidence.manifest.as_ref().filter(|_| !Protection::FileProvenance.is_disabled());
+    let manifest = evidence.manifest.as_ref().filter(|_| !Safeguard::FileProvenance.is_disabled());
     let Some(manifest) = manifest else { return Ok(Vec::new()) };
     let last_base = found.last().map_or(Offset(0), |(base, _)| *base);
     let mut all = Vec::new();
@@ -98,7 +98,7 @@ pub(super) fn compare(
     is_compacted: bool,
     start: impl FnOnce(Offset) -> Option<u64>,
 ) -> io::Result<Option<String>> {
-    if Protection::FileProvenance.is_disabled() {
+    if Safeguard::FileProvenance.is_disabled() {
         return Ok(None);
     }
     let expected = u64::from(entry.size);

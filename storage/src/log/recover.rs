@@ -14,7 +14,7 @@ use super::segment::{Index, MemoryIndex, Segment};
 use super::verify::{self, Extent, Verifier};
 use super::{Damage, Durability, LogError};
 use crate::format::names::{self, LOG_SUFFIX};
-use crate::mutation::{Protection, Safeguard};
+use crate::mutation::Safeguard;
 use crate::small_files;
 
 /// Index entries before the recovery point that are compared with the data.
@@ -186,7 +186,7 @@ impl Loader<'_> {
         partial: Option<&Segment>,
         bases: &[Offset],
     ) -> Result<(), LogError> {
-        let tracker = self.tracker.as_ref().filter(|_| !Protection::ProofOfDeletion.is_disabled());
+        let tracker = self.tracker.as_ref().filter(|_| !Safeguard::ProofOfDeletion.is_disabled());
         let Some(tracker) = tracker else { return Ok(()) };
         let partial = partial.filter(|segment| segment.size < segment.written);
         if let Some(segment) = partial

@@ -12,7 +12,7 @@ use super::sealed::Sealed;
 use super::segment::{Index, Segment};
 use super::stalls::Work;
 use super::start_offsets::LocalRetention;
-use crate::mutation::Protection;
+use crate::mutation::Safeguard;
 
 impl Log {
     /// Makes segments, tombstones, markers and producers expire this much later, because the wall
@@ -58,7 +58,7 @@ impl Log {
         if self.defer_retention() {
             return;
         }
-        if self.is_tiered() && !Protection::UploadBeforeDeletion.is_disabled() {
+        if self.is_tiered() && !Safeguard::UploadBeforeDeletion.is_disabled() {
             let is_uploaded = |segment: &Segment| segment.end <= self.remote_end();
             self.drop_first(self.segments[..sealed].partition_point(is_uploaded));
         } else if !rolls || self.graveyard.is_urgent {

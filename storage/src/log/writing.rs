@@ -21,7 +21,7 @@ use crate::disk::Op;
 use crate::failure::{failed, is_disk_full};
 use crate::format::journal::Entry;
 use crate::format::names::LOG_SUFFIX;
-use crate::mutation::Protection;
+use crate::mutation::Safeguard;
 
 /// The terms on which a journal takes a log's staged batches before their segment does.
 #[derive(Clone, Copy, Debug)]
@@ -159,7 +159,7 @@ impl Log {
             return Ok(());
         };
         if let Err(cause) = result
-            && !(is_disk_full(&cause) && Protection::RewriteAfterFullDisk.is_disabled())
+            && !(is_disk_full(&cause) && Safeguard::RewriteAfterFullDisk.is_disabled())
         {
             let position = self.segment_mut(segment).map_or(0, |it| it.written);
             let unit = self.writer.take_failed_write((segment, position), end);
@@ -417,7 +417,7 @@ impl Log {
                 self.writer.queue_direct((self.writing.0, self.written), takes_staged)
         {
             self.advance_written(appended);
-            if Protection::DirectAcknowledgement.is_disabled() {
+            if Safeguard::DirectAcknowledgement.is_disabled() {
                 self.writer.journaled.assume_durable(self.written);
             }
         }
@@ -482,7 +482,7 @@ impl Log {
     ///
     /// [replayed later]: crate::journal::Journal::path
     pub fn leave_journal(&mut self) -> bool {
-        if self.writer.journaled.is_pinned() && !Protection::JournalHandover.is_disabled() {
+        if self.writer.journaled.is_pinned() && !Safeguard::JournalHandover.is_disabled() {
             self.release_journal();
             return false;
         }

@@ -9,7 +9,7 @@ use controller::MetadataImage;
 use kelda_objects::Store;
 use protocol_compat::ids::{BrokerId, Uuid};
 use protocol_compat::wire::structures;
-use storage::mutation::Protection;
+use storage::mutation::Safeguard;
 use tokio::time::Instant;
 
 use super::admission::{self, Admission, Current, Disk, Facts};
@@ -195,7 +195,7 @@ impl Holder {
         };
         let admission = admission::decide(facts);
         if let Some((_, term)) = &seen.stored
-            && (admission == Admission::Join || Protection::ExclusivePrefix.is_disabled())
+            && (admission == Admission::Join || Safeguard::ExclusivePrefix.is_disabled())
         {
             let term = Term { restore_epoch, ..term.clone() };
             return Ok(tenure(number, term, seen.count_of(broker), Instant::now()));
@@ -359,7 +359,7 @@ impl Seen {
             None if own.is_empty() => false,
             None => metadata::newest_epoch(store).await?.is_some_and(|epoch| restore_epoch > epoch),
         };
-        if is_restored && !Protection::ExclusivePrefix.is_disabled() {
+        if is_restored && !Safeguard::ExclusivePrefix.is_disabled() {
             return Err(Error::Restored);
         }
         Ok(Self { owners, leases, stored, own })

@@ -3,7 +3,7 @@
 use protocol_compat::batch::crc32c;
 use protocol_compat::ids::Uuid;
 use protocol_compat::wire::structures;
-use storage::mutation::Protection;
+use storage::mutation::Safeguard;
 
 use crate::format;
 
@@ -49,7 +49,7 @@ impl Proof {
     }
 
     fn terms(&self) -> impl Iterator<Item = (Place, Uuid, i64)> {
-        let earlier = self.earlier.iter().filter(|_| !Protection::EarlierProofs.is_disabled());
+        let earlier = self.earlier.iter().filter(|_| !Safeguard::EarlierProofs.is_disabled());
         [(self.place, self.term, self.count)].into_iter().chain(earlier.copied())
     }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use kelda_objects::Store;
 use protocol_compat::ids::{Offset, Timestamp};
-use storage::mutation::Protection;
+use storage::mutation::Safeguard;
 
 use super::Choice;
 use super::partitions::{self, CONCURRENT_PARTITIONS, Limit, State, Storage, Surveyed, Wanted};
@@ -226,7 +226,7 @@ impl State {
         // Cuts that cannot be read count, so that a restore without one needs consent.
         let has_cuts = !self.cuts.names.is_empty()
             && newest.as_ref().is_none_or(|it| it.1 >= self.branch())
-            && !Protection::ConsistentCut.is_disabled();
+            && !Safeguard::ConsistentCut.is_disabled();
         let newest = newest.filter(|_| has_cuts).map(|it| it.0).unwrap_or_default();
         let logs = Logs::new(wanted, all, &newest, terms);
         let has_groups =

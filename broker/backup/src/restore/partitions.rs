@@ -9,7 +9,7 @@ use futures_util::{StreamExt, stream};
 use kelda_objects::Store;
 use kelda_tiered::{Segment, SegmentId, TopicIdPartition};
 use protocol_compat::ids::{LeaderEpoch, Offset, ProducerId, Timestamp};
-use storage::mutation::Protection;
+use storage::mutation::Safeguard;
 
 use super::copied::{self, Part};
 use super::cut::Cuts;
@@ -80,7 +80,7 @@ pub struct State {
 
 impl State {
     pub(super) fn branch(&self) -> i32 {
-        if Protection::Timelines.is_disabled() { 0 } else { self.branch }
+        if Safeguard::Timelines.is_disabled() { 0 } else { self.branch }
     }
 
     /// Reads the newest state.
@@ -161,7 +161,7 @@ impl State {
         let is_damaged = |it: &Surveyed| !it.draft.findings.damage.is_empty();
         let mut doubtful = Vec::from_iter((0..all.len()).filter(|at| is_damaged(&all[*at])));
         for _ in 0..RETRIES_MAX {
-            if doubtful.is_empty() || Protection::ConsistentPlan.is_disabled() {
+            if doubtful.is_empty() || Safeguard::ConsistentPlan.is_disabled() {
                 break;
             }
             self.positions = positions::read_all(&self.store, self.at, &mut Vec::new()).await?;
@@ -276,7 +276,7 @@ impl State {
 pub(super) fn date(all: &[Surveyed], tolerance_ms: i64) -> (Timestamp, Vec<String>) {
     let dated = || all.iter().filter_map(|it| Some((&it.draft.name, it.date?)));
     let newest = dated().map(|it| it.1).max().unwrap_or_default();
-    if Protection::PartitionDates.is_disabled() {
+    if Safeguard::PartitionDates.is_disabled() {
         return (newest, Vec::new());
     }
     let is_stale = |time: Timestamp| newest.0.saturating_sub(time.0) > tolerance_ms;

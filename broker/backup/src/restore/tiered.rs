@@ -12,7 +12,7 @@ use kelda_tiered::{
 use protocol_compat::ids::{LeaderEpoch, Offset, Timestamp};
 use storage::format::producer_snapshot::ProducerEntry;
 use storage::format::txn_index::AbortedTxn;
-use storage::mutation::Protection;
+use storage::mutation::Safeguard;
 
 use super::downloads::{Downloads, Joiner, Piece, write_all};
 use super::interrupted;
@@ -52,7 +52,7 @@ impl Source<'_> {
         let is_overtaken = epoch > self.epoch
             && segment.event_timestamp.saturating_add(CLOCK_SKEW_MS) < self.position.time.0;
         (is_skipped || is_overtaken || controller::restore::is_after_loss(self.epoch, epoch))
-            && !Protection::Timelines.is_disabled()
+            && !Safeguard::Timelines.is_disabled()
     }
 }
 
@@ -170,7 +170,7 @@ pub(super) async fn plan(
     let reads = stream::iter(finished)
         .map(async |(id, sizes)| (id, read_segment(store, &name, id, sizes).await));
     let mut results: Vec<_> = reads.buffered(CONCURRENT_READS).collect().await;
-    if results.iter().any(|it| it.1.is_err()) && !Protection::ConsistentPlan.is_disabled() {
+    if results.iter().any(|it| it.1.is_err()) && !Safeguard::ConsistentPlan.is_disabled() {
         // The retention of a running cluster may have deleted the oldest segments meanwhile.
         let current = list_partition(store, &name).await?;
         results.retain(|(id, _)| {

@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use kafka_protocol::messages::describe_quorum_response::{PartitionData, ReplicaState};
 use kelda_client::membership::describe;
 use protocol_compat::ids::BrokerId;
-use storage::mutation::Protection;
+use storage::mutation::Safeguard;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::costs::{self, Cost, Costs};
@@ -53,7 +53,7 @@ pub(crate) async fn assess(local: &Local) -> Costs {
         return Costs::from_iter([Cost::NoQuorumLeader]);
     };
     let Restarts { holder, returning, .. } = restarts.unwrap_or_default();
-    let holder = holder.filter(|id| *id != own && !Protection::StopTurns.is_disabled());
+    let holder = holder.filter(|id| *id != own && !Safeguard::StopTurns.is_disabled());
     let is_behind = !catches_up(local, state.high_watermark).await;
     let of_cluster = [
         holder.map(Cost::OtherStop),

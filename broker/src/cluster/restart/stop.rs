@@ -4,7 +4,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use controller::restarts::{Claim, Restarts};
-use storage::mutation::Protection;
+use storage::mutation::Safeguard;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Local;
@@ -41,7 +41,7 @@ impl SafeStop {
         let Local { config, controller, .. } = &guard.local;
         let limit_ms = config.settings.int("kelda.safe.stop.timeout.ms").unsigned_abs();
         let has_peers = !config.is_alone || controller.image().brokers().count() > 1;
-        if limit_ms == 0 || !has_peers || Protection::SafeStop.is_disabled() {
+        if limit_ms == 0 || !has_peers || Safeguard::SafeStop.is_disabled() {
             return;
         }
         let limit = Duration::from_millis(limit_ms);
@@ -129,6 +129,6 @@ async fn claim_turn(local: &Local) -> Option<AbortOnDrop> {
             ask(&local, Claim::Keep).await;
         }
     };
-    (is_granted || Protection::StopTurns.is_disabled())
+    (is_granted || Safeguard::StopTurns.is_disabled())
         .then(|| AbortOnDrop(tasks::spawn_send(Task::Step, renew)))
 }

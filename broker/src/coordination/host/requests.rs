@@ -11,7 +11,7 @@ use kelda_coordinator::topics::OFFSETS_TOPIC;
 use kelda_coordinator::{Event, GroupShard, Token};
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::PartitionIndex;
-use storage::mutation::Protection;
+use storage::mutation::Safeguard;
 use tokio::sync::oneshot;
 
 use super::{Host, Kind, shard_of};
@@ -148,7 +148,7 @@ fn lacks_space<S: Kind>(core: &Core, partition: PartitionIndex, request: &S::Req
     let place = core.partitions.topic_by_name(S::TOPIC).map(|topic| topic.place(partition));
     matches!(place, Some(Place::Online(it)) if !it.space.has_room(Need::Commit, 1))
         && S::of(core).read(partition, |shard| shard.is_commit(request)) == Some(true)
-        && !Protection::CommitFloor.is_disabled()
+        && !Safeguard::CommitFloor.is_disabled()
 }
 
 fn feed<S: Kind>(

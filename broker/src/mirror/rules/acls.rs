@@ -10,7 +10,7 @@ use controller::acl::{
     WILDCARD_PRINCIPAL, can_match_host,
 };
 use controller::mirror::{Cause, Difference, SourceAcl, literal_acl};
-use storage::mutation::Protection;
+use storage::mutation::Safeguard;
 
 use super::bounds::{Allowance, ENTRY_BYTES};
 use super::selection::covered;
@@ -138,7 +138,7 @@ impl Applying<'_> {
         let (grants, denials): (Vec<&Entry>, Vec<_>) = others.iter().partition(|it| is_allow(it));
         let mut denied = Denied::default();
         denials.iter().for_each(|it| denied.add(it));
-        let is_held = |it: &mut &Entry| denied.limits(it) && !Protection::HeldAllows.is_disabled();
+        let is_held = |it: &mut &Entry| denied.limits(it) && !Safeguard::HeldAllows.is_disabled();
         let held = Vec::from_iter(wanted.extract_if(.., is_held));
         // An operator decides on a user with an ACL here, and on all users with any ALLOW.
         let is_unlimited = self.own.iter().any(|it| denied.limits(it));

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use storage::mutation::Protection;
+use storage::mutation::Safeguard;
 use tokio::time::Instant;
 
 use super::marks::Named;
@@ -75,7 +75,7 @@ impl Barrier {
             let is_first_copy = it.lag.is_none_or(|lag| lag > it.age);
             let since =
                 if is_far && is_first_copy { watch.behind_since } else { watch.progressed_at };
-            if Protection::IndependentTopics.is_disabled() {
+            if Safeguard::IndependentTopics.is_disabled() {
                 continue;
             }
             if it.is_stopped || is_far && it.is_unawaited || since + HOLD <= taken {

@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use storage::mutation::Protection;
+use storage::mutation::Safeguard;
 
 use crate::mirror::halt::Failure;
 
@@ -14,7 +14,7 @@ pub(crate) const ENTRY_BYTES: usize = 96;
 pub(crate) const REPLICA_BYTES: usize = 32 << 10;
 
 pub(crate) fn is_offset(offset: i64) -> bool {
-    offset >= 0 && (offset <= OFFSET_MAX || Protection::SourceBounds.is_disabled())
+    offset >= 0 && (offset <= OFFSET_MAX || Safeguard::SourceBounds.is_disabled())
 }
 
 /// The bytes that one result may take.

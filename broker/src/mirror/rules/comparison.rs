@@ -9,7 +9,7 @@ use std::sync::Arc;
 use controller::config_defs::is_topic_config;
 use controller::mirror::{Cause, LinkSettings, MirrorLink, MirroredTopic, Phase};
 use kelda_client::mirror::{CopyState, PartitionStatus};
-use storage::mutation::Protection;
+use storage::mutation::Safeguard;
 
 use super::bounds::ENTRY_BYTES;
 
@@ -57,7 +57,7 @@ pub(crate) fn of_topic(
     source: Option<Shape<'_>>,
     local: Option<(Shape<'_>, Owner<'_>)>,
 ) -> Vec<Cause> {
-    let is_ignored = Protection::WholeComparison.is_disabled();
+    let is_ignored = Safeguard::WholeComparison.is_disabled();
     let (source, local, phase) = match (source, local) {
         (None, Some((_, Owner::Link(phase)))) => return vec![absence(phase, Cause::Deleted)],
         (None, _) => return Vec::new(),

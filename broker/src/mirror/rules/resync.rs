@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use controller::mirror::Rewind;
 use protocol_compat::ids::Offset;
-use storage::mutation::Protection;
+use storage::mutation::Safeguard;
 
 use super::cursor::WINDOW;
 
@@ -75,7 +75,7 @@ impl Resync {
         let limit = from.unwrap_or(self.source.start);
         let rewind = self.rewind.filter(|it| it.offset <= limit.0);
         match (rewind, from) {
-            _ if limit >= self.log.end || Protection::RewindFirst.is_disabled() => {}
+            _ if limit >= self.log.end || Safeguard::RewindFirst.is_disabled() => {}
             (None, _) => return Removal::Rewind(limit),
             (Some(it), _) if it.pending_id.is_some() => return Removal::AwaitRewind,
             _ => {}
@@ -89,7 +89,7 @@ impl Resync {
         self.is_stale
             && self.log.start.max(self.source.start) < self.log.end
             && self.log.end < self.source.end
-            && !Protection::FreshTombstones.is_disabled()
+            && !Safeguard::FreshTombstones.is_disabled()
     }
 }
 

@@ -4,7 +4,7 @@ use std::future::{pending, poll_fn};
 use std::io;
 use std::time::Instant;
 
-use storage::mutation::Protection;
+use storage::mutation::Safeguard;
 
 use super::lanes::{Demand, Lanes, Sender, lanes};
 use super::{ConnectionMemory, FREE_BYTES, FREE_LOGIN_BYTES, SMALL_BYTES, Stage};
@@ -28,7 +28,7 @@ impl ConnectionMemory {
             self.read_buffer.borrow_mut().resize(0);
             self.stage.set(Stage::Idle);
             input.wait_idle().await?;
-        } else if !(Protection::SilenceTimeouts.is_disabled() && self.frame_bytes() > 0) {
+        } else if !(Safeguard::SilenceTimeouts.is_disabled() && self.frame_bytes() > 0) {
             self.stage.set(Stage::Receiving(monotonic()));
         }
         if self.frame_bytes() == 0
@@ -38,7 +38,7 @@ impl ConnectionMemory {
         }
         if self.frame_bytes() <= input.buffered_bytes() {
             let whole_bytes = input.claimed_size() + 4;
-            let is_declared = Protection::ArrivalCharging.is_disabled();
+            let is_declared = Safeguard::ArrivalCharging.is_disabled();
             let step_bytes = if is_declared { whole_bytes } else { input.next_capacity() };
             let is_produce = input.is_produce();
             let demand = Demand { sender, is_produce, is_complete: false, step_bytes, whole_bytes };

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Instant;
 
-use storage::mutation::Protection;
+use storage::mutation::Safeguard;
 
 use super::{ConnectionMemory, FREE_BYTES, SILENCE_MAX, Stage};
 use crate::core::Core;
@@ -85,7 +85,7 @@ pub(crate) fn reclaim(core: &Core) {
                 connection.evict(core, Eviction::UnreadFiles);
             } else if shortage.includes(Kind::Decoded) && connection.is_polling() {
                 memory.poll_needed.notify_waiters();
-            } else if !connection.is_broker() && !Protection::OwnerFairness.is_disabled() {
+            } else if !connection.is_broker() && !Safeguard::OwnerFairness.is_disabled() {
                 let held = held(connection, shortage).into_iter();
                 holders.extend(held.map(|(kind, bytes)| (Rc::clone(connection), kind, bytes)));
             }

@@ -17,7 +17,7 @@ use kelda_backup::positions::Positions;
 use kelda_config::tiered::TieredConfig;
 use kelda_coordinator::topics::OFFSETS_TOPIC;
 use protocol_compat::ids::{LeaderEpoch, Offset};
-use storage::mutation::Protection;
+use storage::mutation::Safeguard;
 
 use super::backlog::{Backlog, Key};
 use super::coverage::{self, Gaps, Occasion, Tail, Upload};
@@ -99,7 +99,7 @@ impl<'a> Visit<'a> {
         let Round { config, request, .. } = self.round;
         if !partition.topic.tiered.get().is_enabled
             || !self.has_format_5
-            || Protection::TailCopies.is_disabled()
+            || Safeguard::TailCopies.is_disabled()
         {
             return false;
         }

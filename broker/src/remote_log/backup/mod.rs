@@ -28,7 +28,7 @@ use kelda_config::TopicConfig;
 use kelda_exposition::text::Text;
 use protocol_compat::ids::Timestamp;
 use storage::log::Log;
-use storage::mutation::Protection;
+use storage::mutation::Safeguard;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::sleep;
 
@@ -294,7 +294,7 @@ pub(super) fn retained_since(core: &Core, storage: &RemoteStorage) -> Option<Tim
     let retention_ms = Some(storage.backup_retention_ms()).filter(|it| *it > 0)?;
     let now = core.wall_clock().0.saturating_sub(core.known_clock_doubt_ms());
     let since = Timestamp(now.saturating_sub(retention_ms));
-    Some(since).filter(|_| !Protection::RetainedStates.is_disabled())
+    Some(since).filter(|_| !Safeguard::RetainedStates.is_disabled())
 }
 
 /// As [`retained_since`], for the objects of copies: the newest complete cut must stay restorable too.

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use kelda_backup::{Error, copy};
 use protocol_compat::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId};
 use protocol_compat::system_topics;
-use storage::mutation::Protection;
+use storage::mutation::Safeguard;
 use tokio::time::{sleep, timeout};
 
 use super::backlog::Key;
@@ -51,7 +51,7 @@ fn is_copied(core: &Core) -> bool {
     let image = core.image();
     let defaults = core.shared.remote_storage.as_ref().map(|it| it.defaults(core, &image));
     defaults.is_some_and(|it| it.is_copied(image.configs(), TOPIC))
-        && !Protection::SchemasFirst.is_disabled()
+        && !Safeguard::SchemasFirst.is_disabled()
 }
 
 /// Runs on the first core. A step sends no request while the log is unchanged.

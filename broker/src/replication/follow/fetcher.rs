@@ -13,7 +13,7 @@ use protocol_compat::hot::replication::{Fetched, FollowerAnswer, Place as Key, V
 use protocol_compat::ids::BrokerEpoch;
 use protocol_compat::system_topics::LowSpace;
 use protocol_compat::{ErrorCode, codec};
-use storage::mutation::Protection;
+use storage::mutation::Safeguard;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::backoff::PARTITION_RETRY;
@@ -238,7 +238,7 @@ impl<'a> Fetcher<'a> {
     /// Suspects a leader whose response is late, and gives up on one that stays silent.
     fn check_silence(&mut self, timeout: Duration) -> io::Result<()> {
         let last_read = self.stream.last_read();
-        if last_read > self.since && !Protection::SilenceTimeouts.is_disabled() {
+        if last_read > self.since && !Safeguard::SilenceTimeouts.is_disabled() {
             self.since = last_read;
             if std::mem::take(&mut self.is_late) {
                 self.core.shared.suspects.remove(self.feed.leader);

@@ -554,7 +554,7 @@ fn no_crash_loses_a_journaled_record_or_restores_a_truncated_one() {
 #[cfg(debug_assertions)]
 #[should_panic = "record is lost"]
 fn an_early_acknowledgement_after_a_change_of_the_journal_is_found() {
-    crate::mutation::Protection::JournalHandover.disable();
+    crate::mutation::Safeguard::JournalHandover.disable();
     // Other seeds leave an append that never becomes durable.
     let mut panics =
         (0..1000).filter_map(|seed| std::panic::catch_unwind(|| shared::run(seed)).err());
@@ -594,7 +594,7 @@ fn an_early_acknowledgement_is_found() {
 #[test]
 #[should_panic = "record is lost"]
 fn an_early_acknowledgement_of_a_direct_write_is_found() {
-    crate::mutation::Protection::DirectAcknowledgement.disable();
+    crate::mutation::Safeguard::DirectAcknowledgement.disable();
     (0..60).for_each(run);
 }
 

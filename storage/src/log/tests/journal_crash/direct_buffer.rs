@@ -201,6 +201,6 @@ fn the_crash_model_reaches_the_buffer_of_a_direct_write() {
 #[test]
 #[should_panic = "record is lost"]
 fn an_early_acknowledgement_of_a_buffer_s_direct_write_is_found() {
-    crate::mutation::Protection::DirectAcknowledgement.disable();
+    crate::mutation::Safeguard::DirectAcknowledgement.disable();
     (0..40).for_each(run);
 }
