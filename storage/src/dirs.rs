@@ -24,6 +24,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 
 use protocol_compat::ids::{DirectoryId, PartitionIndex, TopicId, TopicPartition, Uuid};
 
+pub use self::offline::{Inspection, OfflineDir};
 use self::queue::Queue;
 pub use self::queue::{CloseBudget, QueuedJob};
 pub use self::removal::Provenance;

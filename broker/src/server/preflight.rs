@@ -16,7 +16,7 @@ use kelda_config::BrokerConfig;
 use kelda_config::bootstrap::bootstrap_config;
 use kelda_tools::Startup;
 use rustix::fs::Access;
-use storage::log::OfflineDir;
+use storage::dirs::OfflineDir;
 use storage::set_aside;
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Subscriber};

@@ -28,7 +28,6 @@ mod load;
 #[allow(clippy::module_inception, reason = "the main type of this directory")]
 mod log;
 mod lookup;
-mod offline_types;
 mod patch;
 mod pieces;
 mod producers;
@@ -71,8 +70,6 @@ pub use error::{AppendError, LogError, ReadError};
 pub use io::{LogIo, LogJob, LogJobDone, LogSlice};
 pub use log::{Log, RecentBatches};
 pub use lookup::LookupJob;
-pub(crate) use offline_types::Piece;
-pub use offline_types::{Inspection, OfflineDir};
 pub use patch::{Patch, PatchStep};
 pub use pieces::{IoBudget, MemoryCharge, MemoryUse};
 pub use read_ahead::PendingRead;

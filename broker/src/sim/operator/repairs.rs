@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use protocol_compat::ids::Uuid;
+use storage::dirs::{Inspection, OfflineDir};
 use storage::disk::FileSystem;
-use storage::log::{Inspection, OfflineDir};
 use tokio::time::{Instant, sleep};
 
 use super::Operator;

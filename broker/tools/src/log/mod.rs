@@ -14,10 +14,10 @@ use clap::{Args, Subcommand};
 use kelda_client::error::CliError;
 use rustix::process::{Flock, FlockType, fcntl_getlk};
 use storage::dirs::DirError;
+use storage::dirs::{Inspection, OfflineDir};
 use storage::disk::FileSystem;
 use storage::disk::plain::PlainFs;
 use storage::format::names::{LOCK, LOG_SUFFIX, META_PROPERTIES, parse_file_name};
-use storage::log::{Inspection, OfflineDir};
 use uuid::Uuid;
 
 use self::dump::DumpOptions;

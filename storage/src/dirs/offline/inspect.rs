@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+use bytes::Bytes;
 use protocol_compat::batch::BatchHeader;
 use protocol_compat::ids::Offset;
 
@@ -20,7 +22,36 @@ use crate::log::epochs::Epochs;
 use crate::log::evidence::{self, Doubt, Evidence};
 use crate::log::files::IndexKind;
 use crate::log::provenance::{self, Outdated};
-use crate::log::{Damage, DirectoryFailed, Inspection, Piece, verify};
+use crate::log::{Damage, DirectoryFailed, verify};
+
+/// The state of a partition directory.
+#[derive(Debug, Default)]
+pub struct Inspection {
+    /// Damaged or missing record data.
+    pub damage: Vec<Damage>,
+    /// The offsets whose records a repair cannot salvage.
+    pub lost: Vec<Range<Offset>>,
+    /// Damaged or missing files that can be rebuilt from the records.
+    pub rebuildable: Vec<PathBuf>,
+    /// Other facts that an operator should know.
+    pub notes: Vec<String>,
+    /// The number of records that can be read or salvaged.
+    pub records: u64,
+    /// The log end offset after a repair.
+    pub end: Offset,
+    /// The new contents of the segments that a repair rewrites, by base offset.
+    pub(super) rewrites: BTreeMap<Offset, Vec<Piece>>,
+    /// Segments that compaction had replaced. A repair sets them aside.
+    pub(super) superseded: Vec<Offset>,
+}
+
+/// A part of a rewritten segment.
+#[derive(Debug)]
+pub(super) enum Piece {
+    /// Bytes of the original file.
+    Kept(Range<u64>),
+    New(Bytes),
+}
 
 pub(super) struct Inspector<'a> {
     fs: &'a dyn FileSystem,

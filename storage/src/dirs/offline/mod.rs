@@ -4,6 +4,7 @@ mod filler;
 mod inspect;
 mod salvage;
 
+use std::fmt::Debug;
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -11,7 +12,8 @@ use std::sync::Arc;
 
 use protocol_compat::ids::{Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, Uuid};
 
-use self::inspect::Inspector;
+pub use self::inspect::Inspection;
+use self::inspect::{Inspector, Piece};
 use super::{DirError, Lock, Provenance, kept_page_cache};
 use crate::checkpointer::Checkpoints;
 use crate::disk::{FileSystem, OpenMode};
@@ -24,10 +26,20 @@ use crate::journal::{list, replay};
 use crate::log::evidence::{self, Evidence};
 use crate::log::tracker::{Home, Tracker};
 use crate::log::{
-    CleanupPolicy, Damage, DirectoryFailed, Inspection, Log, LogConfig, LogError, OfflineDir,
-    OpenArgs, Piece, clean, truncate,
+    CleanupPolicy, Damage, DirectoryFailed, Log, LogConfig, LogError, OpenArgs, clean, truncate,
 };
 use crate::small_files;
+
+/// A log directory as a tool sees it. Opening it leaves the clean-shutdown marker in place.
+#[derive(Debug)]
+pub struct OfflineDir {
+    fs: Arc<dyn FileSystem>,
+    path: PathBuf,
+    checkpoints: Arc<Checkpoints>,
+    in_cache: bool,
+    /// Keeps brokers out of the directory.
+    lock: Option<Box<dyn Debug + Send + Sync>>,
+}
 
 impl OfflineDir {
     /// Opens a log directory for inspection only.

@@ -14,9 +14,10 @@ use super::compaction::{Pairs, order};
 use super::node::{Fallible, NOW, Node, ROOT, config, formatted};
 use super::power_loss::Dice;
 use super::testkit::{DIR, marker};
+use crate::dirs::OfflineDir;
 use crate::disk::FileSystem;
 use crate::disk::sim::{Call, Fault, PowerLoss, SimDisk};
-use crate::log::{CleanupPolicy, Durability, LogConfig, LogIo, OfflineDir};
+use crate::log::{CleanupPolicy, Durability, LogConfig, LogIo};
 use crate::testkit::seeds;
 
 struct Workload {

@@ -21,13 +21,13 @@ use protocol_compat::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPa
 use super::node::{Fallible, Harm, NOW, ROOT, config, files_in, formatted, open_dir};
 use super::power_loss::Dice;
 use super::testkit::{DIR, Limits, Spec, batch};
-use crate::dirs::LogDir;
+use crate::dirs::{LogDir, OfflineDir};
 use crate::disk::sim::{Call, Fault, Latency, PowerLoss, SimDisk, SimEngine};
 use crate::disk::{Engine, FileSystem, Op, OpenMode, Ticket};
 use crate::format::journal::{BLOCK, MARKS};
 use crate::format::names::{EPOCH_CHECKPOINT, LOG_SUFFIX, MANIFEST};
 use crate::journal::{GrowJob, Journal, JournalIo, replay};
-use crate::log::{LeaderAppend, Log, LogConfig, LogError, LogIo, LogJob, OfflineDir};
+use crate::log::{LeaderAppend, Log, LogConfig, LogError, LogIo, LogJob};
 use crate::log::{Lookup, PendingRead, ReadError, ScrubCursor};
 use crate::testkit::seeds;
 

@@ -10,10 +10,10 @@ use super::node::{
 };
 use super::testkit::DIR;
 use crate::dirs::DirError;
+use crate::dirs::OfflineDir;
 use crate::disk::FileSystem;
 use crate::disk::sim::{PowerLoss, SimDisk};
 use crate::format::names::MANIFEST;
-use crate::log::OfflineDir;
 
 fn tool(disk: &SimDisk) -> OfflineDir {
     OfflineDir::lock(Arc::new(disk.clone()), ROOT.as_ref()).expect("locked")

@@ -6,11 +6,11 @@ use std::sync::{Arc, mpsc};
 
 use super::node::{Fallible, NOW, ROOT, TOPIC, UNIQUE, config, formatted, open_dir, partition};
 use super::testkit::{Spec, batch};
-use crate::dirs::LogDir;
+use crate::dirs::{LogDir, OfflineDir};
 use crate::disk::FileSystem;
 use crate::disk::sim::{Call, Fault, PowerLoss, SimDisk};
 use crate::format::names::{self, META_PROPERTIES};
-use crate::log::{LeaderAppend, Log, LogError, LogIo, OfflineDir};
+use crate::log::{LeaderAppend, Log, LogError, LogIo};
 use crate::small_files;
 
 const LOGS: i32 = 3;

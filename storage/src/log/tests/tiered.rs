@@ -9,10 +9,11 @@ use super::node::{
     partition,
 };
 use super::testkit::{Spec, batch, marker};
+use crate::dirs::OfflineDir;
 use crate::disk::sim::{PowerLoss, SimDisk};
 use crate::format::names::{EPOCH_CHECKPOINT, LOG_START_CHECKPOINT, MANIFEST};
 use crate::format::producer_snapshot;
-use crate::log::{LocalRetention, Log, LogConfig, LogError, OfflineDir, ReadError, RemotePart};
+use crate::log::{LocalRetention, Log, LogConfig, LogError, ReadError, RemotePart};
 
 const START: Offset = Offset(4);
 
