@@ -2,7 +2,9 @@
 
 use std::time::Instant;
 
-use kelda_balance::{Broker, Cluster, Disk, Load, Options, Partition, Scope, State, plan};
+use kelda_balance::{
+    Broker, Cluster, Disk, LeaderRacks, Load, Options, Partition, Scope, State, plan,
+};
 
 const PARTITIONS: i32 = 100_000;
 const PARTITIONS_PER_TOPIC: i32 = 50;
@@ -39,7 +41,11 @@ fn main() {
         ("30 to 24 brokers in 3 racks", cluster(30, 30, 6, 3), Scope::Leaving),
     ] {
         let start = Instant::now();
-        let plan = plan(&cluster, Options { scope, max_disk_percent: 90, tolerance_percent: 0 });
+        let plan = plan(
+            &cluster,
+            Options { scope, max_disk_percent: 90, tolerance_percent: 0 },
+            &LeaderRacks::new(),
+        );
         let seconds = start.elapsed().as_secs_f64();
         let deviation = |field: fn(&Load) -> f64| {
             let active =

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::cluster::{Cluster, Place, State};
 use crate::execution::Execution;
-use crate::plan::{Blocked, LeaderRacks, Move, Options, Scope, plan_with_leader_racks, repair};
+use crate::plan::{Blocked, LeaderRacks, Move, Options, Scope, plan, repair};
 use crate::throttles::Throttles;
 
 /// The most partitions that the balancer copies at once.
@@ -317,7 +317,7 @@ impl Balancer {
         // Only a repair replaces a part of a partition's dead replicas.
         let plan = match repairs {
             Some(it) if !balances || !it.blocked.is_empty() && !it.moves.is_empty() => it,
-            _ => plan_with_leader_racks(cluster, options, &self.leader_racks),
+            _ => plan(cluster, options, &self.leader_racks),
         };
         round.planned = (!plan.moves.is_empty()).then(|| (plan.moves.len(), plan.bytes()));
         round.elect = plan.elections;

@@ -18,7 +18,7 @@ pub use execution::{ELECTIONS_MAX, Execution, Progress, Step};
 pub use handover::{Handover, handover};
 pub use plan::{
     Blocked, LeaderRacks, Load, Move, Obstacle, Options, Plan, Reason, Scope, Shortfall, plan,
-    plan_with_leader_racks, shortfalls, shortfalls_with_leader_racks,
+    shortfalls,
 };
 pub use resize::{ResizeError, resize};
 pub use throttles::{RATES, REPLICA_LISTS, Resource, Throttles};

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kelda_balance::{
     Broker, Cluster, Disk, LeaderRacks, Load, Obstacle, Options, Partition, Plan, Reason, Scope,
-    Shortfall, State, plan, plan_with_leader_racks, shortfalls,
+    Shortfall, State, plan, shortfalls,
 };
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -79,7 +79,7 @@ fn growing_and_shrinking_copies_only_what_it_must() {
     for topic in 0..10 {
         add_topic(&mut cluster, &format!("t{topic}"), &[GIB; 100], 3, &[1, 2, 3]);
     }
-    let grown = plan(&cluster, ALL);
+    let grown = plan(&cluster, ALL, &LeaderRacks::new());
     assert_eq!(after(&grown, |load| (load.replicas, load.leaders)), [(600, 200); 5]);
     assert_eq!(copies(&grown), 1200);
 
@@ -92,7 +92,7 @@ fn growing_and_shrinking_copies_only_what_it_must() {
 
     broker(&mut cluster, 4).state = State::Leaving;
     broker(&mut cluster, 5).state = State::Leaving;
-    let shrunk = plan(&cluster, LEAVING);
+    let shrunk = plan(&cluster, LEAVING, &LeaderRacks::new());
     assert_eq!(after(&shrunk, |load| load.replicas), [1000, 1000, 1000, 0, 0]);
     assert!(after(&shrunk, |load| load.leaders)[..3].iter().all(|it| (333..=334).contains(it)));
     assert_eq!(copies(&shrunk), 1200);
@@ -115,7 +115,7 @@ fn empty_topics_do_not_stand_in_for_a_busy_one() {
     let mut cluster = brokers("------");
     add_topic(&mut cluster, "busy", &[200_000; 12], 3, &[1, 2, 3]);
     add_topic(&mut cluster, "empty", &[0; 12], 3, &[4, 5, 6]);
-    let plan = plan(&cluster, ALL);
+    let plan = plan(&cluster, ALL, &LeaderRacks::new());
     assert_eq!(shares(&apply(&cluster, &plan), "busy"), [[6; 6], [2; 6]]);
     assert_eq!(after(&plan, |load| (load.replicas, load.leaders)), [(12, 4); 6]);
     assert_eq!(copies(&plan), 36);
@@ -131,7 +131,7 @@ fn the_leaders_of_large_partitions_are_spread() {
             let new = partition(replicas, if index % 3 == 0 { GIB } else { 0 });
             cluster.partitions.insert((format!("t{}", index % topics), index), new);
         }
-        let plan = plan(&cluster, ALL);
+        let plan = plan(&cluster, ALL, &LeaderRacks::new());
         let large = apply(&cluster, &plan).partitions.into_values().filter(|it| it.size > 0);
         assert_eq!(large.map(|it| it.replicas[0]).collect::<BTreeSet<_>>().len(), 3);
         assert_eq!((after(&plan, |load| load.leaders), copies(&plan)), (vec![3; 3], 0));
@@ -142,7 +142,10 @@ fn the_leaders_of_large_partitions_are_spread() {
 fn a_large_replica_is_exchanged_within_its_topic() {
     let mut cluster = brokers("--");
     add_topic(&mut cluster, "t", &[10 * GIB, GIB, 10 * GIB, GIB], 1, &[1, 2]);
-    assert_eq!(after(&plan(&cluster, ALL), |load| (load.replicas, load.bytes)), [(2, 11 * GIB); 2]);
+    assert_eq!(
+        after(&plan(&cluster, ALL, &LeaderRacks::new()), |load| (load.replicas, load.bytes)),
+        [(2, 11 * GIB); 2]
+    );
 }
 
 #[test]
@@ -153,12 +156,12 @@ fn the_successors_of_each_leader_are_spread_without_a_copy() {
         let replicas = ids.iter().copied().cycle().skip(index.into()).take(3).collect();
         cluster.partitions.insert(("t".into(), index.into()), partition(replicas, 1));
     }
-    let planned = plan(&cluster, ALL);
+    let planned = plan(&cluster, ALL, &LeaderRacks::new());
     assert!(planned.moves.iter().all(|it| !it.copies() && it.to[0] == it.from[0]));
     let mended = apply(&cluster, &planned);
     let pairs = mended.partitions.values().filter(|it| it.replicas[..2] == ids[..2]);
     assert_eq!(pairs.count(), 10);
-    assert!(plan(&mended, ALL).is_empty());
+    assert!(plan(&mended, ALL, &LeaderRacks::new()).is_empty());
 }
 
 #[test]
@@ -167,7 +170,7 @@ fn leaders_are_even_within_their_preferred_rack_and_other_topics_stay_spread() {
     add_topic(&mut cluster, "pinned", &[GIB; 12], 3, &[1, 3, 5, 2, 4, 6]);
     add_topic(&mut cluster, "free", &[GIB; 12], 3, &[1, 3, 5, 2, 4, 6]);
     let racks = LeaderRacks::from([("pinned".to_owned(), "b".to_owned())]);
-    let plan = plan_with_leader_racks(&cluster, ALL, &racks);
+    let plan = plan(&cluster, ALL, &racks);
     let cluster = apply(&cluster, &plan);
     assert_eq!(shares(&cluster, "pinned")[1], [0, 0, 6, 6, 0, 0]);
     assert_eq!((&shares(&cluster, "free")[1][..], copies(&plan)), (&[2; 6][..], 0));
@@ -177,7 +180,7 @@ fn leaders_are_even_within_their_preferred_rack_and_other_topics_stay_spread() {
 fn racks_come_before_even_counts() {
     let mut cluster = brokers("aabbc");
     add_topic(&mut cluster, "t", &[0; 60], 3, &[1, 2, 3, 4]);
-    let plan = plan(&cluster, ALL);
+    let plan = plan(&cluster, ALL, &LeaderRacks::new());
     assert_eq!(after(&plan, |load| load.replicas), [30, 30, 30, 30, 60]);
     assert_eq!(after(&plan, |load| load.leaders), [12; 5]);
     assert!(plan.moves.iter().all(|it| it.reason == Reason::Rack && racks(&cluster, &it.to) == 3));
@@ -188,7 +191,7 @@ fn large_replicas_are_exchanged_for_small_ones() {
     let mut cluster = brokers("--");
     add_topic(&mut cluster, "large", &[10 * GIB; 10], 1, &[1]);
     add_topic(&mut cluster, "small", &[GIB; 10], 1, &[2]);
-    let plan = plan(&cluster, ALL);
+    let plan = plan(&cluster, ALL, &LeaderRacks::new());
     assert_eq!(after(&plan, |load| (load.replicas, load.bytes)), [(10, 55 * GIB); 2]);
     assert_eq!(plan.moves.len(), 10);
 }
@@ -198,7 +201,7 @@ fn a_full_disk_gives_up_just_enough() {
     let mut cluster = brokers("--");
     add_topic(&mut cluster, "t", &[GIB; 40], 1, &[1, 2]);
     broker(&mut cluster, 1).disk = Some(Disk { total: 100 * GIB, usable: 7 * GIB });
-    let plan = plan(&cluster, ALL);
+    let plan = plan(&cluster, ALL, &LeaderRacks::new());
     assert_eq!(after(&plan, |load| load.replicas), [17, 23]);
     assert!(plan.moves.iter().all(|planned| planned.reason == Reason::Disk));
 }
@@ -211,8 +214,8 @@ fn an_empty_plan_tells_a_balanced_cluster_from_one_in_which_no_move_fits() {
         for (id, usable) in (1..).zip(usable) {
             broker(&mut cluster, id).disk = Some(Disk { total: 1000 * GIB, usable: usable * GIB });
         }
-        assert!(plan(&cluster, ALL).is_empty());
-        shortfalls(&cluster, ALL)
+        assert!(plan(&cluster, ALL, &LeaderRacks::new()).is_empty());
+        shortfalls(&cluster, ALL, &LeaderRacks::new())
     };
     assert_eq!(of(&[300 * GIB; 2], &[1, 2], [700, 700]), []);
     let found = of(&[300 * GIB; 2], &[1], [400, 350]);
@@ -242,7 +245,7 @@ fn a_reassignment_in_progress_counts_as_complete() {
         removing: vec![1],
         ..partition(vec![1], 0)
     };
-    assert!(plan(&cluster, ALL).is_empty());
+    assert!(plan(&cluster, ALL, &LeaderRacks::new()).is_empty());
 }
 
 #[test]
@@ -250,8 +253,10 @@ fn a_tolerance_leaves_small_differences_alone() {
     let mut cluster = brokers("--");
     let brokers = [[1; 104].as_slice(), &[2; 96]].concat();
     add_topic(&mut cluster, "t", &[0; 200], 1, &brokers);
-    assert_eq!(plan(&cluster, ALL).moves.len(), 4);
-    assert!(plan(&cluster, Options { tolerance_percent: 10, ..ALL }).is_empty());
+    assert_eq!(plan(&cluster, ALL, &LeaderRacks::new()).moves.len(), 4);
+    assert!(
+        plan(&cluster, Options { tolerance_percent: 10, ..ALL }, &LeaderRacks::new()).is_empty()
+    );
 }
 
 #[test]
@@ -261,7 +266,7 @@ fn each_partition_that_cannot_leave_has_a_reason() {
         add_topic(&mut cluster, "t", &[GIB], 3, &[1, 2, 3]);
         broker(&mut cluster, 3).state = State::Leaving;
         change(&mut cluster);
-        plan(&cluster, LEAVING).blocked.first().map(|blocked| blocked.obstacle)
+        plan(&cluster, LEAVING, &LeaderRacks::new()).blocked.first().map(|blocked| blocked.obstacle)
     };
     let too_few = Some(Obstacle::TooFewBrokers { needed: 3, available: 2 });
     assert_eq!(obstacle(|_| {}), None);
@@ -324,9 +329,9 @@ proptest! {
     #[test]
     fn a_second_plan_is_empty(mut cluster in any_cluster(), options in any_options()) {
         cluster.brokers.values_mut().for_each(|broker| broker.disk = None);
-        let first = plan(&cluster, options);
-        prop_assert_eq!(&first, &plan(&cluster, options));
-        let second = plan(&apply(&cluster, &first), options);
+        let first = plan(&cluster, options, &LeaderRacks::new());
+        prop_assert_eq!(&first, &plan(&cluster, options, &LeaderRacks::new()));
+        let second = plan(&apply(&cluster, &first), options, &LeaderRacks::new());
         prop_assert!(second.is_empty(), "{second:?}");
         prop_assert_eq!(second.before, first.after);
         prop_assert_eq!(second.blocked, first.blocked);
@@ -337,8 +342,8 @@ proptest! {
         cluster.brokers.values_mut().for_each(|broker| broker.disk = None);
         let racks = [("t0", "a"), ("t1", "b"), ("t2", "unknown")];
         let racks = LeaderRacks::from(racks.map(|(topic, rack)| (topic.to_owned(), rack.to_owned())));
-        let cluster = apply(&cluster, &plan_with_leader_racks(&cluster, options, &racks));
-        let second = plan_with_leader_racks(&cluster, options, &racks);
+        let cluster = apply(&cluster, &plan(&cluster, options, &racks));
+        let second = plan(&cluster, options, &racks);
         prop_assert!(second.is_empty(), "{second:?}");
         for ((topic, _), it) in &cluster.partitions {
             let is_free = it.replicas.iter().all(|id| cluster.brokers[id].state == State::Active);
@@ -352,7 +357,7 @@ proptest! {
     #[test]
     fn moves_are_safe(cluster in any_cluster(), options in any_options()) {
         let state = |id: &i32| cluster.brokers[id].state;
-        for planned in plan(&cluster, options).moves {
+        for planned in plan(&cluster, options, &LeaderRacks::new()).moves {
             let (before, from, to) = (&cluster.partitions[&planned.place], &planned.from, &planned.to);
             prop_assert!(before.leader.is_some() && !before.is_reassigning());
             prop_assert_eq!(from, &before.replicas);
@@ -370,7 +375,7 @@ proptest! {
 
     #[test]
     fn no_order_of_moves_overfills_a_disk(cluster in any_cluster(), options in any_options()) {
-        let moves = plan(&cluster, options).moves;
+        let moves = plan(&cluster, options, &LeaderRacks::new()).moves;
         for (id, broker) in &cluster.brokers {
             let incoming = moves.iter().filter(|planned| planned.added().any(|to| to == *id));
             let bytes: u64 = incoming.map(|planned| planned.size).sum();
@@ -381,7 +386,7 @@ proptest! {
 
     #[test]
     fn a_replica_leaves_or_is_reported(cluster in any_cluster(), options in any_options()) {
-        let plan = plan(&cluster, options);
+        let plan = plan(&cluster, options, &LeaderRacks::new());
         for (place, partition) in apply(&cluster, &plan).partitions {
             let mut states = partition.replicas.iter().map(|id| cluster.brokers[id].state);
             let is_blocked = plan.blocked.iter().any(|blocked| blocked.place == place);
@@ -398,7 +403,7 @@ proptest! {
         for it in cluster.partitions.values_mut() {
             *it = partition(it.replicas.clone(), it.size);
         }
-        let plan = plan(&cluster, ALL);
+        let plan = plan(&cluster, ALL, &LeaderRacks::new());
         let available = racks(&cluster, &cluster.brokers.keys().copied().collect::<Vec<_>>());
         for Partition { replicas, .. } in apply(&cluster, &plan).partitions.values() {
             prop_assert_eq!(racks(&cluster, replicas), available.min(replicas.len()));
@@ -416,7 +421,7 @@ proptest! {
         for (name, sizes) in topics.iter().enumerate() {
             add_topic(&mut cluster, &name.to_string(), sizes, factor, &Vec::from_iter(1..=old));
         }
-        let plan = plan(&cluster, ALL);
+        let plan = plan(&cluster, ALL, &LeaderRacks::new());
         prop_assert!(is_even(&after(&plan, |load| load.replicas)));
         let cluster = apply(&cluster, &plan);
         for name in 0..topics.len() {

@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 
 use self::counts::Counted;
 use self::layout::Layout;
-pub use self::shortfalls::{Shortfall, shortfalls, shortfalls_with_leader_racks};
+pub use self::shortfalls::{Shortfall, shortfalls};
 use self::topics::Exchanges;
 use crate::cluster::{Cluster, Partition, Place, State};
 
@@ -154,6 +154,9 @@ pub enum Obstacle {
         /// The effective `min.insync.replicas`.
         needed: usize,
     },
+    /// Stopping the broker would leave the ISR in too few racks.
+    #[error("the ISR would span fewer racks than kelda.min.insync.racks")]
+    BelowMinRacks,
 }
 
 /// A partition that must leave a broker and cannot.
@@ -205,20 +208,16 @@ impl Plan {
     }
 }
 
-/// Plans the moves that balance a cluster. Reassignments in progress count as complete and stay
-/// untouched.
-#[must_use]
-pub fn plan(cluster: &Cluster, options: Options) -> Plan {
-    plan_with_leader_racks(cluster, options, &LeaderRacks::new())
-}
-
 /// The value of `kelda.leader.rack` for each topic that has one.
 pub type LeaderRacks = BTreeMap<String, String>;
 
-/// As [`plan`], with the leaders of some topics in a preferred rack. No replica is copied for that,
-/// but none leaves that rack for the sake of balance if it is the last one there.
+/// Plans the moves that balance a cluster. Reassignments in progress count as complete and stay
+/// untouched.
+///
+/// `racks` puts the leaders of some topics in a preferred rack. No replica is copied for that, but
+/// the last one in that rack does not leave it for the sake of balance.
 #[must_use]
-pub fn plan_with_leader_racks(cluster: &Cluster, options: Options, racks: &LeaderRacks) -> Plan {
+pub fn plan(cluster: &Cluster, options: Options, racks: &LeaderRacks) -> Plan {
     let mut layout = Layout::new(cluster, options);
     layout.prefer(cluster, racks);
     let before = layout.loads();

@@ -1,7 +1,7 @@
 //! Why a cluster stays unbalanced although the planner finds no move.
 
 use super::layout::Layout;
-use super::{LeaderRacks, Move, Options, plan_with_leader_racks, sizes};
+use super::{LeaderRacks, Move, Options, plan, sizes};
 use crate::cluster::Cluster;
 
 /// A goal that no move can reach.
@@ -32,24 +32,14 @@ pub enum Shortfall {
 
 /// What is still wrong with a cluster whose plan copies nothing.
 #[must_use]
-pub fn shortfalls(cluster: &Cluster, options: Options) -> Vec<Shortfall> {
-    shortfalls_with_leader_racks(cluster, options, &LeaderRacks::new())
-}
-
-/// As [`shortfalls`], for a plan of [`plan_with_leader_racks`].
-#[must_use]
-pub fn shortfalls_with_leader_racks(
-    cluster: &Cluster,
-    options: Options,
-    racks: &LeaderRacks,
-) -> Vec<Shortfall> {
+pub fn shortfalls(cluster: &Cluster, options: Options, racks: &LeaderRacks) -> Vec<Shortfall> {
     let layout = Layout::new(cluster, options);
     let active = || layout.active.iter().map(|at| &layout.nodes[*at]);
     let full = active().filter(|node| node.room < 0);
     let mut all = Vec::from_iter(full.map(|node| Shortfall::FullDisk { broker: node.id }));
     let mut unlimited = cluster.clone();
     unlimited.brokers.values_mut().for_each(|broker| broker.disk = None);
-    let moves = plan_with_leader_racks(&unlimited, options, racks).moves;
+    let moves = plan(&unlimited, options, racks).moves;
     let wanted = Vec::from_iter(moves.into_iter().filter(Move::copies));
     if let Some(bytes) = wanted.iter().map(|it| it.size).min() {
         all.push(Shortfall::NoSpace { moves: wanted.len(), bytes });

@@ -28,8 +28,6 @@ struct Plan {
     id: i32,
     state: State,
     handover: Handover,
-    /// The partitions whose ISR would span too few racks.
-    lacking_racks: Vec<Place>,
     /// The start of the error message.
     refusal: String,
 }
@@ -42,30 +40,29 @@ impl Plan {
             .persist(|it| Ok(topic_configs(it, topics(&cluster), &[MIN_ISR, MIN_INSYNC_RACKS])?))?;
         let min_isr = |topic: &str| configs.get(topic)?.get(MIN_ISR)?.parse().ok();
         let min_racks = |topic: &str| configs.get(topic)?.get(MIN_INSYNC_RACKS)?.parse().ok();
+        let ids = |ids: &[i32]| Vec::from_iter(ids.iter().copied().map(BrokerId));
+        let zone = |id: BrokerId| Some(Zone::new(id, cluster.brokers.get(&id.0)?.rack.as_deref()));
+        let spans_racks = |topic: &str, partition: &Partition, isr: &[i32]| {
+            let (replicas, adding) = (ids(&partition.replicas), ids(&partition.adding));
+            MinRacks::new(min_racks(topic).unwrap_or(1), (&replicas, &adding), zone)
+                .is_met_by(ids(isr))
+        };
         Ok(Self {
             id,
             state,
-            handover: handover(&cluster, id, |topic| min_isr(topic).unwrap_or(1)),
-            lacking_racks: without_racks(&cluster, id, min_racks).into_iter().cloned().collect(),
+            handover: handover(&cluster, id, |topic| min_isr(topic).unwrap_or(1), spans_racks),
             refusal: refusal(&cluster, id),
         })
     }
 
     /// The partitions that would reject clients while the broker is stopped.
     fn endangered(&self) -> BTreeSet<&Place> {
-        self.handover.blocked.iter().map(|it| &it.place).chain(&self.lacking_racks).collect()
+        self.handover.blocked.iter().map(|it| &it.place).collect()
     }
 
     /// Fails if a partition is endangered.
     fn check(&self, report: &mut Report) -> Result<(), CliError> {
-        report.refuse(&self.handover.blocked, &self.refusal)?;
-        let Some(first) = self.lacking_racks.first() else { return Ok(()) };
-        Err(CliError::Failed(format!(
-            "{}: {} blocked; {}: the ISR would span fewer racks than {MIN_INSYNC_RACKS}",
-            self.refusal,
-            counted(self.lacking_racks.len(), "partition"),
-            partition_name(first)
-        )))
+        report.refuse(&self.handover.blocked, &self.refusal)
     }
 
     fn preview(&self) -> Preview {
@@ -135,23 +132,6 @@ pub(super) fn run(
         format!("Broker {id} is in maintenance mode, also after a restart. --cancel ends it.");
     report.fact("maintenance", json!(true), &text);
     Ok(())
-}
-
-/// The partitions whose ISR would span too few racks without this broker and the others in maintenance.
-fn without_racks(cluster: &Cluster, id: i32, setting: impl Fn(&str) -> Option<u32>) -> Vec<&Place> {
-    let ids = |ids: &[i32]| Vec::from_iter(ids.iter().copied().map(BrokerId));
-    let broker = |id: BrokerId| cluster.brokers.get(&id.0);
-    let zone = |id| Some(Zone::new(id, broker(id)?.rack.as_deref()));
-    let stays = |other: &BrokerId| {
-        let is_up = |state| !matches!(state, State::Maintenance { .. } | State::Down);
-        other.0 != id && broker(*other).is_some_and(|it| is_up(it.state))
-    };
-    let lacking = cluster.partitions.iter().filter(|((topic, _), it)| {
-        let min = |setting| MinRacks::new(setting, (&ids(&it.replicas), &ids(&it.adding)), zone);
-        let is_unmet = |setting| !min(setting).is_met_by(ids(&it.isr).into_iter().filter(stays));
-        it.isr.contains(&id) && setting(topic).is_some_and(is_unmet)
-    });
-    lacking.map(|(place, _)| place).collect()
 }
 
 /// Names the other brokers in maintenance mode, because they count as stopped despite full ISRs.

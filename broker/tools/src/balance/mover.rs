@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use controller::racks::LEADER_RACK;
 use kelda_balance::{
     Blocked, Execution, LeaderRacks, Move, Obstacle, Options, Place, Plan, Progress, Scope,
-    Shortfall, State, plan_with_leader_racks, shortfalls_with_leader_racks,
+    Shortfall, State, plan, shortfalls,
 };
 use kelda_client::CliError;
 use kelda_client::admin::{Cluster, Outcomes, partition_name};
@@ -92,7 +92,7 @@ impl<'a> Mover<'a> {
         }
         let mut plan = match self.resize {
             Some(change) => change.plan(self.session, &snapshot)?,
-            None => plan_with_leader_racks(cluster, options, &racks),
+            None => plan(cluster, options, &racks),
         };
         let mut inherited = Vec::new();
         let is_in_scope = |place: &&Place| self.resize.is_none_or(|it| it.topic == place.0);
@@ -112,7 +112,7 @@ impl<'a> Mover<'a> {
         let is_final = inherited.is_empty() && !plan.moves.iter().any(Move::copies);
         let is_rebalance = scope == Scope::Cluster && self.resize.is_none();
         let shortfalls = if is_final && is_rebalance {
-            shortfalls_with_leader_racks(cluster, options, &racks)
+            shortfalls(cluster, options, &racks)
         } else {
             Vec::new()
         };
