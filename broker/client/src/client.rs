@@ -12,11 +12,12 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::{Request, StrBytes};
 use kelda_config::SecurityProtocol;
 use protocol_compat::ErrorCode;
-use protocol_compat::api_table::{APIS, Route};
+use protocol_compat::api_table::{self, ListenerKind, Route};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use crate::security::Security;
 use crate::stream::Stream;
+use crate::transport::frame;
 use crate::{escape, transport};
 
 /// The name that a client gives itself.
@@ -261,7 +262,8 @@ impl Client {
     /// Whether the node responds to an API only after the active controller has.
     fn forwards(&self, key: i16) -> bool {
         !self.is_controller()
-            && APIS.iter().any(|it| it.wire.key == key && it.route == Route::Forwarded)
+            && api_table::served(ListenerKind::Broker, key)
+                .is_some_and(|it| it.route == Route::Forwarded)
     }
 
     /// Whether a request has failed, or the broker has closed the connection since its last response.

@@ -13,16 +13,9 @@ use crate::mirror::groups::ask_filtered;
 use crate::net::context::Context;
 
 /// ConsumerGroupHeartbeat v0 to v1. KIP-848, KIP-1082 (clients choose member ids).
-pub async fn heartbeat(
-    core: &Rc<Core>,
-    context: &Context,
-    wire: m::ConsumerGroupHeartbeatRequest,
-) -> m::ConsumerGroupHeartbeatResponse {
-    heartbeat_as(core, context, None, wire).await
-}
-
-/// [`heartbeat`] of a member whose regular expressions match only the topics in `filter`.
-pub(super) async fn heartbeat_as(
+///
+/// The member's regular expressions match only the topics in `filter`.
+pub(super) async fn heartbeat(
     core: &Rc<Core>,
     context: &Context,
     filter: Option<TopicFilter>,

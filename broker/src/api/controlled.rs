@@ -12,6 +12,7 @@ use kafka_protocol::messages::{
 use protocol_compat::codec::{UnregisterControllerRequest, UnregisterControllerResponse};
 
 use crate::core::Core;
+use crate::kraft::active::applied;
 
 /// DescribeQuorum v0 to v2. KIP-595, KIP-836.
 pub async fn describe_quorum(

@@ -190,7 +190,7 @@ pub(super) const fn handler(api: Api) -> Handler {
         Api::AddOffsetsToTxn => on!(|c, r| add_to_txn::offsets(c.core, c.version(), r).await),
         Api::EndTxn => on!(|c, r| end_txn::handle(c.core, c.version(), r).await),
         Api::WriteTxnMarkers => on!(|c, r| {
-            write_txn_markers::handle_tagged(c.core, c.header.client_id.as_deref(), r).await
+            write_txn_markers::handle(c.core, c.header.client_id.as_deref(), r).await
         }),
         Api::TxnOffsetCommit => {
             on!(|c, r| offsets::commit_in_transaction(c.core, &c.context(), r).await)
@@ -270,7 +270,7 @@ pub(super) const fn handler(api: Api) -> Handler {
         Api::ConsumerGroupHeartbeat => {
             on!(|c, r| {
                 let filter = c.caller().and_then(|caller| caller.describable_topics());
-                consumer_groups::heartbeat_as(c.core, &c.context(), filter, r).await
+                consumer_groups::heartbeat(c.core, &c.context(), filter, r).await
             })
         }
         Api::ConsumerGroupDescribe => {

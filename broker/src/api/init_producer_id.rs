@@ -12,6 +12,7 @@ use protocol_compat::ids::{ProducerEpoch, ProducerId};
 use super::end_txn::code_for;
 use crate::coordination::transactions;
 use crate::core::Core;
+use crate::kraft::producer_ids::next_id;
 
 /// The first version whose clients know `PRODUCER_FENCED`.
 const FENCED_SINCE: i16 = 4;

@@ -26,18 +26,9 @@ use crate::mirror::groups::{ask, awaits_offsets};
 use crate::net::context::Context;
 use crate::runtime::concurrent;
 
-/// OffsetCommit v0 to v10. KIP-848 (topics by id).
+/// OffsetCommit v0 to v10. KIP-848 (topics by id). The coordinator has the request when this returns.
 ///
 /// Version 0 meant ZooKeeper: here its offsets are those of the group, too.
-pub async fn commit(
-    core: &Rc<Core>,
-    context: &Context,
-    wire: o::OffsetCommitRequest,
-) -> o::OffsetCommitResponse {
-    submit_commit(core, context, wire).await
-}
-
-/// As [`commit`], but the coordinator has the request when this returns.
 pub(super) fn submit_commit(
     core: &Rc<Core>,
     context: &Context,

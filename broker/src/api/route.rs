@@ -291,21 +291,3 @@ async fn timed(
     core.counters.answered(key, version, now, local, now.saturating_duration_since(began));
     answered
 }
-
-/// The first half of [`handle`]: reads the header and checks that brokers serve the request.
-pub fn open(frame: Bytes) -> Result<(RequestHeader, Bytes), CloseReason> {
-    let (header, body) = read_header(frame)?;
-    spec_of(ListenerKind::Broker, &header).map(|_| (header, body))
-}
-
-/// The second half of [`handle`], with the caller's choice of quotas.
-pub async fn answer(
-    core: &Rc<Core>,
-    connection: &Rc<Connection>,
-    header: RequestHeader,
-    body: Bytes,
-    limits: Option<&ClientLimits>,
-) -> Handled {
-    let request = admit_on(connection, header)?;
-    BrokerCall { request, core, connection, limits }.run(body).await
-}

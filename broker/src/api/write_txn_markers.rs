@@ -18,13 +18,8 @@ use crate::coordination::transactions::markers;
 use crate::core::Core;
 use crate::net::link;
 
-/// Answers a request.
-pub async fn handle(core: &Rc<Core>, request: WriteTxnMarkersRequest) -> WriteTxnMarkersResponse {
-    write(core, request, Serial::default(), true).await
-}
-
-/// As [`handle`], with the fields that Kelda's brokers add for the cuts of the backup.
-pub(super) async fn handle_tagged(
+/// Handles a request, with the fields that Kelda's brokers add for the cuts of the backup.
+pub(super) async fn handle(
     core: &Rc<Core>,
     client_id: Option<&str>,
     TaggedMarkersRequest { markers, transaction, cut, .. }: TaggedMarkersRequest,

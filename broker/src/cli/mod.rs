@@ -12,6 +12,7 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
 
+use kelda_client::CliError;
 use kelda_client::escape;
 use kelda_tools::{Tool, say, stock, version};
 

@@ -16,6 +16,7 @@ use tokio::sync::oneshot;
 use super::Core;
 use super::mailbox::{Inbox, Message};
 use super::shared::Shared;
+use crate::runtime::clock::monotonic;
 use crate::runtime::host::{EventLoop, Thread, on_unpark};
 use crate::runtime::log_limiter::Quiet;
 use crate::runtime::placement::CoreId;

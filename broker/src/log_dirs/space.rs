@@ -18,6 +18,7 @@ use tokio::sync::Notify;
 use self::books::{Books, LAST_PIECES};
 pub(crate) use self::books::{Need, Shortage};
 use crate::runtime::device::Device;
+use crate::runtime::disks::DiskSpace;
 use crate::runtime::disks::Reading;
 use crate::runtime::lock;
 

@@ -4,11 +4,12 @@
 
 use std::sync::Arc;
 
+use kelda_coordinator::view::GroupView;
 use kelda_exposition::text::{Kind, Labels, Text};
 use protocol_compat::ids::{Offset, PartitionIndex};
 
 use super::group_lags::GroupLags;
-use super::view::{GroupView, LedView, PartitionView, Row, Scrape};
+use super::view::{LedView, PartitionView, Row, Scrape};
 use crate::core::shared::Shared;
 use crate::fetch::remote_offsets::Position;
 

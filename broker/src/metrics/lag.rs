@@ -19,13 +19,14 @@ use kelda_coordinator::group::{
 };
 use kelda_coordinator::share::ShareRequest;
 use kelda_coordinator::topics::SHARE_STATE_TOPIC;
+use kelda_coordinator::view::GroupView;
 use protocol_compat::ids::{BrokerId, Offset, PartitionIndex, Timestamp};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::time::{Instant, timeout_at};
 
 use super::exporter::{GroupLag, Lag, Lags};
 use super::group_lags::GroupLags;
-use super::view::{GROUP_ENTRIES, GroupSource, GroupView, Scrape, ask_cores, end_step, groups_of};
+use super::view::{GROUP_ENTRIES, GroupSource, Scrape, ask_cores, end_step, groups_of};
 use crate::coordination::host;
 use crate::core::Core;
 use crate::core::shared::Shared;

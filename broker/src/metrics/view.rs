@@ -8,6 +8,7 @@ use std::time::Duration;
 use controller::MetadataImage;
 use kelda_coordinator::TxnShard;
 use kelda_coordinator::txn::TxnView;
+use kelda_coordinator::view::GroupView;
 use kelda_exposition::text::Labels;
 use protocol_compat::ids::{Offset, PartitionIndex};
 use tokio::sync::oneshot;

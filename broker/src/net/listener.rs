@@ -17,6 +17,7 @@ use super::connection::Connection;
 use super::limits::{Admission, Admitted, room_for_connections};
 use super::transport::{self, unmapped};
 use crate::core::Core;
+use crate::runtime::bind::SocketOptions;
 use crate::runtime::clock::monotonic;
 use crate::runtime::host::{self, BoundListener, TcpListener, TcpStream};
 use crate::runtime::lock;

@@ -8,6 +8,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use kelda_config::Settings;
+use kelda_config::throttled::Replica;
+use kelda_config::throttled::Throttled;
 
 use super::bucket::Bucket;
 

@@ -25,6 +25,7 @@ use super::acquire::read_from;
 use super::state::Held;
 use super::wake;
 use crate::core::Core;
+use crate::kraft::auto_create::ENABLED;
 use crate::kraft::auto_create::try_create_dead_letter_topic;
 use crate::partition::read_error::report_io_to_owner;
 use crate::partition::reader::bytes_of;

@@ -78,7 +78,8 @@ impl RelayCall<'_> {
                 json!({"group": group, "topic": topic, "partition": partition, "offset": offset})
             })
         }));
-        let handle = async |request| Ok(offsets::commit(self.core, &self.context(), request).await);
+        let handle =
+            async |request| Ok(offsets::submit_commit(self.core, &self.context(), request).await);
         let response = self.response_to(Body::new(body), handle).await?;
         change.into_iter().for_each(|change| changes::finish(change, &response));
         self.request.encode(&response)

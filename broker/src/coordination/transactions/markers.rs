@@ -5,6 +5,7 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use kelda_coordinator::marker::Marker;
 use kelda_coordinator::topics::{OFFSETS_TOPIC, TRANSACTION_TOPIC};
 use kelda_coordinator::txn::Markers;
 use kelda_coordinator::txn::transaction::RAISES_EPOCHS;

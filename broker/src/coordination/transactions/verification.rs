@@ -9,6 +9,7 @@ use std::collections::HashMap;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
+use kelda_coordinator::marker::Transactional;
 use kelda_coordinator::txn::TxnResponse;
 use kelda_coordinator::txn::transaction::Partitions;
 use protocol_compat::ErrorCode;
