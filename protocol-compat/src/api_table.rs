@@ -45,6 +45,7 @@ impl ApiRow {
 /// Key of ApiVersions, whose answers always have the oldest header: a client reads them before it knows any version.
 pub const API_VERSIONS: i16 = 18;
 
+/// A row whose versions the crate `kafka-protocol` handles in full.
 #[must_use]
 pub const fn row(key: i16, name: &'static str, min: i16, max: i16, flexible_since: i16) -> ApiRow {
     ApiRow {

@@ -114,6 +114,10 @@ pub enum Safeguard {
     StopTurns,
     /// A return counts the group offsets of a coordinator only if it has led them throughout.
     HandBackLeadership,
+    /// Each error code is translated into one that the clients of its API and version handle.
+    ErrorTranslation,
+    /// A transaction coordinator proves that it still leads before it rejects a producer.
+    ConfirmedRejections,
 }
 
 thread_local! {
