@@ -8,6 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kelda_coordinator::marker::Transactional;
 use protocol_compat::ErrorCode;
+use protocol_compat::api_table::Api;
 use protocol_compat::batch::BatchError;
 use protocol_compat::batch::message_set::is_message_set;
 use protocol_compat::batch::produce::{CheckedBatch, ProduceRules, check_framing};
@@ -16,6 +17,7 @@ use storage::log::Appended;
 
 use crate::coordination::transactions::{Entry, verification};
 use crate::core::Core;
+use crate::net::error_table::translate;
 use crate::net::pending_produce::ProduceError;
 use crate::partition::origin::AppendOrigin::Client;
 use crate::partition::origin::{admit, append_admitted};
@@ -32,9 +34,6 @@ const NEWEST: i16 = 13;
 
 /// The first version whose producers leave it to the broker to add partitions to their transactions (KIP-890).
 const ADDS_PARTITIONS_SINCE: i16 = 12;
-
-/// The first version whose producers know `TRANSACTION_ABORTABLE`.
-const ABORTABLE_SINCE: i16 = 11;
 
 /// Appends records that this broker has made to a topic of clients, as of a producer with acks=all.
 pub fn append_own(
@@ -237,26 +236,17 @@ pub(crate) fn invalid_acks(
     }
 }
 
-/// What a producer is told whose records are in no transaction.
-fn not_admitted(version: i16, code: ErrorCode) -> ProduceError {
-    match code {
-        ErrorCode::ConcurrentTransactions if version >= ADDS_PARTITIONS_SINCE => code.into(),
-        // Older producers do not know that they may try again after these, but do after that.
-        ErrorCode::ConcurrentTransactions
-        | ErrorCode::CoordinatorLoadInProgress
-        | ErrorCode::CoordinatorNotAvailable
-        | ErrorCode::NotCoordinator => ProduceError {
-            code: ErrorCode::NotEnoughReplicas,
-            message: Some(Cow::Owned(format!(
-                "Unable to verify the partition has been added to the transaction. Underlying error: {}",
-                code.name()
-            ))),
-            record_errors: Vec::new(),
-        },
-        ErrorCode::TransactionAbortable if version < ABORTABLE_SINCE => ProduceError::text(
-            ErrorCode::InvalidTxnState,
-            "Partition was not added to the transaction",
-        ),
-        code => code.into(),
-    }
+/// The error for records whose partition the coordinator has not admitted to their transaction.
+fn not_admitted(version: i16, cause: ErrorCode) -> ProduceError {
+    // The batches in flight behind this one get the same code, so it is needed before the response.
+    let code = translate(Api::Produce, version, cause);
+    let message = match code {
+        _ if code == cause => None,
+        ErrorCode::InvalidTxnState => Some("Partition was not added to the transaction".into()),
+        ErrorCode::NotEnoughReplicas => Some(Cow::Owned(format!(
+            "Unable to verify the partition has been added to the transaction. Underlying error: {cause}"
+        ))),
+        _ => None,
+    };
+    ProduceError { message, ..code.into() }
 }

@@ -263,7 +263,7 @@ impl<S: Shard> Runtime<S> {
             Event::AppendFailed { append, code } => {
                 let config = self.config;
                 if let Some(slot) = self.shards.get_mut(&partition) {
-                    slot.failed(now, partition, &config, append, client_code(code), out);
+                    slot.failed(now, partition, &config, append, shard_error(code), out);
                 }
             }
             Event::HighWatermark(offset) => {
@@ -451,14 +451,15 @@ impl<S: Shard> Runtime<S> {
     }
 }
 
-/// What a client is told when its records could not be appended.
-fn client_code(code: ErrorCode) -> ErrorCode {
+/// What a failed append means for the shard, and for the requests that wait for it.
+fn shard_error(code: ErrorCode) -> ErrorCode {
     match code {
         ErrorCode::NotEnoughReplicas
         | ErrorCode::NotEnoughReplicasAfterAppend
         | ErrorCode::UnknownTopicOrPartition
         | ErrorCode::RequestTimedOut => ErrorCode::CoordinatorNotAvailable,
         ErrorCode::NotLeaderOrFollower | ErrorCode::KafkaStorageError => ErrorCode::NotCoordinator,
+        ErrorCode::MessageTooLarge | ErrorCode::RecordListTooLarge => ErrorCode::MessageTooLarge,
         // What the log says of producers.
         ErrorCode::InvalidProducerEpoch
         | ErrorCode::InvalidTxnState
@@ -537,8 +538,7 @@ impl<S: Shard> Slot<S> {
         if let Some(size) = fx.records.iter().map(record_size).find(|size| *size > batch_bytes_max)
         {
             tracing::warn!(%partition, size, "rejected coordinator request: its record exceeds max.message.bytes");
-            // As Apache Kafka says it.
-            let code = ErrorCode::UnknownServerError;
+            let code = ErrorCode::MessageTooLarge;
             let replies = fx.replies_when_committed.into_iter();
             out.extend(replies.map(|(token, response)| Action::Reply {
                 token,
@@ -659,7 +659,7 @@ impl<S: Shard> Slot<S> {
         match batch {
             Ok(batch) if batch.len() > config.batch_bytes_max && S::is_size_limited(&records) => {
                 tracing::warn!(%partition, size = batch.len(), "rejected coordinator request: its batch exceeds max.message.bytes");
-                self.failed(now, partition, config, append, ErrorCode::UnknownServerError, out);
+                self.failed(now, partition, config, append, ErrorCode::MessageTooLarge, out);
             }
             Ok(batch) => {
                 let leader_epoch = self.leader_epoch;

@@ -20,7 +20,6 @@ use kelda_coordinator::txn::{TxnRequest, TxnResponse};
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::{PartitionIndex, ProducerEpoch, ProducerId};
 
-use super::end_txn::code_for;
 use crate::coordination::host::shard_of;
 use crate::coordination::transactions;
 use crate::core::Core;
@@ -28,8 +27,6 @@ use crate::runtime::concurrent;
 
 /// The first version that brokers send for several producers.
 const MANY_SINCE: i16 = 4;
-/// The first version whose clients know `PRODUCER_FENCED`.
-const FENCED_SINCE: i16 = 2;
 
 /// One transaction of a request.
 struct Asked {
@@ -115,7 +112,7 @@ async fn add(core: &Rc<Core>, version: i16, asked: Asked) -> Vec<AddPartitionsTo
         .collect();
     let answer = ask(core, version, &asked, partitions).await;
     results(asked.topics, |topic, index| match &answer {
-        TxnResponse::Failed(code) => code_for(version, FENCED_SINCE, *code),
+        TxnResponse::Failed(code) => code.code(),
         TxnResponse::Missing(missing)
             if missing.get(topic).is_some_and(|set| set.contains(&PartitionIndex(index))) =>
         {
@@ -156,11 +153,7 @@ fn results(
 }
 
 /// Answers AddOffsetsToTxn: the partition that keeps the group's offsets comes into the transaction.
-pub async fn offsets(
-    core: &Rc<Core>,
-    version: i16,
-    request: AddOffsetsToTxnRequest,
-) -> AddOffsetsToTxnResponse {
+pub async fn offsets(core: &Rc<Core>, request: AddOffsetsToTxnRequest) -> AddOffsetsToTxnResponse {
     let asked = Asked {
         id: (&**request.transactional_id).into(),
         producer: producer(request.producer_id, request.producer_epoch),
@@ -179,5 +172,5 @@ pub async fn offsets(
             }
         }
     };
-    AddOffsetsToTxnResponse::default().with_error_code(code_for(version, FENCED_SINCE, code))
+    AddOffsetsToTxnResponse::default().with_error_code(code.code())
 }

@@ -14,8 +14,6 @@ use crate::core::Core;
 
 /// The first version of clients that leave it to the brokers to add partitions.
 const RAISES_SINCE: i16 = 5;
-/// The first version whose clients know `PRODUCER_FENCED`.
-const FENCED_SINCE: i16 = 2;
 
 /// Answers a request.
 pub async fn handle(core: &Rc<Core>, version: i16, request: EndTxnRequest) -> EndTxnResponse {
@@ -40,17 +38,7 @@ pub async fn handle(core: &Rc<Core>, version: i16, request: EndTxnRequest) -> En
         _ => ErrorCode::UnknownServerError,
     };
     EndTxnResponse::default()
-        .with_error_code(code_for(version, FENCED_SINCE, code))
+        .with_error_code(code.code())
         .with_producer_id((-1).into())
         .with_producer_epoch(-1)
-}
-
-/// The number of a code, for clients from before `PRODUCER_FENCED` the one that they give up by.
-#[must_use]
-pub fn code_for(version: i16, fenced_since: i16, code: ErrorCode) -> i16 {
-    match code {
-        ErrorCode::ProducerFenced if version < fenced_since => ErrorCode::InvalidProducerEpoch,
-        code => code,
-    }
-    .code()
 }

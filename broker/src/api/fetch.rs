@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use protocol_compat::ErrorCode;
+use protocol_compat::api_table::Api;
 use protocol_compat::hot::fetch_request::FetchRequest;
 use protocol_compat::hot::fetch_response::{Chunk, FetchPartitionResponse, FetchResponse, encode};
 use protocol_compat::hot::{TopicRef, TopicSpan};
@@ -27,14 +28,11 @@ use crate::fetch::session::{Context, Planned, Reader};
 use crate::net::addresses::is_inter_broker;
 use crate::net::connection::{CloseReason, Connection};
 use crate::net::context::FETCH;
-use crate::net::pending_produce::without_storage_error;
+use crate::net::error_table::translate;
 use crate::partition::Topic;
 use crate::quota::{self, ClientLimits};
 use crate::runtime::clock::monotonic;
 use crate::runtime::stats::counters::Flow;
-
-/// The first version whose consumers know `KAFKA_STORAGE_ERROR`, and ask for metadata (KIP-112).
-const STORAGE_ERROR_SINCE: i16 = 6;
 
 /// The first version whose consumers may read from followers (KIP-392).
 const FOLLOWERS_SINCE: i16 = 11;
@@ -376,11 +374,9 @@ fn count_replicated(core: &Core, planned: &[&Planned], answers: &[FetchPartition
 }
 
 fn partition_answer(version: i16, planned: &Planned, read: &mut Read) -> FetchPartitionResponse {
-    let code = read.error;
-    let code = if version < STORAGE_ERROR_SINCE { without_storage_error(code) } else { code };
     FetchPartitionResponse {
         partition: planned.partition.partition,
-        error_code: code,
+        error_code: translate(Api::Fetch, version, read.error),
         high_watermark: read.high_watermark,
         last_stable_offset: read.last_stable_offset,
         log_start_offset: read.log_start_offset,

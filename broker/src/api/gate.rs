@@ -4,13 +4,14 @@
 //! request's [`Rule`], so a handler whose request type has no rule does not compile.
 
 use bytes::Bytes;
+use protocol_compat::ErrorCode;
 use protocol_compat::access::Access;
-use protocol_compat::api_table::{Api, ApiSpec};
+use protocol_compat::api_table::{self, Api, ApiSpec};
 
 use crate::authorization::rules::inter_broker::RaftRequest;
 use crate::authorization::{Caller, Origin, Rule, Verdict, changes};
 use crate::kraft::codes::Codes;
-use crate::net::CloseReason;
+use crate::net::{CloseReason, error_table};
 use crate::runtime::audit;
 
 /// A request on either kind of listener.
@@ -53,6 +54,7 @@ impl Body {
             .filter(|it| !it.is_empty());
         let change = items.map(|items| Box::new(audit::Change::new(call.origin().sender(), items)));
         let mut response = handle(request).await?;
+        translate(&mut response, &call.origin());
         if let Some(change) = change {
             changes::finish(*change, &response);
         }
@@ -83,6 +85,17 @@ impl Body {
         }
         Err(CloseReason::BadRequest(format!("{} has no authorization rule", spec.wire.name)))
     }
+}
+
+/// Gives a response the codes that the clients of its API and version handle.
+fn translate(response: &mut dyn Codes, Origin { listener, header, .. }: &Origin<'_>) {
+    response.codes_mut(&mut |number| {
+        if let Some(code) = ErrorCode::from_code(*number).filter(|code| code.is_error())
+            && let Some(spec) = api_table::served(*listener, header.api_key)
+        {
+            *number = error_table::translate(spec.api, header.api_version, code).code();
+        }
+    });
 }
 
 #[cfg(test)]

@@ -184,10 +184,10 @@ pub(super) const fn handler(api: Api) -> Handler {
                 .and(decide::<m::DeleteTopicsRequest>)
         }
         Api::DeleteRecords => change!(|c, r| delete_records::handle(c.core, &c.context(), r).await),
-        Api::InitProducerId => on!(|c, r| init_producer_id::handle(c.core, c.version(), r).await),
+        Api::InitProducerId => on!(|c, r| init_producer_id::handle(c.core, r).await),
         Api::OffsetForLeaderEpoch => on!(|c, r| offset_for_leader_epoch::handle(c.core, r).await),
         Api::AddPartitionsToTxn => on!(|c, r| add_to_txn::handle(c.core, c.version(), r).await),
-        Api::AddOffsetsToTxn => on!(|c, r| add_to_txn::offsets(c.core, c.version(), r).await),
+        Api::AddOffsetsToTxn => on!(|c, r| add_to_txn::offsets(c.core, r).await),
         Api::EndTxn => on!(|c, r| end_txn::handle(c.core, c.version(), r).await),
         Api::WriteTxnMarkers => on!(|c, r| {
             write_txn_markers::handle(c.core, c.header.client_id.as_deref(), r).await

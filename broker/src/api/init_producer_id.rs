@@ -9,27 +9,19 @@ use kelda_coordinator::txn::{TxnRequest, TxnResponse};
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::{ProducerEpoch, ProducerId};
 
-use super::end_txn::code_for;
 use crate::coordination::transactions;
 use crate::core::Core;
 use crate::kraft::producer_ids::next_id;
 
-/// The first version whose clients know `PRODUCER_FENCED`.
-const FENCED_SINCE: i16 = 4;
-
 /// Answers a request.
-pub async fn handle(
-    core: &Rc<Core>,
-    version: i16,
-    request: InitProducerIdRequest,
-) -> InitProducerIdResponse {
+pub async fn handle(core: &Rc<Core>, request: InitProducerIdRequest) -> InitProducerIdResponse {
     let answer = InitProducerIdResponse::default();
     match begin(core, &request).await {
         Ok(producer) => {
             answer.with_producer_id(producer.id.0.into()).with_producer_epoch(producer.epoch.0)
         }
         Err(code) => answer
-            .with_error_code(code_for(version, FENCED_SINCE, code))
+            .with_error_code(code.code())
             .with_producer_id((-1).into())
             .with_producer_epoch(-1),
     }

@@ -45,14 +45,6 @@ fn is_known(timestamp: i64, version: i16) -> bool {
     version >= since
 }
 
-/// A code as the clients of a version know it: `OFFSET_NOT_AVAILABLE` came with KIP-207.
-fn known_code(code: ErrorCode, version: i16) -> ErrorCode {
-    match code {
-        ErrorCode::OffsetNotAvailable if version < 5 => ErrorCode::LeaderNotAvailable,
-        code => code,
-    }
-}
-
 /// Answers a request.
 pub async fn handle(
     core: &Rc<Core>,
@@ -93,7 +85,6 @@ pub async fn handle(
             let place = (index, asked.epoch);
             on_replica_in(core, name, place, from_any, asked, find_boxed).await
         };
-        let found = found.map_err(|code| known_code(code, context.version));
         let answer = ListOffsetsPartitionResponse::default().with_partition_index(index.0);
         match found {
             Ok(found) => answer
@@ -153,7 +144,7 @@ pub async fn handle_before(
             };
             let (code, offsets) = match found {
                 Ok(offsets) => (ErrorCode::None, offsets),
-                Err(code) => (known_code(code, 0), Vec::new()),
+                Err(code) => (code, Vec::new()),
             };
             partitions.push(OffsetsBefore { partition: index.0, error_code: code as i16, offsets });
         }

@@ -232,13 +232,7 @@ pub fn leader_for(
     match leader {
         None => (ErrorCode::LeaderNotAvailable, -1),
         Some(broker) if !addresses::has_listener(core, broker, &context.peer) => {
-            // Before v6 there was no code for it.
-            let code = if context.version >= 6 {
-                ErrorCode::ListenerNotFound
-            } else {
-                ErrorCode::LeaderNotAvailable
-            };
-            (code, -1)
+            (ErrorCode::ListenerNotFound, -1)
         }
         // Others lead it by now, and will say who.
         Some(broker)

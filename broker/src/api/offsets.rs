@@ -70,20 +70,7 @@ pub async fn commit_in_transaction(
         }),
         ..OffsetCommit::default()
     };
-    let mut topics = commit_known(core, context, commit, wire.topics.0, context.version >= 6).await;
-    for part in topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
-        part.error_code = match ErrorCode::from_code(part.error_code) {
-            // Clients from before Kafka 2.0 end at it (KAFKA-7296).
-            Some(ErrorCode::CoordinatorLoadInProgress) if context.version < 2 => {
-                ErrorCode::CoordinatorNotAvailable as i16
-            }
-            // Unknown before KIP-890.
-            Some(ErrorCode::TransactionAbortable) if context.version < 4 => {
-                ErrorCode::InvalidTxnState as i16
-            }
-            _ => part.error_code,
-        };
-    }
+    let topics = commit_known(core, context, commit, wire.topics.0, context.version >= 6).await;
     o::TxnOffsetCommitResponse { topics: o::InTransaction(topics), ..Default::default() }
 }
 

@@ -1,7 +1,7 @@
 //! The request pipeline.
 //!
 //! ```text
-//! transport > frame > header > table row > context > rule > handler > throttle, metrics > encode
+//! transport > frame > header > table row > context > rule > handler > error table > throttle, metrics > encode
 //! ```
 //!
 //! Every request enters through `admit`: on a broker listener, on a controller listener, or inside

@@ -27,6 +27,7 @@ use super::RequestHeader;
 use crate::authorization::{DataAccess, UNREADABLE_IN_SESSION_MAX};
 use crate::core::Core;
 use crate::net::connection::{CloseReason, Connection};
+use crate::net::error_table::translate;
 use crate::quota::limit::Limit;
 use crate::quota::{self, ClientLimits};
 use crate::runtime::clock::monotonic;
@@ -68,6 +69,12 @@ pub async fn handle(
         Ok(answer) => answer,
         Err(code) => (empty(code, 0), Vec::new()),
     };
+    response.error_code = translate(Api::ShareFetch, version, response.error_code);
+    for part in response.topics.iter_mut().flat_map(|(_, partitions)| partitions) {
+        part.error_code = translate(Api::ShareFetch, version, part.error_code);
+        part.acknowledge_error_code =
+            translate(Api::ShareAcknowledge, version, part.acknowledge_error_code);
+    }
     if let Some(limits) = limits {
         let now = monotonic();
         let wait = limits.fetch_throttle(now).max(limits.worked(now));

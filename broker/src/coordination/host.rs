@@ -484,7 +484,7 @@ impl<S: Kind> Host for Coordinators<S> {
 /// Ends a producer's transaction in a partition of committed offsets: Ok once the marker is committed.
 ///
 /// # Errors
-/// The answer of WriteTxnMarkers: the coordinator of the transaction tries again where it can help.
+/// The group coordinator's error. The coordinator of the transaction then tries again.
 pub async fn end_transaction(
     core: &Rc<Core>,
     partition: PartitionIndex,
@@ -493,12 +493,7 @@ pub async fn end_transaction(
     let body = GroupRequestBody::EndTransaction(marker);
     let request = GroupRequest { context: RequestContext::default(), body };
     match ask_shard(core, partition, request).await {
-        GroupResponse::EndTransaction(result) => result.map_err(|code| match code {
-            ErrorCode::CoordinatorNotAvailable
-            | ErrorCode::CoordinatorLoadInProgress
-            | ErrorCode::NotCoordinator => ErrorCode::NotLeaderOrFollower,
-            code => code,
-        }),
+        GroupResponse::EndTransaction(result) => result,
         _ => Err(ErrorCode::UnknownServerError),
     }
 }

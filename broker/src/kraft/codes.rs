@@ -1,214 +1,206 @@
-//! What answers have in common: their error codes, success among them, as Kafka counts them for its metric `ErrorsPerSec`, and
-//! how long the client is to wait.
+//! The error codes and the throttle time of each response.
 
 use kafka_protocol::messages as m;
 use protocol_compat::codec;
 use protocol_compat::codec::offsets as o;
 
-/// An answer that can say how it went.
+/// A response with error codes.
 pub trait Codes {
-    /// Tells each code: of the whole, or of each part.
-    fn codes(&self, tell: &mut dyn FnMut(i16));
+    /// Visits each code, NONE included, as Kafka counts them for the metric `ErrorsPerSec`.
+    fn codes(&self, visit: &mut dyn FnMut(i16));
 
-    /// Where it says how long the client is to wait, if it can.
+    /// Visits the same codes in order to change them.
+    fn codes_mut(&mut self, visit: &mut dyn FnMut(&mut i16));
+
+    /// The field that tells the client how long to wait, if the response has one.
     fn throttle_time_ms(&mut self) -> Option<&mut i32>;
 }
 
-/// `codes!(Response: |answer| iterator of codes)`; after the type, in brackets, where the time to wait stands if not at the top.
+/// `codes!(Response: { FIELDS })`, where a field is a code or `LIST => { FIELDS }`. The form
+/// `if LIST { FIELDS } else { FIELDS }` chooses by whether the list has elements. Brackets after
+/// the type name the field that holds the throttle time, if the response itself does not.
 macro_rules! codes {
-    ($($type:ty $([$place:ident])?: |$answer:ident| $codes:expr;)*) => {
+    ($($type:ty $([$place:ident])?: $fields:tt;)*) => {
         $(impl Codes for $type {
-            fn codes(&self, tell: &mut dyn FnMut(i16)) {
-                let $answer = self;
-                $codes.into_iter().for_each(tell);
+            fn codes(&self, visit: &mut dyn FnMut(i16)) {
+                let (response, mut visit) = (self, |code: &i16| visit(*code));
+                walk!([&] visit response $fields);
+            }
+
+            fn codes_mut(&mut self, visit: &mut dyn FnMut(&mut i16)) {
+                let response = self;
+                walk!([&mut] visit response $fields);
             }
 
             fn throttle_time_ms(&mut self) -> Option<&mut i32> {
-                let $answer = self;
-                throttle!($answer $($place)?)
+                let response = self;
+                throttle!(response $($place)?)
             }
         })*
     };
 }
 
-macro_rules! throttle {
-    ($answer:ident) => {
-        Some(&mut $answer.throttle_time_ms)
+macro_rules! walk {
+    (@ [$($borrow:tt)+] $visit:ident [$code:expr]) => {
+        $visit($($borrow)+ $code)
     };
-    ($answer:ident nowhere) => {{
-        let _ = $answer;
+    (@ [$($borrow:tt)+] $visit:ident [$list:expr] $fields:tt) => {
+        for element in $($borrow)+ $list {
+            walk!([$($borrow)+] $visit element $fields);
+        }
+    };
+    ($borrow:tt $visit:ident $value:ident { if $list:ident $some:tt else $none:tt }) => {
+        if $value.$list.is_empty() {
+            walk!($borrow $visit $value $none);
+        } else {
+            walk!($borrow $visit $value $some);
+        }
+    };
+    ($borrow:tt $visit:ident $value:ident { $($($field:tt).+ $(=> $fields:tt)?),+ }) => {
+        $(walk!(@ $borrow $visit [$value.$($field).+] $($fields)?);)+
+    };
+}
+
+macro_rules! throttle {
+    ($response:ident) => {
+        Some(&mut $response.throttle_time_ms)
+    };
+    ($response:ident nowhere) => {{
+        let _ = $response;
         None
     }};
-    ($answer:ident $place:ident) => {
-        Some(&mut $answer.$place.throttle_time_ms)
+    ($response:ident $place:ident) => {
+        Some(&mut $response.$place.throttle_time_ms)
     };
 }
 
 codes! {
-    m::ListOffsetsResponse: |a| a.topics.iter().flat_map(|t| &t.partitions).map(|p| p.error_code);
-    m::MetadataResponse: |a| a.topics.iter().flat_map(|t| {
-        t.partitions.iter().map(|p| p.error_code).chain([t.error_code])
-    });
-    o::OffsetCommitResponse: |a| a.topics.iter().flat_map(|t| &t.partitions).map(|p| p.error_code);
-    o::TxnOffsetCommitResponse: |a| {
-        a.topics.0.iter().flat_map(|t| &t.partitions).map(|p| p.error_code)
+    m::ListOffsetsResponse: { topics => { partitions => { error_code } } };
+    m::MetadataResponse: { topics => { partitions => { error_code }, error_code } };
+    o::OffsetCommitResponse: { topics => { partitions => { error_code } } };
+    o::TxnOffsetCommitResponse: { topics.0 => { partitions => { error_code } } };
+    m::FindCoordinatorResponse: {
+        if coordinators { coordinators => { error_code } } else { error_code }
     };
-    m::FindCoordinatorResponse: |a| {
-        let whole = a.coordinators.is_empty().then_some(a.error_code);
-        a.coordinators.iter().map(|c| c.error_code).chain(whole)
+    m::JoinGroupResponse: { error_code };
+    m::HeartbeatResponse: { error_code };
+    m::LeaveGroupResponse: { members => { error_code }, error_code };
+    m::SyncGroupResponse: { error_code };
+    m::DescribeGroupsResponse: { groups => { error_code } };
+    m::ListGroupsResponse: { error_code };
+    m::CreateTopicsResponse: { topics => { error_code } };
+    m::DeleteTopicsResponse: { responses => { error_code } };
+    m::DeleteRecordsResponse: { topics => { partitions => { error_code } } };
+    m::InitProducerIdResponse: { error_code };
+    m::AddPartitionsToTxnResponse: {
+        results_by_topic_v3_and_below => { results_by_partition => { partition_error_code } },
+        results_by_transaction => {
+            topic_results => { results_by_partition => { partition_error_code } }
+        }
     };
-    m::JoinGroupResponse: |a| [a.error_code];
-    m::HeartbeatResponse: |a| [a.error_code];
-    m::LeaveGroupResponse: |a| a.members.iter().map(|m| m.error_code).chain([a.error_code]);
-    m::SyncGroupResponse: |a| [a.error_code];
-    m::DescribeGroupsResponse: |a| a.groups.iter().map(|g| g.error_code);
-    m::ListGroupsResponse: |a| [a.error_code];
-    m::CreateTopicsResponse: |a| a.topics.iter().map(|t| t.error_code);
-    m::DeleteTopicsResponse: |a| a.responses.iter().map(|t| t.error_code);
-    m::DeleteRecordsResponse: |a| a.topics.iter().flat_map(|t| &t.partitions).map(|p| p.error_code);
-    m::InitProducerIdResponse: |a| [a.error_code];
-    m::AddPartitionsToTxnResponse: |a| {
-        let many = a.results_by_transaction.iter().flat_map(|t| &t.topic_results);
-        let topics = a.results_by_topic_v3_and_below.iter().chain(many);
-        topics.flat_map(|t| &t.results_by_partition).map(|p| p.partition_error_code)
+    m::AddOffsetsToTxnResponse: { error_code };
+    m::EndTxnResponse: { error_code };
+    codec::txn_markers::WriteTxnMarkersResponse [nowhere]: {
+        markers => { topics => { partitions => { error_code } } }
     };
-    m::AddOffsetsToTxnResponse: |a| [a.error_code];
-    m::EndTxnResponse: |a| [a.error_code];
-    codec::txn_markers::WriteTxnMarkersResponse [nowhere]: |a| {
-        let topics = a.markers.iter().flat_map(|m| &m.topics);
-        topics.flat_map(|t| &t.partitions).map(|p| p.error_code)
+    codec::txn_markers::TaggedMarkersResponse [nowhere]: {
+        markers => { topics => { partitions => { error_code } } }
     };
-    codec::txn_markers::TaggedMarkersResponse [nowhere]: |a| {
-        let topics = a.markers.iter().flat_map(|m| &m.topics);
-        topics.flat_map(|t| &t.partitions).map(|p| p.error_code)
+    m::DescribeTransactionsResponse: { transaction_states => { error_code } };
+    m::ListTransactionsResponse: { error_code };
+    m::OffsetDeleteResponse: { topics => { partitions => { error_code } }, error_code };
+    m::OffsetForLeaderEpochResponse: { topics => { partitions => { error_code } } };
+    m::DescribeAclsResponse: { error_code };
+    m::CreateAclsResponse: { results => { error_code } };
+    m::DeleteAclsResponse: { filter_results => { error_code } };
+    m::CreateDelegationTokenResponse: { error_code };
+    m::RenewDelegationTokenResponse: { error_code };
+    m::ExpireDelegationTokenResponse: { error_code };
+    m::DescribeDelegationTokenResponse: { error_code };
+    m::DescribeUserScramCredentialsResponse: { results => { error_code }, error_code };
+    m::AlterUserScramCredentialsResponse: { results => { error_code } };
+    m::DescribeConfigsResponse: { results => { error_code } };
+    m::AlterConfigsResponse: { responses => { error_code } };
+    m::IncrementalAlterConfigsResponse: { responses => { error_code } };
+    m::AlterReplicaLogDirsResponse: { results => { partitions => { error_code } } };
+    m::CreatePartitionsResponse: { results => { error_code } };
+    m::DescribeClusterResponse: { error_code };
+    m::ConsumerGroupHeartbeatResponse: { error_code };
+    m::ConsumerGroupDescribeResponse: { groups => { error_code } };
+    m::ShareGroupHeartbeatResponse: { error_code };
+    m::ShareGroupDescribeResponse: { groups => { error_code } };
+    codec::ShareAcknowledgeResponse [response]: {
+        response.responses => { partitions => { error_code } }, response.error_code
     };
-    m::DescribeTransactionsResponse: |a| a.transaction_states.iter().map(|t| t.error_code);
-    m::ListTransactionsResponse: |a| [a.error_code];
-    m::OffsetDeleteResponse: |a| {
-        let parts = a.topics.iter().flat_map(|t| &t.partitions).map(|p| p.error_code);
-        parts.chain([a.error_code])
+    codec::share_offsets::DescribeShareGroupOffsetsResponse: { groups => { error_code } };
+    m::AlterShareGroupOffsetsResponse: {
+        responses => { partitions => { error_code } }, error_code
     };
-    m::OffsetForLeaderEpochResponse: |a| {
-        a.topics.iter().flat_map(|t| &t.partitions).map(|p| p.error_code)
+    m::DeleteShareGroupOffsetsResponse: { responses => { error_code }, error_code };
+    m::InitializeShareGroupStateResponse [nowhere]: { results => { partitions => { error_code } } };
+    m::ReadShareGroupStateResponse [nowhere]: { results => { partitions => { error_code } } };
+    codec::share_state::WriteShareGroupStateResponse [nowhere]: {
+        results => { partitions => { error_code } }
     };
-    m::DescribeAclsResponse: |a| [a.error_code];
-    m::CreateAclsResponse: |a| a.results.iter().map(|r| r.error_code);
-    m::DeleteAclsResponse: |a| a.filter_results.iter().map(|r| r.error_code);
-    m::CreateDelegationTokenResponse: |a| [a.error_code];
-    m::RenewDelegationTokenResponse: |a| [a.error_code];
-    m::ExpireDelegationTokenResponse: |a| [a.error_code];
-    m::DescribeDelegationTokenResponse: |a| [a.error_code];
-    m::DescribeUserScramCredentialsResponse: |a| {
-        a.results.iter().map(|r| r.error_code).chain([a.error_code])
+    m::DeleteShareGroupStateResponse [nowhere]: { results => { partitions => { error_code } } };
+    codec::share_state::ReadShareGroupStateSummaryResponse [nowhere]: {
+        results => { partitions => { error_code } }
     };
-    m::AlterUserScramCredentialsResponse: |a| a.results.iter().map(|r| r.error_code);
-    m::DescribeConfigsResponse: |a| a.results.iter().map(|r| r.error_code);
-    m::AlterConfigsResponse: |a| a.responses.iter().map(|r| r.error_code);
-    m::IncrementalAlterConfigsResponse: |a| a.responses.iter().map(|r| r.error_code);
-    m::AlterReplicaLogDirsResponse: |a| {
-        a.results.iter().flat_map(|t| &t.partitions).map(|p| p.error_code)
+    m::DescribeTopicPartitionsResponse: { topics => { partitions => { error_code }, error_code } };
+    m::ElectLeadersResponse: {
+        replica_election_results => { partition_result => { error_code } }, error_code
     };
-    m::CreatePartitionsResponse: |a| a.results.iter().map(|r| r.error_code);
-    m::DescribeClusterResponse: |a| [a.error_code];
-    m::ConsumerGroupHeartbeatResponse: |a| [a.error_code];
-    m::ConsumerGroupDescribeResponse: |a| a.groups.iter().map(|g| g.error_code);
-    m::ShareGroupHeartbeatResponse: |a| [a.error_code];
-    m::ShareGroupDescribeResponse: |a| a.groups.iter().map(|g| g.error_code);
-    codec::ShareAcknowledgeResponse [response]: |a| {
-        let parts = a.response.responses.iter().flat_map(|t| &t.partitions).map(|p| p.error_code);
-        parts.chain([a.response.error_code])
+    m::AlterPartitionReassignmentsResponse: {
+        responses => { partitions => { error_code } }, error_code
     };
-    codec::share_offsets::DescribeShareGroupOffsetsResponse: |a| {
-        a.groups.iter().map(|g| g.error_code)
+    m::ListPartitionReassignmentsResponse: { error_code };
+    m::DescribeQuorumResponse [nowhere]: { topics => { partitions => { error_code } }, error_code };
+    m::DescribeClientQuotasResponse: { error_code };
+    m::AlterClientQuotasResponse: { entries => { error_code } };
+    m::UpdateFeaturesResponse: { results => { error_code }, error_code };
+    m::DescribeProducersResponse: { topics => { partitions => { error_code } } };
+    m::UnregisterBrokerResponse: { error_code };
+    m::AlterPartitionResponse: { topics => { partitions => { error_code } }, error_code };
+    m::EnvelopeResponse [nowhere]: { error_code };
+    m::BrokerRegistrationResponse: { error_code };
+    m::BrokerHeartbeatResponse: { error_code };
+    m::AllocateProducerIdsResponse: { error_code };
+    m::ControllerRegistrationResponse: { error_code };
+    m::AssignReplicasToDirsResponse: { error_code };
+    m::GetTelemetrySubscriptionsResponse: { error_code };
+    m::PushTelemetryResponse: { error_code };
+    m::ListConfigResourcesResponse: { error_code };
+    m::AddRaftVoterResponse: { error_code };
+    m::RemoveRaftVoterResponse: { error_code };
+    m::UpdateRaftVoterResponse: { error_code };
+    codec::streams::StreamsGroupHeartbeatResponse: { error_code };
+    codec::streams::StreamsGroupDescribeResponse: { groups => { error_code } };
+    codec::streams::StreamsGroupTopologyDescriptionUpdateResponse: { error_code };
+    codec::UnregisterControllerResponse: { error_code };
+    codec::DescribeLogDirsResponse [response]: {
+        response.results => { error_code }, response.error_code
     };
-    m::AlterShareGroupOffsetsResponse: |a| {
-        let parts = a.responses.iter().flat_map(|t| &t.partitions).map(|p| p.error_code);
-        parts.chain([a.error_code])
+    codec::OffsetsBeforeResponse [nowhere]: { topics => { 1 => { error_code } } };
+    codec::DeleteGroupsResponse [response]: { response.results => { error_code } };
+    o::OffsetFetchResponse: {
+        if groups { groups => { error_code, topics => { partitions => { error_code } } } }
+        else { error_code, topics => { partitions => { error_code } } }
     };
-    m::DeleteShareGroupOffsetsResponse: |a| {
-        a.responses.iter().map(|t| t.error_code).chain([a.error_code])
-    };
-    m::InitializeShareGroupStateResponse [nowhere]: |a| {
-        a.results.iter().flat_map(|t| &t.partitions).map(|p| p.error_code)
-    };
-    m::ReadShareGroupStateResponse [nowhere]: |a| {
-        a.results.iter().flat_map(|t| &t.partitions).map(|p| p.error_code)
-    };
-    codec::share_state::WriteShareGroupStateResponse [nowhere]: |a| {
-        a.results.iter().flat_map(|t| &t.partitions).map(|p| p.error_code)
-    };
-    m::DeleteShareGroupStateResponse [nowhere]: |a| {
-        a.results.iter().flat_map(|t| &t.partitions).map(|p| p.error_code)
-    };
-    codec::share_state::ReadShareGroupStateSummaryResponse [nowhere]: |a| {
-        a.results.iter().flat_map(|t| &t.partitions).map(|p| p.error_code)
-    };
-    m::DescribeTopicPartitionsResponse: |a| a.topics.iter().flat_map(|t| {
-        t.partitions.iter().map(|p| p.error_code).chain([t.error_code])
-    });
-    m::ElectLeadersResponse: |a| {
-        let parts = a.replica_election_results.iter().flat_map(|t| &t.partition_result);
-        parts.map(|p| p.error_code).chain([a.error_code])
-    };
-    m::AlterPartitionReassignmentsResponse: |a| {
-        let parts = a.responses.iter().flat_map(|t| &t.partitions);
-        parts.map(|p| p.error_code).chain([a.error_code])
-    };
-    m::ListPartitionReassignmentsResponse: |a| [a.error_code];
-    m::DescribeQuorumResponse [nowhere]: |a| {
-        let parts = a.topics.iter().flat_map(|t| &t.partitions);
-        parts.map(|p| p.error_code).chain([a.error_code])
-    };
-    m::DescribeClientQuotasResponse: |a| [a.error_code];
-    m::AlterClientQuotasResponse: |a| a.entries.iter().map(|e| e.error_code);
-    m::UpdateFeaturesResponse: |a| a.results.iter().map(|r| r.error_code).chain([a.error_code]);
-    m::DescribeProducersResponse: |a| {
-        a.topics.iter().flat_map(|t| &t.partitions).map(|p| p.error_code)
-    };
-    m::UnregisterBrokerResponse: |a| [a.error_code];
-    m::AlterPartitionResponse: |a| {
-        let parts = a.topics.iter().flat_map(|t| &t.partitions).map(|p| p.error_code);
-        parts.chain([a.error_code])
-    };
-    m::EnvelopeResponse [nowhere]: |a| [a.error_code];
-    m::BrokerRegistrationResponse: |a| [a.error_code];
-    m::BrokerHeartbeatResponse: |a| [a.error_code];
-    m::AllocateProducerIdsResponse: |a| [a.error_code];
-    m::ControllerRegistrationResponse: |a| [a.error_code];
-    m::AssignReplicasToDirsResponse: |a| [a.error_code];
-    m::GetTelemetrySubscriptionsResponse: |a| [a.error_code];
-    m::PushTelemetryResponse: |a| [a.error_code];
-    m::ListConfigResourcesResponse: |a| [a.error_code];
-    m::AddRaftVoterResponse: |a| [a.error_code];
-    m::RemoveRaftVoterResponse: |a| [a.error_code];
-    m::UpdateRaftVoterResponse: |a| [a.error_code];
-    codec::streams::StreamsGroupHeartbeatResponse: |a| [a.error_code];
-    codec::streams::StreamsGroupDescribeResponse: |a| a.groups.iter().map(|g| g.error_code);
-    codec::streams::StreamsGroupTopologyDescriptionUpdateResponse: |a| [a.error_code];
-    codec::UnregisterControllerResponse: |a| [a.error_code];
-    codec::DescribeLogDirsResponse [response]: |a| {
-        a.response.results.iter().map(|r| r.error_code).chain([a.response.error_code])
-    };
-    codec::OffsetsBeforeResponse [nowhere]: |a| a.topics.iter().flat_map(|t| &t.1).map(|p| p.error_code);
-    codec::DeleteGroupsResponse [response]: |a| a.response.results.iter().map(|r| r.error_code);
 }
 
-impl Codes for o::OffsetFetchResponse {
-    fn codes(&self, tell: &mut dyn FnMut(i16)) {
-        // Up to version 7 one group without a name, later several.
-        if self.groups.is_empty() {
-            tell(self.error_code);
-            self.topics.iter().flat_map(|t| &t.partitions).for_each(|p| tell(p.error_code));
-        }
-        for group in &self.groups {
-            tell(group.error_code);
-            group.topics.iter().flat_map(|t| &t.partitions).for_each(|p| tell(p.error_code));
-        }
-    }
-
-    fn throttle_time_ms(&mut self) -> Option<&mut i32> {
-        Some(&mut self.throttle_time_ms)
-    }
+// The broker has its own codecs for these. The clients of the simulation use the library's.
+#[cfg(test)]
+codes! {
+    m::ProduceResponse: { responses => { partition_responses => { error_code } } };
+    m::FetchResponse: { responses => { partitions => { error_code } }, error_code };
+    m::OffsetCommitResponse: { topics => { partitions => { error_code } } };
+    m::TxnOffsetCommitResponse: { topics => { partitions => { error_code } } };
+    m::OffsetFetchResponse: {
+        if groups { groups => { error_code, topics => { partitions => { error_code } } } }
+        else { error_code, topics => { partitions => { error_code } } }
+    };
+    m::ShareFetchResponse: { responses => { partitions => { error_code } }, error_code };
+    m::ShareAcknowledgeResponse: { responses => { partitions => { error_code } }, error_code };
 }
 
 #[cfg(test)]
@@ -229,10 +221,12 @@ mod tests {
     fn parts_and_wholes_are_told() {
         let partition = MetadataResponsePartition::default().with_error_code(5);
         let topic = MetadataResponseTopic::default().with_partitions(vec![partition]);
-        let answer = m::MetadataResponse::default().with_topics(vec![topic]);
+        let mut answer = m::MetadataResponse::default().with_topics(vec![topic]);
         assert_eq!(told(&answer), [5, 0]);
         assert_eq!(told(&m::HeartbeatResponse::default().with_error_code(25)), [25]);
         assert_eq!(told(&o::OffsetFetchResponse::default()), [0]);
         assert!(told(&m::ListOffsetsResponse::default()).is_empty());
+        answer.codes_mut(&mut |code| *code += 1);
+        assert_eq!(told(&answer), [6, 1]);
     }
 }

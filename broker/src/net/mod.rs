@@ -6,6 +6,7 @@ pub mod connection;
 pub(crate) mod context;
 pub(crate) mod cost;
 pub(crate) mod dial;
+pub(crate) mod error_table;
 pub(crate) mod grants;
 mod handshakes;
 pub(crate) mod identity;

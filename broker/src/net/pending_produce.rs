@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use protocol_compat::ErrorCode;
+use protocol_compat::api_table::Api;
 use protocol_compat::batch::{BatchError, RecordError};
 use protocol_compat::hot::TopicRef;
 use protocol_compat::hot::produce::{ProducePartitionResponse, ProduceResponse, encode_response};
@@ -13,6 +14,7 @@ use storage::log::{AppendError, Appended};
 
 use super::connection::Connection;
 use super::context::PRODUCE;
+use super::error_table::translate;
 use super::leaders::name_leaders;
 use super::memory::RequestCharges;
 use super::replies::PlaceId;
@@ -22,9 +24,6 @@ use crate::runtime::clock::monotonic;
 
 /// What a client needs to take an answer in.
 const SENT_WITHIN: Duration = Duration::from_millis(2);
-
-/// The last version whose producers do not know `KAFKA_STORAGE_ERROR`, and would give up (KIP-112).
-const NO_STORAGE_ERROR: i16 = 3;
 
 /// Why a partition's records were not taken.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -201,6 +200,9 @@ impl PendingProduce {
             return;
         }
         let mut response = self.response.borrow_mut();
+        for partition in &mut response.partitions {
+            partition.error_code = translate(Api::Produce, self.version, partition.error_code);
+        }
         self.count(core, &response);
         if !self.expects_response {
             let failed = response.partitions.iter().find(|p| p.error_code != ErrorCode::None);
@@ -213,11 +215,6 @@ impl PendingProduce {
                 self.connection.close();
             }
             return;
-        }
-        if self.version <= NO_STORAGE_ERROR {
-            for partition in &mut response.partitions {
-                partition.error_code = without_storage_error(partition.error_code);
-            }
         }
         // One that has more to send by now would send it here, and go on with the new leader a second later.
         let is_told = core.handover.is_on()
@@ -250,12 +247,6 @@ impl PendingProduce {
         self.response.borrow_mut().throttle_time_ms = quota::millis(wait);
         self.connection.mute(now, wait);
     }
-}
-
-/// What makes a client from before KIP-112 ask for metadata and try again.
-#[must_use]
-pub fn without_storage_error(code: ErrorCode) -> ErrorCode {
-    if code == ErrorCode::KafkaStorageError { ErrorCode::NotLeaderOrFollower } else { code }
 }
 
 fn fill(partition: &mut ProducePartitionResponse, result: Result<Appended, ProduceError>) {

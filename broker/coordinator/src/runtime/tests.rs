@@ -297,7 +297,7 @@ fn a_failed_append_never_happened() {
 fn an_oversized_batch_fails_no_other_request_of_its_turn() {
     let mut story = Story::new();
     story.load(&[]);
-    assert_eq!(story.ask(b'#'), [reply(1, Answer::Failed(ErrorCode::UnknownServerError))]);
+    assert_eq!(story.ask(b'#'), [reply(1, Answer::Failed(ErrorCode::MessageTooLarge))]);
     assert_eq!(story.ask(b'?'), [reply(2, Answer::Ok(0))]);
 }
 

@@ -206,10 +206,6 @@ async fn ask_for(core: Rc<Core>, key: (ProducerId, ProducerEpoch)) {
             );
             let admitted = match &answer {
                 _ if !is_here => Err(ErrorCode::NotLeaderOrFollower),
-                // In the words that producers know from partitions.
-                TxnResponse::Failed(ErrorCode::ProducerFenced) => {
-                    Err(ErrorCode::InvalidProducerEpoch)
-                }
                 TxnResponse::Failed(code) => Err(*code),
                 TxnResponse::Missing(missing) if has(missing, &partition) => {
                     Err(ErrorCode::TransactionAbortable)
