@@ -17,8 +17,9 @@ use std::time::{Duration, Instant};
 
 use controller::{MetadataDelta, MetadataImage};
 use protocol_compat::ErrorCode;
-use protocol_compat::ids::{LeaderEpoch, PartitionIndex, ProducerEpoch, ProducerId, Timestamp};
+use protocol_compat::ids::{LeaderEpoch, PartitionIndex, Timestamp};
 use storage::format::loss_record;
+use storage::mutation::Safeguard;
 
 use super::shard::{CoordinatorRecord, Effects, Now, ReplayContext, ReplayError, Shard, Token};
 pub use api::{Listed, TxnRequest, TxnResponse};
@@ -87,8 +88,6 @@ impl TxnView {
 #[derive(Debug)]
 struct Known {
     transaction: Transaction,
-    /// The epoch before it was raised for a producer that goes on: by it a retry is known.
-    last_epoch: Option<ProducerEpoch>,
     /// Markers that could not be written, and when they are tried again.
     again: Option<(Instant, Markers)>,
     /// Requests that wait for the end of the transaction, and until when.
@@ -169,26 +168,14 @@ impl TxnShard {
     }
 
     /// Writes the decision; markers follow once it is committed.
-    fn decide_end(&mut self, id: &Arc<str>, decided: &Transaction, fx: &mut Fx) {
-        if let Some(known) = self.known.get_mut(id) {
-            let epoch = known.transaction.producer.epoch;
-            if epoch != decided.producer.epoch && !self.retired.contains(decided.producer.id) {
-                known.last_epoch = Some(epoch);
-            }
-        }
+    fn decide_end(&self, id: &Arc<str>, decided: &Transaction, fx: &mut Fx) {
         self.write(id, decided, fx);
         fx.continuations.push(Continuation::Decided(Arc::clone(id)));
     }
 
     /// `None` where the request must wait for the end of the transaction.
-    fn begin(
-        &mut self,
-        now: Now,
-        id: &Arc<str>,
-        by: &Beginner,
-        fx: &mut Fx,
-    ) -> Option<TxnResponse> {
-        let begun = match self.known.get_mut(id) {
+    fn begin(&self, now: Now, id: &Arc<str>, by: &Beginner, fx: &mut Fx) -> Option<TxnResponse> {
+        let begun = match self.known.get(id) {
             None => by.fresh_id.map(|fresh| Transaction::new(fresh, by.timeout_ms, now.wall)),
             Some(Known { transaction, .. }) if transaction.state.is_ending() => return None,
             Some(known) if by.expected.is_some_and(|it| !known.transaction.has_id_of(it)) => {
@@ -201,17 +188,11 @@ impl TxnShard {
                 return None;
             }
             Some(known) if self.retired.contains(known.transaction.producer.id) => {
-                known.last_epoch = None;
                 by.fresh_id.map(|fresh| Transaction::new(fresh, by.timeout_ms, now.wall))
             }
-            Some(known) => match known.transaction.begun(by, known.last_epoch, now.wall) {
+            Some(known) => match known.transaction.begun(by, now.wall) {
                 Err(code) => return Some(TxnResponse::Failed(code)),
-                Ok(begun) => {
-                    if begun.as_ref().is_some_and(|b| b.producer != known.transaction.producer) {
-                        known.last_epoch = by.expected.map(|expected| expected.epoch);
-                    }
-                    begun
-                }
+                Ok(begun) => begun,
             },
         };
         let Some(begun) = begun else { return Some(TxnResponse::NeedsId) };
@@ -279,7 +260,7 @@ impl TxnShard {
     }
 
     /// The answer to a request; `None` where it must wait for the end of the transaction.
-    fn answer(&mut self, now: Now, request: &TxnRequest, fx: &mut Fx) -> Option<TxnResponse> {
+    fn answer(&self, now: Now, request: &TxnRequest, fx: &mut Fx) -> Option<TxnResponse> {
         if request.producer().is_some_and(|it| self.retired.contains(it.id)) {
             return Some(TxnResponse::Failed(ErrorCode::ProducerFenced));
         }
@@ -316,6 +297,32 @@ impl TxnShard {
             TxnRequest::List => Ok(TxnResponse::Listed(self.list())),
         };
         Some(answer.unwrap_or_else(TxnResponse::Failed))
+    }
+
+    /// Whether a response that writes nothing must wait until a barrier is committed.
+    ///
+    /// A coordinator learns of its replacement only from the metadata. Until then it knows nothing
+    /// of the producer's later transactions. It would end a healthy producer with a fatal error
+    /// (KAFKA-21181), or take a request for the retry of one that it has completed. A replaced
+    /// coordinator cannot commit a record, so its clients get a retriable error instead.
+    fn needs_confirmation(&self, request: &TxnRequest, response: &TxnResponse) -> bool {
+        let (Some(id), Some(sender)) = (request.id(), request.producer()) else { return false };
+        // Epochs only rise.
+        let is_fenced = || {
+            let current = self.transaction(id).map(|it| it.producer);
+            current.is_ok_and(|it| it.id == sender.id && it.epoch > sender.epoch)
+                || self.retired.contains(sender.id)
+        };
+        let depends_on_state = match response {
+            TxnResponse::Producer(_) | TxnResponse::Added => true,
+            TxnResponse::Missing(partitions) => !partitions.is_empty(),
+            TxnResponse::Failed(ErrorCode::ProducerFenced) => !is_fenced(),
+            TxnResponse::Failed(code) => {
+                matches!(code, ErrorCode::InvalidTxnState | ErrorCode::InvalidProducerIdMapping)
+            }
+            TxnResponse::NeedsId | TxnResponse::Described(_) | TxnResponse::Listed(_) => false,
+        };
+        depends_on_state && !Safeguard::ConfirmedRejections.is_disabled()
     }
 
     /// Whether a request adds to the log although it ends no open transaction.
@@ -486,14 +493,8 @@ impl TxnShard {
         if let Some(known) = self.known.get_mut(id) {
             return Some(std::mem::replace(&mut known.transaction, transaction));
         }
-        let known = Known {
-            transaction,
-            last_epoch: None,
-            again: None,
-            waiting: Vec::new(),
-            deadline: None,
-            alarm: None,
-        };
+        let known =
+            Known { transaction, again: None, waiting: Vec::new(), deadline: None, alarm: None };
         self.known.insert(Arc::clone(id), known);
         None
     }
@@ -508,6 +509,13 @@ impl Shard for TxnShard {
 
     fn decide(&mut self, now: Now, token: Token, request: TxnRequest, fx: &mut Fx) {
         if let Some(answer) = self.answer(now, &request, fx) {
+            if fx.records.is_empty()
+                && let Some(id) = request.id()
+                && self.needs_confirmation(&request, &answer)
+            {
+                fx.records.push(records::barrier());
+                fx.next.push(Continuation::Changed(Arc::clone(id)));
+            }
             // Also what was only looked up must not be told before it is committed.
             fx.replies_when_committed.push((token, answer));
             return;

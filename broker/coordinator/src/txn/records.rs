@@ -24,6 +24,8 @@ structures! {
         @0 previous_id: Option<ProducerId>,
         @1 next_id: Option<ProducerId>,
         @2 client_version: i16,
+        /// Kafka writes it since KAFKA-20357. Readers that do not know the tag skip it.
+        @4 last_epoch: i16 = -1,
     }
 }
 
@@ -55,6 +57,7 @@ fn read_value(bytes: &[u8]) -> Read<Transaction> {
         updated: value.updated,
         started: value.started,
         previous_id: value.previous_id,
+        last_epoch: (value.last_epoch >= 0).then_some(ProducerEpoch(value.last_epoch)),
         next_id: value.next_id,
         client_version: value.client_version,
     })
@@ -63,6 +66,11 @@ fn read_value(bytes: &[u8]) -> Read<Transaction> {
 /// The record of a transactional id; a tombstone without a transaction.
 pub(crate) fn write(id: &str, transaction: Option<&Transaction>) -> CoordinatorRecord {
     write_version(NEWEST, id, transaction)
+}
+
+/// A record that changes nothing: the tombstone of the empty transactional id, which is invalid.
+pub(crate) fn barrier() -> CoordinatorRecord {
+    write("", None)
 }
 
 /// As [`write`], for a cluster without `transaction.version`. Only a change of the producer id
@@ -83,6 +91,7 @@ fn write_version(version: i16, id: &str, transaction: Option<&Transaction>) -> C
         updated: transaction.updated,
         started: transaction.started,
         previous_id: transaction.previous_id,
+        last_epoch: transaction.last_epoch.map_or(-1, |epoch| epoch.0),
         next_id: transaction.next_id,
         client_version: transaction.client_version,
     });

@@ -77,6 +77,6 @@ impl Retired {
             return transaction;
         }
         let producer = Producer { epoch: ProducerEpoch(i16::MAX), ..transaction.producer };
-        Transaction { producer, ..transaction }
+        Transaction { producer, last_epoch: None, ..transaction }
     }
 }

@@ -1,7 +1,7 @@
 //! A coordinator for tests.
 
 use protocol_compat::batch::{BatchBuilder, BatchIter, BatchOptions, NewRecord};
-use protocol_compat::ids::{LeaderEpoch, Offset};
+use protocol_compat::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId};
 
 use super::*;
 use crate::{Action, Event, Runtime, RuntimeConfig};

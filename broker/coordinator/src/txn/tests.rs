@@ -1,4 +1,5 @@
 use protocol_compat::batch::records as records_of;
+use protocol_compat::ids::ProducerId;
 
 use super::testkit::*;
 use super::*;
@@ -34,7 +35,9 @@ fn a_transaction_ends_with_its_markers_and_raises_the_epoch() {
 
 #[test]
 fn a_retry_gets_the_same_answer_and_the_opposite_is_refused() {
-    for (version, epoch) in [(0, 0), (2, 1)] {
+    for (version, epoch, refusal) in
+        [(0, 0, ErrorCode::InvalidTxnState), (2, 1, ErrorCode::ProducerFenced)]
+    {
         let mut story = Story::new();
         story.begin(None);
         story.add(producer(101, 0), 0);
@@ -42,12 +45,12 @@ fn a_retry_gets_the_same_answer_and_the_opposite_is_refused() {
         assert_eq!(story.end(producer(101, 0), false, version), None);
         let retry = story.tokens;
         let opposite = story.end(producer(101, 0), true, version);
-        assert_eq!(opposite, failed(ErrorCode::InvalidTxnState));
+        assert_eq!(opposite, failed(refusal));
         story.write_markers();
         assert_eq!(story.answers.get(&retry).cloned(), is(101, epoch));
         assert_eq!(story.end(producer(101, 0), false, version), is(101, epoch));
         let opposite = story.end(producer(101, 0), true, version);
-        assert_eq!(opposite, failed(ErrorCode::InvalidTxnState));
+        assert_eq!(opposite, failed(refusal));
     }
 }
 
@@ -105,8 +108,9 @@ fn a_transaction_that_is_open_for_too_long_is_aborted() {
     assert_eq!(story.describe().state, State::Ongoing);
     story.sleep(1);
     assert_eq!(story.describe().state, State::PrepareAbort);
+    assert_eq!(story.end(producer(101, 0), true, 2), failed(ErrorCode::ProducerFenced));
     assert_eq!(story.write_markers()[0].producer, producer(101, 1));
-    assert_eq!(story.end(producer(101, 0), true, 2), failed(ErrorCode::InvalidTxnState));
+    assert_eq!(story.end(producer(101, 0), true, 2), failed(ErrorCode::ProducerFenced));
     assert_eq!(story.end(producer(101, 0), false, 2), is(101, 1), "it can go on");
     assert_eq!(story.end(producer(101, 0), false, 0), failed(ErrorCode::ProducerFenced));
     assert_eq!(story.begin(Some(producer(101, 0))), is(101, 1));
@@ -321,4 +325,49 @@ fn no_epoch_of_a_producer_id_is_issued_after_records_were_lost() {
             assert_eq!(story.restart().begin(Some(producer(102, 0))), is(102, 1));
         }
     }
+}
+
+#[test]
+fn the_next_coordinator_recognises_a_retry_of_init_producer_id() {
+    for (old, new) in [(producer(101, 3), is(101, 4)), (producer(101, i16::MAX - 1), is(102, 0))] {
+        let mut story = Story::of(old);
+        for _ in 0..3 {
+            assert_eq!(story.begin(Some(old)), new);
+            story = story.restart();
+        }
+    }
+}
+
+#[test]
+fn a_coordinator_that_cannot_commit_neither_ends_a_producer_nor_confirms_a_retry() {
+    let (own, later) = (producer(101, 1), producer(101, 2));
+    let mut story = Story::of(own);
+    story.add(own, 0);
+    story.refused = Some(0);
+    let verify = |partition| TxnRequest::Verify {
+        id: "t".into(),
+        producer: own,
+        partitions: on(&[partition]),
+    };
+    let replaced = failed(ErrorCode::NotCoordinator);
+    assert_eq!(story.ask(verify(1)), replaced, "its successor may have added the partition");
+    assert_eq!(story.add(own, 0), replaced, "the request may be of the next transaction");
+    assert_eq!(story.add(later, 0), replaced);
+    assert_eq!(story.add(producer(102, 0), 0), replaced);
+    assert_eq!(story.begin(Some(producer(102, 0))), replaced);
+    assert_eq!(story.ask(verify(0)), Some(TxnResponse::Missing(Partitions::new())));
+    assert_eq!(story.add(producer(101, 0), 0), failed(ErrorCode::ProducerFenced));
+
+    story.refused = None;
+    story.end(own, true, 0);
+    story.write_markers();
+    story.refused = Some(0);
+    for commit in [true, false] {
+        assert_eq!(story.end(own, commit, 0), replaced, "its successor may have a later one");
+    }
+    story.refused = None;
+    assert_eq!(story.end(own, true, 0), is(101, 1));
+    assert_eq!(story.end(own, false, 0), failed(ErrorCode::InvalidTxnState));
+    let Some(TxnResponse::Listed(ids)) = story.restart().ask(TxnRequest::List) else { panic!() };
+    assert_eq!(ids.len(), 1, "a barrier leaves no transactional id");
 }

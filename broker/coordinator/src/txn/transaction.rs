@@ -107,6 +107,9 @@ pub struct Transaction {
     pub producer: Producer,
     /// The id that the producer had before.
     pub previous_id: Option<ProducerId>,
+    /// The producer's epoch before the coordinator last raised it for that same producer. A retry
+    /// of InitProducerId has this epoch (KIP-360).
+    pub last_epoch: Option<ProducerEpoch>,
     /// The id that it gets with the end of the transaction: the epochs of this one are used up.
     pub next_id: Option<ProducerId>,
     /// How long the transaction may be open, in milliseconds.
@@ -158,6 +161,7 @@ impl Transaction {
         Self {
             producer: Producer { id, epoch: ProducerEpoch(0) },
             previous_id: Some(id),
+            last_epoch: None,
             next_id: None,
             timeout_ms,
             state: State::Empty,
@@ -220,21 +224,16 @@ impl Transaction {
         with
     }
 
-    /// A producer begins: all before it are fenced. Not while a transaction is open or ends. `last_epoch` is what the epoch was
-    /// before it was raised for a producer that went on. `None` when it needs an id.
+    /// A producer begins: all before it are fenced. Not while a transaction is open or ends.
+    /// `None` when it needs an id.
     ///
     /// # Errors
     /// Another producer has begun since this one did.
-    pub fn begun(
-        &self,
-        by: &Beginner,
-        last_epoch: Option<ProducerEpoch>,
-        now: Timestamp,
-    ) -> Result<Option<Self>, ErrorCode> {
+    pub fn begun(&self, by: &Beginner, now: Timestamp) -> Result<Option<Self>, ErrorCode> {
         let is_older = by.expected.is_some_and(|it| it.epoch != self.producer.epoch);
         let producer = match by.expected {
             Some(expected) if !self.has_id_of(expected) => return Err(ErrorCode::ProducerFenced),
-            Some(expected) if is_older && Some(expected.epoch) != last_epoch => {
+            Some(expected) if is_older && Some(expected.epoch) != self.last_epoch => {
                 return Err(ErrorCode::ProducerFenced);
             }
             // Its last call was carried out, and it never heard so.
@@ -246,6 +245,12 @@ impl Transaction {
             _ => self.producer.next(),
         };
         let mut begun = self.became(State::Empty, now);
+        if producer == self.producer {
+            // The response to a retry may be lost too.
+            begun.previous_id = self.previous_id;
+        } else {
+            begun.last_epoch = by.expected.map(|expected| expected.epoch);
+        }
         begun.producer = producer;
         begun.timeout_ms = by.timeout_ms;
         begun.partitions.clear();
@@ -291,6 +296,11 @@ impl Transaction {
             State::PrepareCommit | State::PrepareAbort if was_commit == commit => {
                 return Ok(End::Later);
             }
+            // The producer has not asked for this abort, so a timeout or a successor has fenced it.
+            // Kafka Streams recovers from that, but not from INVALID_TXN_STATE (KAFKA-20785).
+            State::PrepareAbort | State::CompleteAbort if is_retry && commit => {
+                return Err(ErrorCode::ProducerFenced);
+            }
             // A timeout has used the last epoch, so an empty abort brings a new producer id.
             State::CompleteAbort if is_retry && !commit && self.producer.is_reserved() => {}
             State::CompleteCommit | State::CompleteAbort
@@ -310,7 +320,7 @@ impl Transaction {
         decided.client_version = client_version;
         decided.next_id = next_id;
         if raises {
-            decided.producer = self.producer.next();
+            decided.raise_epoch();
         }
         Ok(End::Decided(Box::new(decided)))
     }
@@ -329,10 +339,17 @@ impl Transaction {
     #[must_use]
     pub fn fenced(&self, now: Timestamp) -> Self {
         let mut fenced = self.decided(false, now);
-        fenced.producer = self.producer.next();
+        fenced.raise_epoch();
         // Whatever the client speaks: this end raises its epoch.
         fenced.client_version = RAISES_EPOCHS;
         fenced
+    }
+
+    fn raise_epoch(&mut self) {
+        if !self.producer.is_reserved() {
+            self.last_epoch = Some(self.producer.epoch);
+            self.producer = self.producer.next();
+        }
     }
 
     fn decided(&self, commit: bool, now: Timestamp) -> Self {

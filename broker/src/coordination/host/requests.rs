@@ -178,6 +178,7 @@ async fn admitted<S: Kind>(
 ) -> Result<(), ErrorCode> {
     let place = core.partitions.topic_by_name(S::TOPIC).map(|topic| topic.place(partition));
     let Some(Place::Online(partition)) = place else { return Err(ErrorCode::NotCoordinator) };
-    let admission = admit(core, &partition, who, entry).await?;
-    if admission.holds() { Ok(()) } else { Err(ErrorCode::InvalidTxnState) }
+    // The marker that voids an admission may be the repetition of an earlier transaction's.
+    while !admit(core, &partition, who, entry).await?.holds() {}
+    Ok(())
 }

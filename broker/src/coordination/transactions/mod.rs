@@ -19,9 +19,7 @@ use crate::core::Core;
 use crate::kraft::producer_ids::next_id;
 use crate::quota::limit::Limit;
 
-pub use self::verification::{Admission, Entry, admit};
-pub use kelda_coordinator::marker::Marker;
-pub use kelda_coordinator::marker::Transactional;
+pub(crate) use self::verification::{Entry, admit};
 
 /// Asks the coordinator of a transactional id.
 pub async fn ask(core: &Rc<Core>, id: &str, request: TxnRequest) -> TxnResponse {

@@ -52,6 +52,8 @@ type Then = Box<dyn FnOnce(&Rc<Core>, Result<Admission, ErrorCode>)>;
 
 struct Waiting {
     partition: Rc<Partition>,
+    /// Whether it was here when the request to the coordinator was sent.
+    is_requested: bool,
     then: Then,
 }
 
@@ -97,13 +99,14 @@ impl Entrances {
     /// What the coordinator is asked next for a producer; `None`, and nothing more is known of it, where nobody waits.
     fn next(&self, key: (ProducerId, ProducerEpoch)) -> Option<(Transactional, Entry, Partitions)> {
         let mut all = self.waiting.borrow_mut();
-        let entrance = all.get(&key)?;
+        let entrance = all.get_mut(&key)?;
         if entrance.waiting.is_empty() {
             all.remove(&key);
             return None;
         }
         let mut partitions = Partitions::new();
-        for Waiting { partition, .. } in &entrance.waiting {
+        for Waiting { partition, is_requested, .. } in &mut entrance.waiting {
+            *is_requested = true;
             let topic = Arc::clone(&partition.topic.name);
             partitions.entry(topic).or_default().insert(partition.index);
         }
@@ -122,11 +125,20 @@ impl Entrances {
         }
     }
 
-    /// Those that waited for partitions that the coordinator was asked about, in their order.
-    fn take(&self, key: (ProducerId, ProducerEpoch), asked: &Partitions) -> Vec<Waiting> {
+    /// Removes the writes that the coordinator's response decides, in their order. A partition that
+    /// was missing may have been added for a write that arrived later, which needs another request.
+    fn take(
+        &self,
+        key: (ProducerId, ProducerEpoch),
+        asked: &Partitions,
+        answer: &TxnResponse,
+    ) -> Vec<Waiting> {
         let mut all = self.waiting.borrow_mut();
         let Some(entrance) = all.get_mut(&key) else { return Vec::new() };
-        let has_answer = |waiting: &mut Waiting| has(asked, &waiting.partition);
+        let has_answer = |waiting: &mut Waiting| {
+            has(asked, &waiting.partition)
+                && (waiting.is_requested || !is_missing(answer, &waiting.partition))
+        };
         entrance.waiting.extract_if(.., has_answer).collect()
     }
 }
@@ -134,6 +146,10 @@ impl Entrances {
 fn has(partitions: &Partitions, partition: &Partition) -> bool {
     let indexes = partitions.get(&partition.topic.name);
     indexes.is_some_and(|indexes| indexes.contains(&partition.index))
+}
+
+fn is_missing(answer: &TxnResponse, partition: &Partition) -> bool {
+    matches!(answer, TxnResponse::Missing(missing) if has(missing, partition))
 }
 
 /// Calls `then` once a producer may write to a partition of this core in its transaction, or may not: at once where the
@@ -163,7 +179,8 @@ pub fn enter(
         then(core, Ok(Admission::OPEN));
         return;
     }
-    let waiting = Waiting { partition: Rc::clone(partition), then: Box::new(then) };
+    let waiting =
+        Waiting { partition: Rc::clone(partition), is_requested: false, then: Box::new(then) };
     if let Some(entrance) = entrance {
         entrance.waiting.push(waiting);
         return;
@@ -199,7 +216,7 @@ async fn ask_for(core: Rc<Core>, key: (ProducerId, ProducerEpoch)) {
         if !admission.holds() {
             continue;
         }
-        for Waiting { partition, then } in core.entrances.take(key, &partitions) {
+        for Waiting { partition, then, .. } in core.entrances.take(key, &partitions, &answer) {
             let is_here = matches!(
                 partition.topic.place(partition.index),
                 Place::Online(here) if Rc::ptr_eq(&here, &partition)
@@ -207,9 +224,7 @@ async fn ask_for(core: Rc<Core>, key: (ProducerId, ProducerEpoch)) {
             let admitted = match &answer {
                 _ if !is_here => Err(ErrorCode::NotLeaderOrFollower),
                 TxnResponse::Failed(code) => Err(*code),
-                TxnResponse::Missing(missing) if has(missing, &partition) => {
-                    Err(ErrorCode::TransactionAbortable)
-                }
+                _ if is_missing(&answer, &partition) => Err(ErrorCode::TransactionAbortable),
                 _ => Ok(admission.clone()),
             };
             then(&core, admitted);
