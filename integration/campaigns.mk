@@ -91,7 +91,7 @@ $(BUILD_DIR)/released/%/kelda:
 ##@ Simulation and fuzzing
 
 # SEEDS is a count, or FIRST-END. `tests/tidy.rs` checks that these targets have every simulation.
-sim: sim-storage sim-groups sim-quorum sim-scripts sim-brokers sim-tiered sim-backup sim-registry sim-mirror sim-isolation sim-space sim-links sim-tasks sim-replay ## Run every simulation [SEEDS]
+sim: sim-storage sim-groups sim-quorum sim-scripts sim-brokers sim-tiered sim-backup sim-registry sim-mirror sim-isolation sim-space sim-links sim-elections sim-tasks sim-replay ## Run every simulation [SEEDS]
 
 sim-storage: ## Simulate crashes of logs, journals and log directories [SEEDS]
 	KELDA_SEEDS=$(SEEDS) $(SIM_TESTS) power_loss journal_crash directory_crash compaction_model copy_model patch_model
@@ -131,6 +131,9 @@ sim-space: ## Simulate three nodes whose small disks fill and stay full [SEEDS]
 
 sim-links: ## Simulate lasting faults of links, ports and single disks, and evictions [SEEDS]
 	KELDA_SEEDS=$(SEEDS) $(SIM_TESTS) partitions_make_progress_during acknowledged_records_span evictions_stop_no_write --nocapture
+
+sim-elections: ## Simulate clients of every kind while leaders and coordinators move [SEEDS]
+	KELDA_SEEDS=$(SEEDS) $(SIM_TESTS) stock_clients_survive --nocapture
 
 sim-replay: ## Run each seed twice; both runs must have the same trace [SEEDS]
 	KELDA_SEEDS=$(SEEDS) $(SIM_TESTS) the_same_seed

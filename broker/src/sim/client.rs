@@ -11,6 +11,7 @@ use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::{FetchRequest, FindCoordinatorRequest, MetadataRequest, TopicName};
 use kafka_protocol::protocol::{Decodable, Request};
 use kelda_client::client::text;
+use protocol_compat::api_table::{self, ListenerKind};
 use protocol_compat::batch::{BatchIter, records};
 use protocol_compat::ids::{BrokerId, LeaderEpoch, PartitionIndex, TopicId};
 use protocol_compat::{ErrorCode, codec};
@@ -21,6 +22,8 @@ use super::cluster::{BROKER_PORT, Cluster};
 use super::model::{Fetched, FetchedRecord, LogModel};
 use super::os::network::address;
 use super::random;
+use crate::kraft::codes::Codes;
+use crate::net::error_table;
 use crate::net::link::{frame, header_of, open_answer, read_frame};
 use crate::runtime::host::{OwnedReadHalf, OwnedWriteHalf, TcpStream};
 
@@ -68,11 +71,20 @@ struct Connection {
 pub(super) struct Client {
     cluster: Rc<Cluster>,
     connections: BTreeMap<BrokerId, Connection>,
+    response_timeout: Duration,
 }
 
 impl Client {
     pub(super) fn new(cluster: &Rc<Cluster>) -> Self {
-        Self { cluster: Rc::clone(cluster), connections: BTreeMap::new() }
+        Self {
+            cluster: Rc::clone(cluster),
+            connections: BTreeMap::new(),
+            response_timeout: RESPONSE_TIMEOUT,
+        }
+    }
+
+    pub(super) fn with_response_timeout(self, response_timeout: Duration) -> Self {
+        Self { response_timeout, ..self }
     }
 
     pub(super) async fn send<Q: Request>(
@@ -98,21 +110,28 @@ impl Client {
         Ok(())
     }
 
-    pub(super) async fn receive<Q: Request>(
+    pub(super) async fn receive<Q: Request<Response: Codes>>(
         &mut self,
         from: BrokerId,
         version: i16,
     ) -> Outcome<Q::Response> {
         let mut connection = self.connections.remove(&from).ok_or("disconnected")?;
-        let response = timeout(RESPONSE_TIMEOUT, read_frame(&mut connection.input)).await??;
+        let response = timeout(self.response_timeout, read_frame(&mut connection.input)).await??;
         let (correlation_id, mut body) = open_answer(response).expect("a response header");
         connection.received += 1;
         assert_eq!(correlation_id, connection.received, "responses are out of order");
         self.connections.insert(from, connection);
-        Ok(Q::Response::decode(&mut body, version).expect("a valid response"))
+        let response = Q::Response::decode(&mut body, version).expect("a valid response");
+        let api = api_table::served(ListenerKind::Broker, Q::KEY).expect("a broker's API").api;
+        response.codes(&mut |code| {
+            let code = ErrorCode::from_code(code).expect("one of Kafka's codes");
+            let is_allowed = error_table::allows(api, version, code);
+            assert!(is_allowed, "{code} is outside the error table of {api:?} v{version}");
+        });
+        Ok(response)
     }
 
-    pub(super) async fn call<Q: Request>(
+    pub(super) async fn call<Q: Request<Response: Codes>>(
         &mut self,
         to: BrokerId,
         version: i16,
@@ -132,7 +151,7 @@ impl Client {
         random::pick(&active)
     }
 
-    pub(super) async fn call_any<Q: Request>(
+    pub(super) async fn call_any<Q: Request<Response: Codes>>(
         &mut self,
         version: i16,
         request: &Q,

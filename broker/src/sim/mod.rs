@@ -5,6 +5,7 @@
 //! mutations  the planted faults, each with its scenario and its symptoms
 //! scenario   rounds of faults (faults, damage), each followed by checks
 //! exhaustion scripted runs without descriptors or disk space
+//! elections  clients that retry as stock clients do, while leaders and coordinators move
 //! isolation  slow parties beside a bystander; peer_clock is a scripted run with a wrong clock
 //! tiered     the scenario with tiered storage; coverage counts its cases
 //! registry   schemas that are registered and deleted under faults and restores
@@ -23,6 +24,7 @@ mod cluster;
 mod coverage;
 mod damage;
 mod direct_buffer;
+mod elections;
 mod exhaustion;
 mod faults;
 mod full_disks;

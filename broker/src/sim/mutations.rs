@@ -27,6 +27,7 @@ enum Scenario {
     PartialFailures,
     Racks,
     Evictions,
+    Elections,
     /// The crash model of `storage`, whose own tests plant the fault.
     CrashModel,
 }
@@ -99,6 +100,8 @@ const TABLE: &[Row] = &[
     (ReachedFirst, Evictions, Always, &["leads unreached"]),
     (SafeStop, Evictions, OnRequest, &["stall for"]),
     (StopTurns, Evictions, OnRequest, &["stall for"]),
+    (ErrorTranslation, Elections, Always, &["outside the error table"]),
+    (ConfirmedRejections, Elections, OnRequest, &["the fatal error", "a transaction that was"]),
 ];
 
 /// An enum cannot list its variants, so the test reads them in the source.
@@ -130,6 +133,7 @@ mod detection {
 
     use super::super::backup::operated_backup;
     use super::super::cluster::Durability;
+    use super::super::elections::clients_during_elections;
     use super::super::full_disks::lasting_full_disks;
     use super::super::isolation::bystander_beside_parties;
     use super::super::mirror::chain::chained_operations;
@@ -191,6 +195,7 @@ mod detection {
     }
 
     tests! {
+        an_error_that_ends_a_client_is_detected: Elections => clients_during_elections,
         a_disabled_safeguard_is_detected: RandomFaults => random_faults,
         a_disabled_safeguard_of_the_journal_is_detected: PowerFailure => || power_failure(Durability::Fsync),
         a_disabled_safeguard_of_local_retention_is_detected: Tiered => faulty_store,

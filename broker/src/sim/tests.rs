@@ -77,6 +77,11 @@ fn evictions_stop_no_write() {
 }
 
 #[test]
+fn stock_clients_survive_elections_and_restarts() {
+    Runner::new(super::elections::clients_during_elections).run_all(seeds(0..4));
+}
+
+#[test]
 fn acknowledged_records_span_the_minimum_of_racks() {
     Runner::new(super::racks::two_racks).run_all(seeds(0..4));
 }

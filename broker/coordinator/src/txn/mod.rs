@@ -670,7 +670,12 @@ impl Shard for TxnShard {
 }
 
 #[cfg(any(test, feature = "testkit"))]
-#[allow(clippy::new_without_default, clippy::should_implement_trait, reason = "test fixtures")]
+#[allow(
+    missing_docs,
+    clippy::new_without_default,
+    clippy::should_implement_trait,
+    reason = "test fixtures"
+)]
 pub mod testkit;
 #[cfg(test)]
 mod tests;

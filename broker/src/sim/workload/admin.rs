@@ -75,7 +75,11 @@ pub(in crate::sim) async fn delete_records(client: &mut Client, log: &LogModel) 
     Ok(())
 }
 
-async fn reassign(client: &mut Client, log: &LogModel, replicas: &[i32]) -> Outcome {
+pub(in crate::sim) async fn reassign(
+    client: &mut Client,
+    log: &LogModel,
+    replicas: &[i32],
+) -> Outcome {
     let partition = ReassignablePartition::default()
         .with_partition_index(log.index.0)
         .with_replicas(Some(replicas.iter().map(|id| (*id).into()).collect()));

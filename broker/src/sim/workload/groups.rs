@@ -22,7 +22,7 @@ use crate::sim::random;
 const GROUP: &str = "group";
 const KEY_TYPE: i8 = 0;
 
-const REJOIN: &[ErrorCode] = &[
+pub(in crate::sim) const REJOIN: &[ErrorCode] = &[
     ErrorCode::IllegalGeneration,
     ErrorCode::MemberIdRequired,
     ErrorCode::RebalanceInProgress,

@@ -17,8 +17,10 @@ use protocol_compat::ids::BrokerId;
 use tokio::task::spawn_local;
 use tokio::time::Instant;
 
-pub(super) use self::admin::delete_records;
+pub(super) use self::admin::{delete_records, reassign};
 pub(super) use self::filling::Filler;
+pub(super) use self::groups::REJOIN;
+pub(super) use self::records::{produce_request, stamp};
 use super::checks::eventually;
 use super::client::{Client, Outcome, ensure};
 use super::cluster::{Cluster, MIN_ISR};

@@ -18,7 +18,7 @@ use crate::sim::tiered::checks::{count_remote_fetch, is_remote};
 /// The first version with topic ids.
 pub(super) const PRODUCE_VERSION: i16 = 13;
 
-pub(super) fn produce_request(log: &LogModel, batch: &Batch) -> ProduceRequest {
+pub(in crate::sim) fn produce_request(log: &LogModel, batch: &Batch) -> ProduceRequest {
     let data = PartitionProduceData::default()
         .with_index(log.index.0)
         .with_records(Some(batch.bytes.clone()));
@@ -27,7 +27,7 @@ pub(super) fn produce_request(log: &LogModel, batch: &Batch) -> ProduceRequest {
     ProduceRequest::default().with_acks(-1).with_timeout_ms(TIMEOUT_MS).with_topic_data(vec![topic])
 }
 
-pub(super) fn stamp(id: i64, epoch: i16) -> ProducerStamp {
+pub(in crate::sim) fn stamp(id: i64, epoch: i16) -> ProducerStamp {
     ProducerStamp { id: ProducerId(id), epoch: ProducerEpoch(epoch), base_sequence: 0 }
 }
 
