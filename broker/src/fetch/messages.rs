@@ -1,7 +1,6 @@
 //! What consumers from before Kafka 0.11 are answered: messages of the formats before batches, made of batches by the pool.
 
 use std::rc::Rc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use protocol_compat::ErrorCode;

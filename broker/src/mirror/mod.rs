@@ -75,7 +75,6 @@ pub(crate) async fn respond(core: &Rc<Core>, query: Query) -> Option<Vec<u8>> {
         Query::Check { name, settings } => {
             serde_json::to_vec(&Box::pin(check::run(core, &name, &settings)).await)
         }
-        _ => return None,
     };
     json.ok()
 }

@@ -103,11 +103,6 @@ pub fn give_up(core: &Rc<Core>) {
     }
 }
 
-/// Looks for followers that have fallen behind, in all active partitions.
-pub fn tick(core: &Rc<Core>) {
-    core.partitions.active().iter().for_each(|partition| check_lag(core, partition));
-}
-
 /// Applies new verdicts on silent and slow followers. Call every [`storage::journal::STEP`].
 pub(crate) fn step(core: &Rc<Core>) {
     if core.partitions.laggards.step(core) {

@@ -198,7 +198,6 @@ impl Call {
                 Operation::Register => AclOperation::Write,
                 Operation::Delete => AclOperation::Delete,
                 Operation::Configure => AclOperation::AlterConfigs,
-                _ => return false,
             };
             match logs_denials && operation != Operation::List {
                 true => caller.allows(needed, kind, name),

@@ -404,7 +404,8 @@ impl World {
             transaction_version: markers.client_version,
         };
         let to = &mut self.partitions[partition];
-        let written = match markers::refusal(to.replica.log(), &marker) {
+        let is_open = to.replica.log().is_in_transaction(marker.producer_id, marker.producer_epoch);
+        let written = match markers::refusal(is_open, &marker) {
             _ if is_lost => Err(ErrorCode::NotLeaderOrFollower),
             _ if self.fault == Some(Fault::MarkerLost) && partition == 1 => Ok(()),
             Some(code) => Err(code),

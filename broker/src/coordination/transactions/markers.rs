@@ -11,7 +11,6 @@ use kelda_coordinator::txn::Markers;
 use kelda_coordinator::txn::transaction::RAISES_EPOCHS;
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::PartitionIndex;
-use storage::log::Log;
 use tokio::task::{JoinHandle, JoinSet};
 
 use super::remote::{WRITE_MARKERS, by_leader, write_markers};
@@ -126,15 +125,9 @@ async fn write(
     on_partition(core, topic, index, marker, write_here).await
 }
 
-/// Why a marker is not for what its producer has open in a log. It has a later epoch than its transaction has: with the same it came
-/// before that one, and is late.
-#[must_use]
-pub fn refusal(log: &Log, marker: &Marker) -> Option<ErrorCode> {
-    refusal_if(log.is_in_transaction(marker.producer_id, marker.producer_epoch), marker)
-}
-
-/// `is_open` says whether a transaction is open in the marker's own epoch.
-fn refusal_if(is_open: bool, marker: &Marker) -> Option<ErrorCode> {
+/// The error for a late marker. A marker that raises the epoch cannot be for a transaction that is
+/// open in the marker's own epoch, which `is_open` says.
+pub(crate) fn refusal(is_open: bool, marker: &Marker) -> Option<ErrorCode> {
     // The last epoch cannot be raised. Earlier releases and Kafka have given it to producers.
     let raises = marker.transaction_version >= RAISES_EPOCHS && marker.producer_epoch.0 < i16::MAX;
     (raises && is_open).then_some(ErrorCode::InvalidProducerEpoch)
@@ -148,7 +141,7 @@ fn write_here(
     Box::pin(async move {
         core.entrances.ended(marker.producer_id);
         let is_open = partition.is_in_transaction(marker.producer_id, marker.producer_epoch);
-        if let Some(code) = refusal_if(is_open, &marker) {
+        if let Some(code) = refusal(is_open, &marker) {
             return Err(code);
         }
         let commit = core.cuts.marker_arrives(&partition, &marker, serial);

@@ -69,7 +69,6 @@ fn is_deleted(record: &Record, catalogs: &Catalogs) -> bool {
         Change::Add(segment) => is_absent(segment.id) && Catalog::new(name.clone()).apply(record),
         Change::Update(update) => is_absent(update.id),
         Change::DeletePartition(_) => catalog.is_none_or(|catalog| catalog.is_empty()),
-        _ => false,
     }
 }
 

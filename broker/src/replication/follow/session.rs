@@ -59,12 +59,6 @@ impl Session {
         }
     }
 
-    /// What is followed.
-    #[must_use]
-    pub fn followed(&self) -> Vec<Place> {
-        self.followed.iter().copied().collect()
-    }
-
     /// The partitions that the next request lists. They include all that have just got records.
     pub(super) fn changed(&self) -> Vec<Place> {
         if self.id == 0 { &self.followed } else { &self.changed }.iter().copied().collect()

@@ -31,7 +31,6 @@ pub(super) fn check(
         Permission::Subject(operation, subject) => {
             (SCHEMA_REGISTRY_API, operation, Topic, registry::resource(subject))
         }
-        _ => return Ok(()),
     };
     let client_id = Some("kelda-console".into());
     let header = &RequestHeader { api_key, api_version: 0, correlation_id: 0, client_id };
