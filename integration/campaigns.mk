@@ -65,7 +65,7 @@ mirror-waves-test: ## Move from three Kafka brokers in three waves, and return w
 
 # The old binary is KELDA_BEFORE, or else each commit in RELEASE, which is built once.
 # `--test tidy` shares the build with `make test`.
-RELEASE ?= fb66e2a 26cfba5 504feda fba3144 4f824556 611f73e0
+RELEASE ?= fb66e2a 26cfba5 504feda fba3144 4f824556 611f73e0 c3a7280d
 BEFORE = $(or $(KELDA_BEFORE),$(RELEASE:%=$(BUILD_DIR)/released/%/kelda))
 upgrade-test: ROUNDS = 1
 upgrade-test: setup-faults setup-clients $(BEFORE) ## Upgrade from each release under load, and go back [RELEASE KELDA_BEFORE]
