@@ -14,6 +14,11 @@ use kafka_protocol::messages::{
 use super::connect;
 
 const LIMIT: Duration = Duration::from_secs(60);
+
+/// The error for a commit in the epoch that an abort has ended. Kafka 4.4.0 lacks KAFKA-20785.
+fn commit_after_abort() -> i16 {
+    if Kind::selected() == Kind::Kafka { 48 } else { 90 }
+}
 /// An InitProducerId that expects nothing.
 const ANY: (i64, i16) = (-1, -1);
 /// An answer without producer id and epoch.
@@ -163,7 +168,8 @@ fn o85_end_txn_5_gives_each_transaction_an_epoch() {
         producer.end(&mut client, commits);
         assert_eq!((producer.producer_id, producer.epoch), (id, 1));
         assert_eq!(first.end_at(&mut client, 5, commits), (0, id, 1), "a retry");
-        assert_eq!(first.end_at(&mut client, 5, !commits), refused(48), "the opposite");
+        let opposite = if commits { 48 } else { commit_after_abort() };
+        assert_eq!(first.end_at(&mut client, 5, !commits), refused(opposite), "the opposite");
 
         // There is nothing to commit; to abort nothing is how a client gets a new epoch.
         assert_eq!(producer.end_at(&mut client, 5, true), refused(48));
@@ -308,7 +314,7 @@ fn o82_a_transaction_that_takes_too_long_is_aborted() {
         assert_eq!(producer.produce(&mut client, 11, &topic, 0, "late").error_code, 47);
         assert_eq!(producer.end_at(&mut client, 4, true).0, 90);
         // Clients of the second generation abort, and go on.
-        assert_eq!(producer.end_at(&mut client, 5, true), refused(48));
+        assert_eq!(producer.end_at(&mut client, 5, true), refused(commit_after_abort()));
         assert_eq!(producer.end_at(&mut client, 5, false), (0, id, 1));
         assert_eq!(producer.init(&mut client, 5, (id, 0)), (0, id, 1));
     }

@@ -563,8 +563,7 @@ fn an_assignment_that_fits_into_no_batch_is_refused_and_the_group_goes_on() {
     let generation = story.joined(token).generation_id;
     let batches = story.log.len();
     let token = story.sync(generation, &id, &[(&id, &[0; 2 << 20])]);
-    // As by Apache Kafka.
-    assert_eq!(story.synced(token).0, ErrorCode::UnknownServerError as i16);
+    assert_eq!(story.synced(token).0, ErrorCode::MessageTooLarge as i16);
     assert_eq!(story.log.len(), batches);
     let token = story.join(9, &id, None);
     let generation = story.joined(token).generation_id;

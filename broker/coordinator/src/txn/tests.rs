@@ -1,5 +1,4 @@
 use protocol_compat::batch::records as records_of;
-use protocol_compat::ids::ProducerId;
 
 use super::testkit::*;
 use super::*;
