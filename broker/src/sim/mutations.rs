@@ -28,6 +28,7 @@ enum Scenario {
     Racks,
     Evictions,
     Elections,
+    OutdatedCoordinator,
     /// The crash model of `storage`, whose own tests plant the fault.
     CrashModel,
 }
@@ -101,7 +102,7 @@ const TABLE: &[Row] = &[
     (SafeStop, Evictions, OnRequest, &["stall for"]),
     (StopTurns, Evictions, OnRequest, &["stall for"]),
     (ErrorTranslation, Elections, Always, &["outside the error table"]),
-    (ConfirmedRejections, Elections, OnRequest, &["the fatal error", "a transaction that was"]),
+    (ConfirmedRejections, OutdatedCoordinator, Always, &["the fatal error Some(InvalidTxnState)"]),
 ];
 
 /// An enum cannot list its variants, so the test reads them in the source.
@@ -133,7 +134,7 @@ mod detection {
 
     use super::super::backup::operated_backup;
     use super::super::cluster::Durability;
-    use super::super::elections::clients_during_elections;
+    use super::super::elections::{clients_during_elections, outdated_coordinator};
     use super::super::full_disks::lasting_full_disks;
     use super::super::isolation::bystander_beside_parties;
     use super::super::mirror::chain::chained_operations;
@@ -195,6 +196,7 @@ mod detection {
     }
 
     tests! {
+        an_unconfirmed_rejection_is_detected: OutdatedCoordinator => outdated_coordinator,
         an_error_that_ends_a_client_is_detected: Elections => clients_during_elections,
         a_disabled_safeguard_is_detected: RandomFaults => random_faults,
         a_disabled_safeguard_of_the_journal_is_detected: PowerFailure => || power_failure(Durability::Fsync),

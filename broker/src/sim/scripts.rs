@@ -104,3 +104,8 @@ fn a_step_of_all_clocks_rejects_no_record() {
 fn a_slow_disk_times_out_no_write_that_needs_no_follower() {
     Runner::new(super::slow_syncs::writes_outlast_their_timeout).run_all(seeds(0..3));
 }
+
+#[test]
+fn a_replaced_transaction_coordinator_ends_no_producer() {
+    Runner::new(super::elections::outdated_coordinator).run_all(seeds(0..2));
+}

@@ -16,8 +16,9 @@ use kafka_protocol::protocol::Request;
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::{BrokerId, PartitionIndex};
 use tokio::task::JoinSet;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
+use self::producer::Producer;
 use super::checks::eventually;
 use super::client::{Client, Outcome, TIMEOUT_MS, check, ensure};
 use super::cluster::Cluster;
@@ -40,6 +41,8 @@ const SETTINGS: &[&str] = &[
 const INPUT: &str = "old-producer";
 /// The default `request.timeout.ms` of the Java clients.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a coordinator stays cut off after its replacement.
+const ISOLATION: Duration = Duration::from_secs(6);
 const ROUNDS: usize = 3;
 
 /// The broker that a request must go to.
@@ -177,6 +180,15 @@ async fn disturb(cluster: &Cluster) -> Box<dyn Any> {
     }
 }
 
+/// Creates a topic. Returns the model of its partition, and the offset from which that applies.
+async fn create_log(cluster: &Rc<Cluster>, name: &str, replicas: &[i32]) -> (Rc<LogModel>, i64) {
+    create(cluster, name, replicas).await;
+    let start = log_range(cluster, replicas[0], name).expect("the leader's log").end;
+    let image = cluster.metadata.image();
+    let topic = image.topics().by_name(name).expect("the topic");
+    (Rc::new(LogModel::new(topic, PartitionIndex(0), false)), start)
+}
+
 /// The model fails on a lost or duplicated record, and on a transaction with another outcome.
 async fn read_back(cluster: &Rc<Cluster>, log: &LogModel, start: i64) {
     let (end, mut next) = (log.last_offset().expect("a record"), start);
@@ -199,12 +211,13 @@ pub(super) async fn clients_during_elections() -> usize {
     await_health(&cluster).await;
     let (mut clients, mut logs) = (Clients::default(), Vec::new());
     for (name, adds_partitions) in [(INPUT, true), ("new-producer", false)] {
-        create(&cluster, name, &[1, 2, 3]).await;
-        let start = log_range(&cluster, 1, name).expect("the leader's log").end;
-        let image = cluster.metadata.image();
-        let topic = image.topics().by_name(name).expect("the topic");
-        let log = Rc::new(LogModel::new(topic, PartitionIndex(0), false));
-        producer::spawn(&mut clients, &cluster, (name, Rc::clone(&log)), adds_partitions).await;
+        let (log, start) = create_log(&cluster, name, &[1, 2, 3]).await;
+        let mut producer =
+            Producer::start(&cluster, (name, Rc::clone(&log)), adds_partitions).await;
+        clients.spawn(name, async move || {
+            producer.run_transaction().await;
+            Ok(())
+        });
         logs.push((log, start));
     }
     members::spawn_all(&mut clients, &cluster, logs[0].0.topic_id);
@@ -223,4 +236,40 @@ pub(super) async fn clients_during_elections() -> usize {
         read_back(&cluster, log, *start).await;
     }
     logs.iter().map(|(log, _)| log.committed_count()).sum()
+}
+
+/// A scripted run. A partition's leader is also the transaction coordinator, and is replaced in
+/// that role without knowing it. It then verifies a write that the successor has admitted.
+pub(super) async fn outdated_coordinator() -> usize {
+    let cluster = Cluster::start_configured(SETTINGS);
+    await_health(&cluster).await;
+    let mut coordinator = BrokerId(-1);
+    eventually("no coordinator", async || {
+        coordinator = Client::new(&cluster).coordinator(1, INPUT).await?;
+        Ok(())
+    })
+    .await;
+    let (log, start) = create_log(&cluster, INPUT, &[coordinator.0]).await;
+    let mut producer = Producer::start(&cluster, (INPUT, Rc::clone(&log)), true).await;
+    producer.run_transaction().await;
+    // The next transaction cannot begin before the partition has the marker of this one.
+    read_back(&cluster, &log, start).await;
+    sleep(Duration::from_millis(100)).await;
+    let cut = Partition::new(cluster.node(coordinator).machine.id, 1..=3);
+    let mut successor = coordinator;
+    eventually("the coordinator is not replaced", async || {
+        successor = Client::new(&cluster).coordinator(1, INPUT).await?;
+        ensure!(successor != coordinator, "node {coordinator} still coordinates");
+        Ok(())
+    })
+    .await;
+    let routes = [(Target::Transaction(INPUT), successor), (Target::Leader(INPUT), coordinator)];
+    producer.router.brokers.extend(routes);
+    let heal = async {
+        sleep(ISOLATION).await;
+        drop(cut);
+    };
+    tokio::join!(producer.run_transaction(), heal);
+    read_back(&cluster, &log, start).await;
+    log.committed_count()
 }

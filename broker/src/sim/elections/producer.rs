@@ -14,7 +14,7 @@ use kelda_client::client::text;
 use protocol_compat::batch::ProducerStamp;
 
 use super::members::fetch_offset;
-use super::{Clients, INPUT, Router, Target};
+use super::{INPUT, Router, Target};
 use crate::sim::cluster::Cluster;
 use crate::sim::model::{LogModel, Transaction};
 use crate::sim::random;
@@ -22,39 +22,34 @@ use crate::sim::workload::{produce_request, stamp};
 
 const TRANSACTION_TIMEOUT_MS: i32 = 900_000;
 
-struct Producer {
+pub(super) struct Producer {
     /// The transactional id, the topic, and the group that gets the offsets.
     name: &'static str,
     /// Whether the client adds partitions itself, as before KIP-890.
     adds_partitions: bool,
-    router: Router,
+    pub(super) router: Router,
     log: Rc<LogModel>,
     stamp: ProducerStamp,
     /// The number of committed transactions, which is also the group's offset.
     committed: i64,
 }
 
-/// Starts a producer that writes to the topic `name`.
-pub(super) async fn spawn(
-    clients: &mut Clients,
-    cluster: &Rc<Cluster>,
-    (name, log): (&'static str, Rc<LogModel>),
-    adds_partitions: bool,
-) {
-    let mut router = Router::new(cluster);
-    let request = InitProducerIdRequest::default()
-        .with_transactional_id(Some(TransactionalId(text(name))))
-        .with_transaction_timeout_ms(TRANSACTION_TIMEOUT_MS);
-    let response = router.insist(Target::Transaction(name), 4, &request).await;
-    let stamp = stamp(response.producer_id.0, response.producer_epoch);
-    let mut producer = Producer { name, adds_partitions, router, log, stamp, committed: 0 };
-    clients.spawn(name, async move || {
-        producer.run_transaction().await;
-        Ok(())
-    });
-}
-
 impl Producer {
+    /// Initialises a producer that writes to the topic `name`.
+    pub(super) async fn start(
+        cluster: &Rc<Cluster>,
+        (name, log): (&'static str, Rc<LogModel>),
+        adds_partitions: bool,
+    ) -> Self {
+        let mut router = Router::new(cluster);
+        let request = InitProducerIdRequest::default()
+            .with_transactional_id(Some(TransactionalId(text(name))))
+            .with_transaction_timeout_ms(TRANSACTION_TIMEOUT_MS);
+        let response = router.insist(Target::Transaction(name), 4, &request).await;
+        let stamp = stamp(response.producer_id.0, response.producer_epoch);
+        Self { name, adds_partitions, router, log, stamp, committed: 0 }
+    }
+
     fn id(&self) -> TransactionalId {
         TransactionalId(text(self.name))
     }
@@ -101,7 +96,7 @@ impl Producer {
         self.router.insist(Target::Group(self.name), version, &request).await;
     }
 
-    async fn run_transaction(&mut self) {
+    pub(super) async fn run_transaction(&mut self) {
         let transaction = Rc::new(Transaction::default());
         self.produce(&transaction).await;
         self.send_offset().await;
