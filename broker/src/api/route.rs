@@ -249,6 +249,7 @@ impl BrokerCall<'_> {
     pub(super) fn count(&self, code: i16) {
         let code = ErrorCode::from_code(code).unwrap_or(ErrorCode::UnknownServerError);
         self.core.counters.told(self.header.api_key, self.core.now(), code, 1);
+        self.connection.coordinator_use.note(self.spec.api, code, self.core.now());
         if let Some(limit) = Limit::of(self.spec.api, code) {
             limit.report(self.core, self.header.client_id.as_deref());
         }

@@ -20,6 +20,7 @@ use tokio::task::AbortHandle;
 
 use super::authenticator::{self, Authenticator, Verdict};
 use super::context::is_produce;
+use super::coordinator_use::CoordinatorUse;
 use super::grants::Grants;
 use super::limits::Admitted;
 use super::memory::{CHEAP_BYTES, ConnectionMemory, Eviction, Sender};
@@ -161,6 +162,7 @@ pub struct Connection {
     pub(crate) grants: Grants,
     pub(crate) kind: Cell<PeerKind>,
     pub(crate) memory: ConnectionMemory,
+    pub(crate) coordinator_use: CoordinatorUse,
     /// Held for as long as the connection's task lives.
     admitted: RefCell<Option<Admitted>>,
     writer: QueueWriter,
@@ -247,6 +249,7 @@ impl Connection {
             produced: Cell::default(),
             answered: Cell::default(),
             has_more: Cell::default(),
+            coordinator_use: CoordinatorUse::default(),
             is_polling: Cell::default(),
             task: RefCell::default(),
         });

@@ -4,6 +4,7 @@ pub mod addresses;
 pub(crate) mod authenticator;
 pub mod connection;
 pub(crate) mod context;
+pub(crate) mod coordinator_use;
 pub(crate) mod cost;
 pub(crate) mod dial;
 pub(crate) mod error_table;

@@ -21,6 +21,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::core::Core;
+use crate::net::coordinator_use::BUSY_WITHIN;
 use crate::net::peer::ProduceOptions;
 use crate::net::pending_produce::ProduceError;
 use crate::net::{link, nodes};
@@ -48,6 +49,8 @@ const COMMITTED_WITHIN: Duration = Duration::from_secs(3);
 const UNDER_WAY_MAX: usize = 64;
 /// Between two looks.
 const PAUSE: Duration = Duration::from_millis(1);
+/// Between two passes over all connections.
+const REDIRECT_PAUSE: Duration = Duration::from_millis(20);
 
 /// Records that were sent to a leader that stops, and what their request says of them.
 #[derive(Debug)]
@@ -172,6 +175,23 @@ pub async fn end(core: &Rc<Core>) {
         if !core.handover.is_silent() {
             core.handover.is_over.set(true);
             sleep(GONE_AFTER).await;
+        }
+    })
+    .await;
+}
+
+/// Waits until the busy transactional producers have heard that their coordinators have moved.
+pub(crate) async fn redirect_producers(core: &Rc<Core>) {
+    on_all(core, |core| async move {
+        let (me, began) = (core.shared.node_id(), monotonic());
+        let is_awaited = || {
+            let connections = core.connections.borrow();
+            let mut clients = connections.values().filter(|it| !it.is_broker());
+            core.image().brokers().any(|it| it.id != me && it.is_active())
+                && clients.any(|it| it.coordinator_use.is_expected(monotonic()))
+        };
+        while began.elapsed() < BUSY_WITHIN && is_awaited() {
+            sleep(REDIRECT_PAUSE).await;
         }
     })
     .await;

@@ -526,6 +526,7 @@ async fn leave(core: Rc<Core>, shutdown: Shutdown) {
     handover::begin(&core).await;
     tokio::join!(register::shut_down(&core.shared), handover::end(&core));
     handover::close(&core).await;
+    handover::redirect_producers(&core).await;
     core.shared.state.advance(BrokerState::ShuttingDown);
     if core.shared.directories.is_any_low() {
         let directories = Arc::clone(&core.shared.directories);

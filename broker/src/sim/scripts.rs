@@ -109,3 +109,8 @@ fn a_slow_disk_times_out_no_write_that_needs_no_follower() {
 fn a_replaced_transaction_coordinator_ends_no_producer() {
     Runner::new(super::elections::outdated_coordinator).run_all(seeds(0..2));
 }
+
+#[test]
+fn a_stopping_coordinator_redirects_its_busy_producers() {
+    Runner::new(super::elections::stopping_coordinator).run_all(seeds(0..1));
+}

@@ -238,9 +238,8 @@ pub(super) async fn clients_during_elections() -> usize {
     logs.iter().map(|(log, _)| log.committed_count()).sum()
 }
 
-/// A scripted run. A partition's leader is also the transaction coordinator, and is replaced in
-/// that role without knowing it. It then verifies a write that the successor has admitted.
-pub(super) async fn outdated_coordinator() -> usize {
+/// A healthy cluster, and the coordinator of its transactions.
+async fn start_with_coordinator() -> (Rc<Cluster>, BrokerId) {
     let cluster = Cluster::start_configured(SETTINGS);
     await_health(&cluster).await;
     let mut coordinator = BrokerId(-1);
@@ -249,6 +248,13 @@ pub(super) async fn outdated_coordinator() -> usize {
         Ok(())
     })
     .await;
+    (cluster, coordinator)
+}
+
+/// A scripted run. A partition's leader is also the transaction coordinator, and is replaced in
+/// that role without knowing it. It then verifies a write that the successor has admitted.
+pub(super) async fn outdated_coordinator() -> usize {
+    let (cluster, coordinator) = start_with_coordinator().await;
     let (log, start) = create_log(&cluster, INPUT, &[coordinator.0]).await;
     let mut producer = Producer::start(&cluster, (INPUT, Rc::clone(&log)), true).await;
     producer.run_transaction().await;
@@ -271,5 +277,24 @@ pub(super) async fn outdated_coordinator() -> usize {
     };
     tokio::join!(producer.run_transaction(), heal);
     read_back(&cluster, &log, start).await;
+    log.committed_count()
+}
+
+/// A scripted run. A busy producer gets NOT_COORDINATOR from a coordinator that stops, and not a
+/// refused connection.
+pub(super) async fn stopping_coordinator() -> usize {
+    let (cluster, coordinator) = start_with_coordinator().await;
+    let (log, _) = create_log(&cluster, INPUT, &[1, 2, 3]).await;
+    let mut producer = Producer::start(&cluster, (INPUT, Rc::clone(&log)), true).await;
+    producer.run_transaction().await;
+    let next_transaction = async {
+        sleep(Duration::from_secs(3)).await;
+        assert!(
+            cluster.node(coordinator).process().is_some_and(|it| it.is_alive()),
+            "the coordinator has not waited"
+        );
+        producer.run_transaction().await;
+    };
+    let _down = tokio::join!(cluster.node(coordinator).stop(Stop::Terminate), next_transaction);
     log.committed_count()
 }
