@@ -51,7 +51,7 @@ impl GroupShard {
             client_id: Arc::clone(&member.client_id),
             client_host: Arc::clone(&member.client_host),
             metadata: if stable { member.metadata(&protocol) } else { Bytes::new() },
-            assignment: member.assignment.clone(),
+            assignment: if stable { member.assignment.clone() } else { Bytes::new() },
         });
         DescribedGroup {
             group_id: Arc::clone(id),

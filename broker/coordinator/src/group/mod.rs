@@ -11,6 +11,7 @@ pub mod api;
 pub mod assignor;
 pub mod classic;
 mod committed;
+mod compacted;
 pub mod config;
 pub mod consumer;
 mod deadlines;
@@ -419,19 +420,17 @@ impl Shard for GroupShard {
             }
             GroupRequestBody::Heartbeat(request) => {
                 let id = request.group_id.to_string();
-                let code = match self.groups.get(id.as_str()) {
+                match self.groups.get(id.as_str()) {
                     Some(Group::Consumer(_)) => {
-                        let code = self.consumer_beat(now, &request);
+                        self.consumer_beat(now, token, &request, fx);
                         self.settle(&id);
-                        code
                     }
                     // A session that goes on ends later: the group is looked at anew when it would have ended.
                     Some(Group::Classic(_) | Group::Share(_) | Group::Streams(_)) | None => {
-                        self.heartbeat(now, &request)
+                        let code = self.heartbeat(now, &request);
+                        fx.replies.push((token, classic::heartbeat_response(code)));
                     }
-                };
-                let response = m::HeartbeatResponse::default().with_error_code(code as i16);
-                fx.replies.push((token, GroupResponse::Heartbeat(response)));
+                }
             }
             GroupRequestBody::LeaveGroup(request) => {
                 let id = request.group_id.to_string();
@@ -517,11 +516,16 @@ impl Shard for GroupShard {
         context: ReplayContext,
         record: &CoordinatorRecord,
     ) -> Result<Undo, ReplayError> {
-        match records::read(&record.key, record.value.as_deref())? {
+        let record_key = &record.key;
+        let record = records::read(record_key, record.value.as_deref())?;
+        if !self.is_loaded {
+            self.complete_deletions(context.clock, &record);
+        }
+        match record {
             Record::Offset { group, topic, partition, value } => {
                 let producer = context.producer.map(|(producer, _)| producer);
                 let place = (group, topic, partition);
-                Ok(self.replay_offset(producer, &record.key, place, value))
+                Ok(self.replay_offset(producer, record_key, place, value))
             }
             Record::Classic { group, value } => Ok(self.replay_classic(&context, group, value)),
             Record::Consumer { group, piece } => {
@@ -558,13 +562,11 @@ impl Shard for GroupShard {
         match undo {
             Undo::Nothing => {}
             Undo::Consumer { id, before, clock } => {
-                drop(self.replay_modern::<Consumer>(clock, id, before))
+                self.revert_modern::<Consumer>(clock, &id, before);
             }
-            Undo::Share { id, before, clock } => {
-                drop(self.replay_modern::<Share>(clock, id, before))
-            }
+            Undo::Share { id, before, clock } => self.revert_modern::<Share>(clock, &id, before),
             Undo::Streams { id, before, clock } => {
-                drop(self.replay_modern::<Streams>(clock, id, before))
+                self.revert_modern::<Streams>(clock, &id, before);
             }
             Undo::Group { id, before } => drop(self.put_group(id, before.map(|group| *group))),
             Undo::Offset { key, before } => {
@@ -591,7 +593,7 @@ impl Shard for GroupShard {
         false
     }
 
-    fn loaded(&mut self, now: Now, image: &Arc<MetadataImage>, _fx: &mut Fx) {
+    fn loaded(&mut self, now: Now, image: &Arc<MetadataImage>, fx: &mut Fx) {
         self.is_loaded = true;
         self.topics.update(image, None);
         self.topics_created = image.offset().0;
@@ -617,6 +619,7 @@ impl Shard for GroupShard {
                 self.timelines.tell(now, group.id(), Happening::Loaded { members });
             }
         }
+        self.rebalance_loaded(now, fx);
         self.expiry_check = Some(now.clock + self.config.offsets_retention_check_interval);
     }
 
@@ -635,7 +638,7 @@ impl Shard for GroupShard {
 
     fn metadata_changed(
         &mut self,
-        _now: Now,
+        now: Now,
         image: &Arc<MetadataImage>,
         delta: &MetadataDelta,
         fx: &mut Fx,
@@ -653,6 +656,7 @@ impl Shard for GroupShard {
                     Group::Classic(_) | Group::Streams(_) => {}
                 }
             }
+            self.rebalance_downgraded(now, &changed, fx);
         }
         if !delta.deleted_topics.is_empty() {
             self.topics_deleted(delta, fx);

@@ -44,6 +44,8 @@ pub struct Story {
     /// Answers that nobody has taken.
     pub answers: BTreeMap<Token, GroupResponse>,
     cluster: Cluster,
+    /// The log rejects every append.
+    pub rejects_appends: bool,
 }
 
 impl Story {
@@ -54,18 +56,27 @@ impl Story {
     /// A coordinator that finds this log.
     pub fn over(log: Vec<Bytes>) -> Self {
         let now = Now { clock: Instant::now(), wall: Timestamp(1_000_000) };
-        Self::load(log, now, Cluster::default())
+        Self::load(log, now, Cluster::default(), GroupConfig::default())
     }
 
-    fn load(log: Vec<Bytes>, now: Now, mut cluster: Cluster) -> Self {
+    fn load(log: Vec<Bytes>, now: Now, mut cluster: Cluster, config: GroupConfig) -> Self {
         cluster.loads += 1;
         // Ids of members follow from it: no two coordinators give out the same.
         let entropy = 6 + cluster.loads;
-        let runtime = Runtime::new(RuntimeConfig::default(), |partition, entropy| {
-            GroupShard::new(GroupConfig::default(), partition, entropy)
+        let runtime = Runtime::new(RuntimeConfig::default(), move |partition, entropy| {
+            GroupShard::new(config.clone(), partition, entropy)
         });
         let (end, answers) = (i64::try_from(log.len()).unwrap_or(0), BTreeMap::new());
-        let mut story = Self { runtime, now, tokens: 0, log: Vec::new(), end, answers, cluster };
+        let mut story = Self {
+            runtime,
+            now,
+            tokens: 0,
+            log: Vec::new(),
+            end,
+            answers,
+            cluster,
+            rejects_appends: false,
+        };
         story.cluster(|cluster| cluster.feature("streams.version", 1));
         let mut out = Vec::new();
         let mut loading = story.runtime.begin_load(now, P, LeaderEpoch(0), entropy, &mut out);
@@ -80,7 +91,12 @@ impl Story {
 
     /// Another coordinator takes over.
     pub fn reload(self) -> Self {
-        Self::load(self.log, self.now, self.cluster)
+        self.reload_with(GroupConfig::default())
+    }
+
+    /// A coordinator with other settings takes over.
+    pub fn reload_with(self, config: GroupConfig) -> Self {
+        Self::load(self.log, self.now, self.cluster, config)
     }
 
     /// The first batches of the log are compacted, and tombstones in them gone.
@@ -93,17 +109,27 @@ impl Story {
                 last.insert(record.key, record.value);
             }
         }
-        let mut builder = BatchBuilder::new(BatchOptions::default());
         last.retain(|_, value| value.is_some());
-        for (key, value) in &last {
-            let (key, value) = (key.as_deref(), value.as_deref());
+        if !last.is_empty() {
+            let kept = last.iter().map(|(key, value)| (key.as_deref(), value.as_deref()));
+            self.log.insert(0, self.batch(kept));
+        }
+        self
+    }
+
+    /// Another coordinator takes over, and finds these records at the end of the log.
+    pub fn reload_after(mut self, more: &[CoordinatorRecord]) -> Self {
+        self.log.push(self.batch(more.iter().map(|it| (Some(&*it.key), it.value.as_deref()))));
+        self.reload()
+    }
+
+    fn batch<'a>(&self, all: impl Iterator<Item = (Option<&'a [u8]>, Option<&'a [u8]>)>) -> Bytes {
+        let mut builder = BatchBuilder::new(BatchOptions::default());
+        for (key, value) in all {
             let record = NewRecord { timestamp: self.now.wall, key, value, headers: &[] };
             builder.push(record).expect("a small record");
         }
-        if !last.is_empty() {
-            self.log.insert(0, builder.build().expect("a batch"));
-        }
-        self
+        builder.build().expect("a batch")
     }
 
     /// The state.
@@ -142,6 +168,11 @@ impl Story {
                     }
                     Action::Yield { .. } => {
                         self.runtime.handle(self.now, P, Event::GoOn, &mut more);
+                    }
+                    Action::Append { append, .. } if self.rejects_appends => {
+                        let code = ErrorCode::NotEnoughReplicas;
+                        let failed = Event::AppendFailed { append, code };
+                        self.runtime.handle(self.now, P, failed, &mut more);
                     }
                     Action::Append { append, batch, .. } => {
                         self.log.push(batch);
@@ -315,7 +346,12 @@ const SEEDS: u64 = 1_000;
 
 /// Runs a history for each seed, and says how to run the one that fails again.
 pub fn each_seed(name: &str, run: fn(u64)) {
-    for seed in seeds(0..SEEDS) {
+    each_seed_below(SEEDS, name, run);
+}
+
+/// As [`each_seed`], for long histories: a usual run has only `count` of them.
+pub fn each_seed_below(count: u64, name: &str, run: fn(u64)) {
+    for seed in seeds(0..count) {
         let again =
             format!("KELDA_SEEDS={seed}-{} cargo test -p kelda-coordinator {name}", seed + 1);
         assert!(std::panic::catch_unwind(|| run(seed)).is_ok(), "{again}");

@@ -12,7 +12,9 @@ use super::classic::text;
 use super::testkit::Story;
 use super::*;
 
+mod compacted;
 mod cost;
+mod rebalances;
 mod sim;
 mod transactions;
 

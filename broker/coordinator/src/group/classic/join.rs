@@ -37,6 +37,11 @@ pub(crate) fn sync_failed(code: ErrorCode) -> GroupResponse {
     GroupResponse::SyncGroup(m::SyncGroupResponse::default().with_error_code(code as i16))
 }
 
+/// The response to a Heartbeat.
+pub(crate) fn heartbeat_response(code: ErrorCode) -> GroupResponse {
+    GroupResponse::Heartbeat(m::HeartbeatResponse::default().with_error_code(code as i16))
+}
+
 /// A JoinGroup in the words of this module.
 struct Join {
     token: Token,
@@ -352,7 +357,11 @@ impl GroupShard {
             host: Arc::clone(&join.client_host),
         };
         self.timelines.tell(now, &group.id, returned);
-        if group.state == State::Stable && group.select_protocol() == group.protocol {
+        // The old process owed the rebalance that hands its revoked partitions on.
+        if group.state == State::Stable
+            && group.select_protocol() == group.protocol
+            && !group.is_revoking(&before)
+        {
             let skips = join.version >= SKIP_ASSIGNMENT_SINCE;
             let mut response = group.joined(new, skips && was_leader);
             if skips {
@@ -432,11 +441,9 @@ impl GroupShard {
         let Some(group) = classic_mut(&mut self.groups, id) else { return };
         let (generation, reason) = (group.generation, reason.to_string().into());
         self.timelines.tell(now, &group.id, Happening::Rebalancing { generation, reason });
+        // Members keep their assignments: cooperative consumers go on reading during a rebalance,
+        // and an upgrade must know what they own (KAFKA-21645).
         for member in group.members.values_mut() {
-            // What was assigned in this generation nobody has heard of; what is older, members still read by.
-            if group.state == State::CompletingRebalance {
-                member.assignment = Bytes::new();
-            }
             if let Some(token) = member.syncing.take() {
                 fx.replies.push((token, sync_failed(ErrorCode::RebalanceInProgress)));
                 member.deadline = now.clock + member.session_timeout;
@@ -505,6 +512,7 @@ impl GroupShard {
             }
         }
         group.join_timer = None;
+        group.is_downgraded = false;
         group.generation = group.generation.checked_add(1).unwrap_or(1);
         #[cfg(test)]
         if crate::group::testkit::planted::Fault::is_there() {

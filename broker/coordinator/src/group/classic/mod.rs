@@ -10,9 +10,10 @@ mod invited;
 mod join;
 mod leave;
 mod sync;
+mod triggers;
 mod watch;
 
-pub(crate) use join::{join_failed, sync_failed};
+pub(crate) use join::{heartbeat_response, join_failed, sync_failed};
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,7 +29,7 @@ use protocol_compat::ErrorCode;
 use super::api::OffsetCommit;
 use super::kind::{Expiry, Readers};
 use super::records::{GroupValue, MemberValue, group_record};
-use super::subscription::Subscription;
+use super::subscription::{Subscription, read_assignment};
 use super::{Fx, GroupResponse, visits};
 use crate::shard::{Now, Token};
 use invited::Invited;
@@ -154,6 +155,9 @@ pub struct ClassicGroup {
     pub sync_deadline: Option<Instant>,
     /// A member came during the first rebalance's wait.
     pub new_member_added: bool,
+    /// The group was a consumer group and has had no join phase since, so its leader does not know
+    /// that it leads. The record of such a group has members and no leader.
+    pub is_downgraded: bool,
 }
 
 impl ClassicGroup {
@@ -174,6 +178,7 @@ impl ClassicGroup {
             join_timer: None,
             sync_deadline: None,
             new_member_added: false,
+            is_downgraded: false,
         }
     }
 
@@ -184,7 +189,9 @@ impl ClassicGroup {
         group.generation = value.generation;
         group.protocol_type = (!value.protocol_type.is_empty()).then_some(value.protocol_type);
         group.protocol = value.protocol;
-        group.leader = value.leader;
+        let first = value.members.first().map(|member| Arc::clone(&member.member_id));
+        group.is_downgraded = value.leader.is_none() && first.is_some();
+        group.leader = value.leader.or(first);
         let protocol = group.protocol.clone().unwrap_or_default();
         for member in value.members {
             let timeout = |ms: i32| Duration::from_millis(u64::try_from(ms).unwrap_or(0));
@@ -233,7 +240,7 @@ impl ClassicGroup {
             protocol_type: self.protocol_type.clone().unwrap_or_default(),
             generation: self.generation,
             protocol: self.protocol.clone(),
-            leader: self.leader.clone(),
+            leader: self.leader.clone().filter(|_| !self.is_downgraded),
             current_state_timestamp: self.state_since,
             members: members.collect(),
         }
@@ -324,6 +331,22 @@ impl ClassicGroup {
             topics.append(&mut Subscription::read(&member.metadata(&protocol)).ok()?.topics);
         }
         Some(topics)
+    }
+
+    /// Whether a consumer joined with a partition that its assignment lacks. A cooperative assignor
+    /// gives that partition to nobody until the member has revoked it and joined again.
+    fn is_revoking(&self, member: &Member) -> bool {
+        let metadata = member.metadata(self.protocol.as_deref().unwrap_or_default());
+        let (Some(CONSUMER), Ok(subscription), Ok((assigned, _))) = (
+            self.protocol_type.as_deref(),
+            Subscription::read(&metadata),
+            read_assignment(&member.assignment),
+        ) else {
+            return false;
+        };
+        subscription.owned.iter().any(|(topic, owned)| {
+            owned.iter().any(|it| assigned.get(topic).is_none_or(|kept| !kept.contains(it)))
+        })
     }
 
     /// The record that takes the group away.

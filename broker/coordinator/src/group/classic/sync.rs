@@ -51,6 +51,10 @@ impl GroupShard {
         if request.generation_id != group.generation {
             return Err(ErrorCode::IllegalGeneration);
         }
+        // The consumer group may have named another protocol in its JoinGroup response.
+        if group.is_downgraded && group.state == State::PreparingRebalance {
+            return Err(ErrorCode::RebalanceInProgress);
+        }
         let differs = |asked: Option<&str>, ours: Option<&str>| {
             asked.is_some_and(|asked| ours.is_some_and(|ours| ours != asked))
         };
@@ -136,7 +140,6 @@ impl GroupShard {
             }
             Err(code) => {
                 for member in group.members.values_mut() {
-                    member.assignment = Bytes::new();
                     if let Some(token) = member.syncing.take() {
                         fx.replies.push((token, sync_failed(code)));
                         member.deadline = now.clock + member.session_timeout;

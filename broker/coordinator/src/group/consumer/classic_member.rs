@@ -12,9 +12,9 @@ use protocol_compat::ErrorCode;
 use protocol_compat::ids::{PartitionIndex, TopicId};
 
 use super::config::MigrationPolicy;
-use super::heartbeat::{Answer, Beat};
+use super::heartbeat::{Answer, Beat, changes_rack};
 use super::{ConsumerGroup, Member};
-use crate::group::classic::{join_failed, sync_failed, text};
+use crate::group::classic::{heartbeat_response, join_failed, sync_failed, text};
 use crate::group::kind::{consumer, consumer_mut};
 use crate::group::modern::heartbeat::{Caller, Stage};
 use crate::group::records::consumer::{ClassicMember, ConsumerRecord, MemberMetadata, MemberState};
@@ -156,6 +156,7 @@ impl GroupShard {
         };
         let reads_others = said.subscribed_topic_names != before.metadata.subscribed_topic_names
             || said.subscribed_topic_regex != before.metadata.subscribed_topic_regex;
+        let bumps_epoch = reads_others || changes_rack(&caller, member, &said);
         let assignor = group.assignor(&self.config.consumer.assignors);
         if member.is_none() {
             self.timelines.tell(now, &id, caller.joined(&context));
@@ -178,7 +179,7 @@ impl GroupShard {
             stage: Stage::Epoch,
             owned: Some(owned),
             reads_others,
-            bumps_epoch: reads_others,
+            bumps_epoch,
             new_regex: None,
             is_new: member.is_none(),
             assignor,
@@ -224,13 +225,17 @@ impl GroupShard {
         )?;
         let classic = member.metadata.classic.clone().unwrap_or_default();
         let (protocol, metadata) = classic.protocols.first().cloned().unwrap_or_default();
+        // After conversions, the protocol that the member was told may be lost. The member is then
+        // behind the group epoch, and joins again instead of getting a fatal error.
+        let is_other = request.protocol_name.as_deref().is_some_and(|name| *name != *protocol);
         if request.protocol_type.as_deref().is_some_and(|kind| kind != CONSUMER)
-            || request.protocol_name.as_deref().is_some_and(|name| *name != *protocol)
+            || (is_other && member.assignment.epoch >= group.epoch())
         {
             return Err(ErrorCode::InconsistentGroupProtocol);
         }
-        if group.target_epoch() > member.assignment.epoch
-            && member.assignment.state != MemberState::UnrevokedPartitions
+        if is_other
+            || (group.target_epoch() > member.assignment.epoch
+                && member.assignment.state != MemberState::UnrevokedPartitions)
         {
             let until = now.clock + member.rebalance_timeout();
             group.timers.await_join(&request.member_id, until);
@@ -250,35 +255,39 @@ impl GroupShard {
         Ok(write_assignment(version, &named))
     }
 
-    /// Heartbeat to a consumer group.
-    pub(crate) fn consumer_beat(&mut self, now: Now, request: &m::HeartbeatRequest) -> ErrorCode {
-        let Some(group) = consumer_mut(&mut self.groups, &request.group_id) else {
-            return ErrorCode::UnknownMemberId;
-        };
-        let member = group.classic_member(
-            &request.member_id,
-            request.group_instance_id.as_deref(),
-            request.generation_id,
-        );
-        let member = match member {
-            Ok(member) => member,
-            Err(code) => return code,
-        };
-        if let Some(timeout) = member.classic_session() {
-            group.timers.touch(&request.member_id, now.clock + timeout);
+    /// Heartbeat to a consumer group. It also updates the group epoch and the target assignment,
+    /// because the group may have only classic members (KAFKA-21431, KAFKA-21458).
+    pub(crate) fn consumer_beat(
+        &mut self,
+        now: Now,
+        token: Token,
+        request: &m::HeartbeatRequest,
+        fx: &mut Fx,
+    ) {
+        let instance = request.group_instance_id.as_deref();
+        let group = consumer(&self.groups, &request.group_id).ok_or(ErrorCode::UnknownMemberId);
+        let beat = group.and_then(|group| {
+            let member =
+                group.classic_member(&request.member_id, instance, request.generation_id)?;
+            Ok(Beat {
+                token,
+                group: Arc::clone(&group.id),
+                member: request.member_id.as_str().into(),
+                stage: Stage::Epoch,
+                owned: None,
+                reads_others: false,
+                bumps_epoch: false,
+                new_regex: None,
+                is_new: false,
+                assignor: group.assignor(&self.config.consumer.assignors),
+                before: member.assignment.assigned,
+                answer: Answer::ClassicHeartbeat,
+            })
+        });
+        match beat {
+            Ok(beat) => self.beat(now, beat, fx),
+            Err(code) => fx.replies.push((token, heartbeat_response(code))),
         }
-        let own = &member.assignment;
-        // It joins again for a newer target, to give up partitions, and to get those that have become free.
-        let joins = own.epoch < group.target_epoch()
-            || own.state == MemberState::UnrevokedPartitions
-            || (own.state == MemberState::UnreleasedPartitions
-                && !group.waits_for_others(&request.member_id, &member));
-        if !joins {
-            return ErrorCode::None;
-        }
-        let until = now.clock + member.rebalance_timeout();
-        group.timers.await_join(&request.member_id, until);
-        ErrorCode::RebalanceInProgress
     }
 
     /// LeaveGroup to a consumer group, also by an administrator.
@@ -370,6 +379,24 @@ impl ConsumerGroup {
             return Err(ErrorCode::IllegalGeneration);
         }
         Ok(member.clone())
+    }
+
+    /// Extends a classic member's session, and returns the code of its Heartbeat response.
+    pub(super) fn classic_heartbeat(&mut self, now: Now, id: &str, member: &Member) -> ErrorCode {
+        if let Some(timeout) = member.classic_session() {
+            self.timers.touch(id, now.clock + timeout);
+        }
+        let own = &member.assignment;
+        // It joins again for a newer target, to give up partitions, and to get those that have become free.
+        let joins = own.epoch < self.target_epoch()
+            || own.state == MemberState::UnrevokedPartitions
+            || (own.state == MemberState::UnreleasedPartitions
+                && !self.waits_for_others(id, member));
+        if !joins {
+            return ErrorCode::None;
+        }
+        self.timers.await_join(id, now.clock + member.rebalance_timeout());
+        ErrorCode::RebalanceInProgress
     }
 
     /// Whether others still have something that a member is to get.

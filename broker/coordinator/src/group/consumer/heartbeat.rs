@@ -3,6 +3,7 @@
 //! What it says is checked and recorded first. What follows from it is a [`Beat`], whose stages each look at the state with
 //! the records of the one before replayed: the group's epoch, the target assignment, the member's own assignment, the answer.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -13,9 +14,9 @@ use protocol_compat::ids::{PartitionIndex, TopicId};
 use super::classic_member::{JoinAnswer, joined};
 use super::reconcile::reconcile;
 use super::regex::Matched;
-use super::{ConsumerGroup, LEAVE_STATIC};
+use super::{ConsumerGroup, LEAVE_STATIC, Member};
 use crate::group::assignor::Assignor;
-use crate::group::classic::text;
+use crate::group::classic::{heartbeat_response, join_failed, text};
 use crate::group::kind::{Group, consumer, consumer_mut};
 use crate::group::modern::heartbeat::{Caller, Stage, check_ids, invalid};
 use crate::group::records::consumer::{
@@ -65,6 +66,8 @@ pub(crate) enum Answer {
     Heartbeat { in_full: bool },
     /// To a JoinGroup.
     Join(Box<JoinAnswer>),
+    /// To a classic Heartbeat, which cannot change the member's own assignment.
+    ClassicHeartbeat,
 }
 
 /// The answer to a heartbeat that failed.
@@ -228,7 +231,9 @@ impl GroupShard {
             stage: Stage::Epoch,
             owned,
             reads_others: names_changed || regex_changed,
-            bumps_epoch: names_changed || (regex_changed && new_regex.is_none()),
+            bumps_epoch: names_changed
+                || (regex_changed && new_regex.is_none())
+                || changes_rack(&caller, member, &metadata),
             new_regex,
             is_new: member.is_none(),
             assignor: group.assignor(&self.config.consumer.assignors),
@@ -279,6 +284,9 @@ impl GroupShard {
                     }
                     Stage::Assignment
                 }
+                Stage::Assignment if matches!(beat.answer, Answer::ClassicHeartbeat) => {
+                    Stage::Answer
+                }
                 Stage::Assignment => {
                     let next = reconcile(group, &self.topics, &beat);
                     match next {
@@ -315,17 +323,18 @@ impl GroupShard {
         if let Some(generation) = beat.downgrade() {
             self.downgraded
                 .insert(beat.group, group.downgrade(now, generation, &[], &self.topics, fx));
-            if group.target_epoch() < group.epoch() {
+            if !group.downgrades_without_rebalance() {
                 fx.next.push(Continuation::Downgraded { group: id });
             } else {
                 self.timelines.tell(now, &id, Happening::Became { protocol: "classic" });
             }
         } else if let Some((regex, resolved)) = beat.new_regex {
-            let is_due = !resolved.topics.is_empty();
             group.tidy(fx);
             fx.records.push(ConsumerRecord::Regex(regex, Some(resolved)).write(&id));
-            fx.next.push(Continuation::Renew { group: id, is_due });
-        } else {
+            // Even if no topic matches, the member has released its earlier topics (KAFKA-21409).
+            fx.next.push(Continuation::Renew { group: id, is_due: true });
+        } else if matches!(beat.answer, Answer::Heartbeat { .. }) {
+            // Only this request carries the filter of the topics that its sender may describe.
             self.refresh_regexes(now, beat.token, &id, fx);
         }
     }
@@ -364,6 +373,9 @@ impl GroupShard {
                 group.timers.await_sync(&beat.member, now.clock + timeout);
                 joined(&beat.member, own.epoch, join)
             }
+            Answer::ClassicHeartbeat => {
+                heartbeat_response(group.classic_heartbeat(now, &beat.member, &member))
+            }
         }
     }
 }
@@ -386,6 +398,9 @@ impl Beat {
             (true, _, _) => format!("{member} joined").into(),
             (false, true, _) => format!("{member} changed its subscription").into(),
             (false, false, true) => "its members want another assignor".into(),
+            (false, false, false) if self.bumps_epoch => {
+                format!("{member} changed its rack").into()
+            }
             (false, false, false) => "the topics that it reads have changed".into(),
         }
     }
@@ -398,7 +413,8 @@ impl Beat {
     fn failed(&self, refused: Refused) -> GroupResponse {
         match &self.answer {
             Answer::Heartbeat { .. } => failed(refused),
-            Answer::Join(_) => crate::group::classic::join_failed(&self.member, refused.code),
+            Answer::Join(_) => join_failed(&self.member, refused.code),
+            Answer::ClassicHeartbeat => heartbeat_response(refused.code),
         }
     }
 }
@@ -438,13 +454,23 @@ impl ConsumerGroup {
         }
     }
 
-    /// What the group's members want, by their number; the first of `known` where none of them says.
+    /// The configured assignor with the most votes. The order of `known` decides a tie.
     pub(super) fn assignor(&self, known: &[Assignor]) -> Assignor {
-        let default = known.first().copied().unwrap_or(Assignor::Uniform);
-        let votes = self.protocol.votes;
-        let most = Assignor::ALL.into_iter().zip(votes).filter(|(_, votes)| *votes > 0);
-        most.max_by_key(|(_, votes)| *votes).map_or(default, |(assignor, _)| assignor)
+        let votes = |wanted: &Assignor| {
+            let mut all = Assignor::ALL.into_iter().zip(self.protocol.votes);
+            all.find(|(assignor, _)| assignor == wanted).map_or(0, |(_, votes)| votes)
+        };
+        known.iter().copied().min_by_key(|it| Reverse(votes(it))).unwrap_or(Assignor::Uniform)
     }
+}
+
+/// Whether a known static member reports another rack, which bumps the group epoch (KAFKA-20909).
+pub(super) fn changes_rack(
+    caller: &Caller<'_>,
+    before: Option<&Member>,
+    after: &MemberMetadata,
+) -> bool {
+    caller.instance.is_some() && before.is_some_and(|it| it.metadata.rack_id != after.rack_id)
 }
 
 /// What a member says of itself; what it leaves out is as before.

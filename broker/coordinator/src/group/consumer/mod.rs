@@ -307,6 +307,6 @@ fn places(
 #[cfg(test)]
 mod sim;
 #[cfg(test)]
-mod testkit;
+pub(super) mod testkit;
 #[cfg(test)]
 mod tests;

@@ -7,6 +7,8 @@
 //!
 //! `KELDA_SEEDS=0-50000 cargo test --release -p kelda-coordinator consumer_histories` for a million events.
 
+mod conversions;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use protocol_compat::ids::{PartitionIndex, TopicId};

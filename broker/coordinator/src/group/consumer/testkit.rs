@@ -1,5 +1,7 @@
 //! Members as clients are: they take what they are given, give up first what they lose, and say so.
 
+mod classic;
+
 use std::collections::BTreeSet;
 
 use kafka_protocol::messages as m;
@@ -11,6 +13,8 @@ use protocol_compat::ids::{PartitionIndex, TopicId};
 use crate::group::classic::text;
 use crate::group::testkit::Story;
 use crate::group::{GroupRequestBody, GroupResponse};
+
+pub(crate) use classic::{BOTH, COOPERATIVE, ClassicConsumer};
 
 /// Partitions of one owner.
 pub(crate) type Owned = BTreeSet<(TopicId, PartitionIndex)>;

@@ -1,5 +1,8 @@
 //! Stories of consumer groups.
 
+mod conversions;
+mod epochs;
+
 use kafka_protocol::messages as m;
 use kafka_protocol::messages::{GroupId, TopicName};
 use m::consumer_group_describe_response::DescribedGroup;

@@ -154,14 +154,25 @@ impl<P: Protocol> ModernGroup<P> {
         }
     }
 
-    /// The id of the static member that a joining caller replaces.
+    /// The id of the static member that a joining caller replaces: the caller's own, if it has left
+    /// temporarily. An active member that joins again, as after a lost response, replaces nobody.
     pub(crate) fn replaced_by(&self, caller: &Caller<'_>) -> Result<Option<&Arc<str>>, Refused> {
         let Caller { id, instance: Some(instance), joins: true } = *caller else { return Ok(None) };
+        if let Some(known) = self.member(id).map(|member| P::status(member).instance)
+            && known.is_none_or(|known| **known != *instance)
+        {
+            let owner = known.map_or_else(
+                || "a dynamic member".to_owned(),
+                |known| format!("a static member with instance id {known}"),
+            );
+            return Err(invalid(format!(
+                "Member id {id} belongs to {owner}, and cannot join with instance id {instance}."
+            )));
+        }
         let Some((old, member)) = self.static_member(instance) else { return Ok(None) };
         let status = P::status(member);
-        if old == id && status.epoch == 0 {
-            // The request is decided again after the replacement.
-            return Ok(None);
+        if old == id {
+            return Ok((status.epoch == LEAVE_STATIC).then_some(old));
         }
         if status.classic_session.is_some() || status.epoch == LEAVE_STATIC {
             return Ok(Some(old));

@@ -32,6 +32,20 @@ impl GroupShard {
         self.settle(&id);
         P::undo(id, before, clock)
     }
+
+    /// Undoes a record whose append failed. If it was an epoch bump, the next heartbeat must find
+    /// the change of topics again.
+    pub(crate) fn revert_modern<P: Protocol>(
+        &mut self,
+        clock: Instant,
+        id: &Arc<str>,
+        before: P::Record,
+    ) {
+        self.replay_modern::<P>(clock, Arc::clone(id), before);
+        if let Some(group) = P::GET_MUT(&mut self.groups, id) {
+            group.is_stale = true;
+        }
+    }
 }
 
 impl<P: Protocol> ModernGroup<P> {
@@ -123,13 +137,15 @@ impl<P: Protocol> ModernGroup<P> {
         [P::ASSIGNMENT(id(), None), P::TARGET(id(), None), P::MEMBER(id(), None)]
     }
 
-    /// Writes the records that move a static member to a new member id.
+    /// Writes the records that restart a static member in epoch 0, under the member id `new`.
     pub(crate) fn replace(&self, old: &Arc<str>, new: &Arc<str>, fx: &mut Fx) {
         let mut member = self.member(old).cloned().unwrap_or_default();
         P::reset_epochs(&mut member.assignment);
-        self.write(Self::member_tombstones(old), fx);
-        self.write([P::MEMBER(Arc::clone(new), Some(member.metadata))], fx);
-        self.write([P::TARGET(Arc::clone(new), Some(self.target(old)))], fx);
+        if old != new {
+            self.write(Self::member_tombstones(old), fx);
+            self.write([P::MEMBER(Arc::clone(new), Some(member.metadata))], fx);
+            self.write([P::TARGET(Arc::clone(new), Some(self.target(old)))], fx);
+        }
         self.write([P::ASSIGNMENT(Arc::clone(new), Some(member.assignment))], fx);
     }
 
