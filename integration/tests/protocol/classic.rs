@@ -276,8 +276,9 @@ fn groups_are_described_as_they_stand() {
     let (state, kind, protocol, mut members) = describe(&mut admin, &group);
     assert_eq!((&*state, &*kind, &*protocol), ("PreparingRebalance", "consumer", ""));
     members.sort();
-    let old = (Bytes::new(), Bytes::from_static(b"part"));
-    assert_eq!(members, [bare, old], "what members have until they sync again");
+    // Kafka reports the previous generation's assignment until KAFKA-21648.
+    let old = Bytes::from_static(if Kind::selected() == Kind::Kafka { b"part" } else { b"" });
+    assert_eq!(members, [bare, (Bytes::new(), old)]);
     assert_eq!(first.leave(), 0);
     assert_eq!(second.end_join(sent).leader.as_str(), second.id);
     assert_eq!(second.leave(), 0);

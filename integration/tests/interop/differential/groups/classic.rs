@@ -4,12 +4,15 @@ use anyhow::Result;
 use serde_json::{Value, json};
 
 use super::super::sequence::Pending;
-use super::{Identity, MIXED, Sequence, TIMEOUT_MS, int, items, offsets, text, topics};
+use super::{
+    Identity, MIXED, Sequence, TIMEOUT_MS, int, items, items_mut, later_fixes, offsets, text,
+    topics,
+};
 
 const SLOTS: usize = 3;
 /// The null user data of the embedded consumer protocol.
-const NO_USER_DATA: &str = "ffffffff";
-const EMPTY_ARRAY: &str = "00000000";
+pub(super) const NO_USER_DATA: &str = "ffffffff";
+pub(super) const EMPTY_ARRAY: &str = "00000000";
 
 struct Member {
     identity: Identity,
@@ -35,7 +38,7 @@ pub(super) struct Members {
 }
 
 /// An array of one topic name in the embedded consumer protocol.
-fn topic_array(name: &str) -> String {
+pub(super) fn topic_array(name: &str) -> String {
     name.bytes().fold(format!("00000001{:04x}", name.len()), |hex, byte| format!("{hex}{byte:02x}"))
 }
 
@@ -64,7 +67,15 @@ fn leave(s: &mut Sequence, group: &str, member: &Identity) -> Result<()> {
 
 pub(super) fn describe(s: &mut Sequence, group: &str) -> Result<Value> {
     let request = json!({"Groups": [s.name(group)], "IncludeAuthorizedOperations": s.chance(20)});
-    Ok(s.call_any("DescribeGroups", request)?["Groups"][0].take())
+    let version = s.version("DescribeGroups");
+    let mut response = s.call_reduced("DescribeGroups", version, request, |response| {
+        // A rebalancing group has no assignments since KAFKA-21648.
+        let group = &mut response["Groups"][0];
+        if group["GroupState"] != "Stable" {
+            items_mut(&mut group["Members"]).for_each(|it| it["MemberAssignment"] = Value::Null);
+        }
+    })?;
+    Ok(response["Groups"][0].take())
 }
 
 fn contains(group: &Value, id: &str) -> bool {
@@ -179,13 +190,18 @@ impl Members {
                 let claimed = member.identity.claimed(s);
                 leave(s, MIXED, &claimed)
             }
-            4..8 => member.heartbeat(s),
+            4..8 if !later_fixes::is_consumer_group(s)? => member.heartbeat(s),
             _ => self.join(s, slot),
         }
     }
 
     fn join(&mut self, s: &mut Sequence, slot: usize) -> Result<()> {
         let group = super::describe(s, MIXED, "Consumer")?;
+        let protocols = self.members[slot].protocols;
+        let has_one_protocol = self
+            .members
+            .iter()
+            .all(|it| it.protocols == protocols || !contains(&group, &it.identity.id));
         let member = &mut self.members[slot];
         if s.chance(15) {
             member.topic = topics::any(s).name;
@@ -194,6 +210,11 @@ impl Members {
             return self.join_classic_group(s, slot);
         }
         let is_static = member.identity.instance.is_some();
+        if let Some(instance) = &member.identity.instance
+            && later_fixes::downgrade_differs(s, instance, has_one_protocol)?
+        {
+            return Ok(());
+        }
         if !contains(&group, &member.identity.id) || is_static && s.chance(30) {
             // The range assignor sorts by member id, and Kafka would generate a random one.
             member.identity.id = if is_static { String::new() } else { member.client.clone() };
@@ -201,7 +222,18 @@ impl Members {
         let pending = member.send_join(s)?;
         self.receive_join(s, slot, pending)?;
         self.members[slot].sync(s, &json!([]))?;
-        describe(s, MIXED).map(drop)
+        let has_joined = self.members[slot].identity.epoch > 0;
+        if describe(s, MIXED)?["GroupState"] == "Stable" {
+            // Kelda rebalances a group that was downgraded like this when one of its topics changes.
+            let member = Identity { instance: None, ..self.members[slot].identity.clone() };
+            leave(s, MIXED, &member)?;
+        } else if has_joined {
+            // A Heartbeat updates a consumer group's target assignment since KAFKA-21431. Here the
+            // JoinGroup has just done so on both brokers.
+            let other = s.rng.usize(..self.members.len());
+            self.members[other].heartbeat(s)?;
+        }
+        Ok(())
     }
 
     fn receive_join(&mut self, s: &mut Sequence, slot: usize, pending: Pending) -> Result<()> {
@@ -241,7 +273,11 @@ impl Members {
         let (is_known, leads) = (others.contains(&slot), others.first() == Some(&slot));
         others.retain(|other| *other != slot);
         let member = &mut self.members[slot];
-        let restarts = !is_known || member.identity.instance.is_some() && s.chance(40);
+        // Kelda rebalances when a static member restarts before it has revoked its partitions.
+        let mut described = items(&group["Members"]).iter();
+        let revokes =
+            described.any(|it| it["MemberId"] == member.identity.id && later_fixes::revokes(it));
+        let restarts = !is_known || member.identity.instance.is_some() && s.chance(40) && !revokes;
         let old_id = if restarts { std::mem::take(&mut member.identity.id) } else { String::new() };
         let subscription = member.subscription.clone();
         let mut joins = vec![(slot, member.send_join(s)?)];

@@ -3,7 +3,9 @@
 use anyhow::Result;
 use serde_json::{Value, json};
 
-use super::{Identity, MIXED, Sequence, TIMEOUT_MS, configure, describe, int, items, topics};
+use super::{
+    Identity, MIXED, Sequence, TIMEOUT_MS, configure, describe, int, items, later_fixes, topics,
+};
 
 /// The long assignment interval freezes the target assignment.
 const CONFIGS: &[(&str, &[&str])] = &[
@@ -57,11 +59,14 @@ impl Member {
                 s.mostly(if self.identity.instance.is_some() { 1 } else { 2 }, &[i32::from(joins)]);
             request["SubscribedTopicNames"] = (0..count).map(|_| topics::any(s).name).collect();
             request["RebalanceTimeoutMs"] = s.mostly(TIMEOUT_MS, &[-1]).into();
-            request["RackId"] = json!(s.pick(&[None, None, Some("r1"), Some("r2")]));
+            // Another rack of a static member bumps the group epoch since KAFKA-20909.
+            let rack = s.pick(&[None, None, Some("r1"), Some("r2")]);
+            request["RackId"] = json!(rack.filter(|_| self.identity.instance.is_none()));
             request["ServerAssignor"] = json!(s.mostly(None, &[Some("range"), Some("none")]));
         }
         if joins {
             self.owned = json!([]);
+            later_fixes::before_upgrade(s, &request)?;
         } else if s.chance(80) {
             self.owned = self.assigned.clone();
         }
@@ -90,6 +95,7 @@ fn subscribe_by_regex(s: &mut Sequence) -> Result<()> {
         // Kafka would treat a new member without topic names as if it had those of the others.
         request["SubscribedTopicNames"] = json!([s.name("unknown")]);
     }
+    later_fixes::before_upgrade(s, &request)?;
     let mut response = s.call("ConsumerGroupHeartbeat", 1, request.clone())?;
     if response["ErrorCode"] != 0 {
         return Ok(());

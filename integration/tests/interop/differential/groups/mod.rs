@@ -6,6 +6,7 @@
 mod admin;
 mod classic;
 mod consumer;
+mod later_fixes;
 mod offsets;
 mod share;
 mod share_fetch;
@@ -57,7 +58,9 @@ impl Identity {
         if self.epoch > 0 && s.chance(15) {
             claimed.epoch = s.pick(&[-1, -1, -2, -2, 0]);
             if claimed.epoch == 0 {
-                claimed = Self { epoch: 0, ..self.clone() };
+                // Kafka 4.4.0 fences a static member that joins again under its own id (#23542).
+                claimed =
+                    Self { epoch: if self.instance.is_some() { -2 } else { 0 }, ..self.clone() };
             }
         }
         json!({
@@ -66,14 +69,15 @@ impl Identity {
         })
     }
 
-    /// Adopts the epoch of a heartbeat response. A member that was removed joins again.
+    /// Adopts the epoch of a heartbeat response. A member that was removed joins again, a static
+    /// one under a new id.
     fn update(&mut self, response: &Value) {
-        match int(&response["ErrorCode"]) {
-            0 => self.epoch = int(&response["MemberEpoch"]).max(0),
-            25 | 69 | 82 => self.epoch = 0,
-            _ => {}
+        let code = int(&response["ErrorCode"]);
+        let is_removed = matches!(code, 25 | 69 | 82);
+        if code == 0 || is_removed {
+            self.epoch = if is_removed { 0 } else { int(&response["MemberEpoch"]).max(0) };
         }
-        if response["MemberEpoch"] == -2 {
+        if response["MemberEpoch"] == -2 || is_removed && self.instance.is_some() {
             self.id.push('+');
         }
     }

@@ -140,7 +140,8 @@ impl Application {
         let is_ready = response["ErrorCode"] == 0 && items(&response["Status"]).is_empty();
         // A new standby task may cause a tie, which `avoid_tie` must remove before the next assignment.
         let may_tie = !items(&response["StandbyTasks"]).is_empty();
-        if is_ready && member.identity.epoch > 0 && s.chance(8) && !may_tie {
+        let may_rejoin = member.identity.epoch > 0 && member.identity.instance.is_none();
+        if is_ready && may_rejoin && s.chance(8) && !may_tie {
             // The member leaves again, because Kafka fails every heartbeat while a member has an
             // endpoint and the topology is not ready.
             for epoch in [std::mem::take(&mut member.identity.epoch), -1] {
