@@ -97,7 +97,7 @@ fn exclusion(core: &Core, partition: &Partition, id: BrokerId) -> Option<Exclusi
     let image = core.image();
     let state = image.topics().partition(partition.topic.id, partition.index)?;
     // A reassignment must be able to end.
-    if state.adding_replicas.contains(&id) {
+    if state.is_awaited_by_reassignment(id) {
         return None;
     }
     let replicas = (core.shared.node_id(), &state.replicas[..]);

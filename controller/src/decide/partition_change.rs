@@ -7,7 +7,7 @@ use crate::records::metadata::PartitionChangeRecord;
 use protocol_compat::ids::{BrokerId, DirectoryId, PartitionIndex, TopicId};
 
 use super::Context;
-use crate::image::topics::{DIRECTORY_UNASSIGNED, LeaderRecoveryState};
+use crate::image::topics::{DIRECTORY_UNASSIGNED, LeaderRecoveryState, is_awaited};
 use crate::image::{MetadataImage, PartitionImage, TopicImage};
 use crate::racks::{MIN_INSYNC_RACKS, MinRacks};
 
@@ -74,20 +74,27 @@ impl Replicas {
         }
     }
 
-    /// Takes the removed ones away once all that are added are in sync; the ISR goes with them.
-    /// The remaining ISR must reach the minimum, because removed replicas delete their copies.
+    /// Whether a reassignment may end with this ISR. Removed replicas delete their
+    /// copies, so the ISR that remains must be able to do without them.
+    fn may_complete(&self, isr: &[BrokerId], rules: Rules<'_>) -> bool {
+        let mut outside = self.all.iter().filter(|id| !isr.contains(id));
+        if outside.any(|id| is_awaited(*id, &self.adding, &self.removing)) {
+            return false;
+        }
+        if self.removing.is_empty() {
+            return true;
+        }
+        // Kelda adds the minimums to Kafka's rule.
+        let stays = |id: &BrokerId| !self.removing.contains(id);
+        let min_isr = rules.min_isr.min(self.all.iter().copied().filter(stays).count());
+        let remaining_isr = || isr.iter().copied().filter(stays);
+        remaining_isr().count() >= min_isr.max(1)
+            && rules.min_racks(&self.all, &self.removing).is_met_by(remaining_isr())
+    }
+
+    /// Ends the reassignment if it may end, and takes the removed replicas out of the ISR.
     fn complete(&mut self, isr: &mut Vec<BrokerId>, rules: Rules<'_>) {
-        let remaining =
-            |ids: &[BrokerId]| ids.iter().filter(|id| !self.removing.contains(id)).count();
-        let needed =
-            if self.removing.is_empty() { 1 } else { rules.min_isr.min(remaining(&self.all)) };
-        let staying = isr.iter().copied().filter(|id| !self.removing.contains(id));
-        if (self.adding.is_empty() && self.removing.is_empty())
-            || !self.adding.iter().all(|id| isr.contains(id))
-            || remaining(isr) < needed.max(1)
-            || !(self.removing.is_empty()
-                || rules.min_racks(&self.all, &self.removing).is_met_by(staying))
-        {
+        if !self.may_complete(isr, rules) {
             return;
         }
         isr.retain(|id| !self.removing.contains(id));
@@ -362,26 +369,47 @@ mod tests {
         PartitionChange::new(topic, at, RULES, move |id: BrokerId| alive.contains(&id.0))
     }
 
+    /// Whether a reassignment of the replicas 1, 2 and 3 ends with this ISR.
+    fn completes(target: &[i32], isr: &[i32], rules: Rules<'_>) -> bool {
+        let (origin, target) = (ids(&[1, 2, 3]), ids(target));
+        let without = |all: &[BrokerId], other: &[BrokerId]| {
+            Vec::from_iter(all.iter().copied().filter(|id| !other.contains(id)))
+        };
+        let (adding, removing) = (without(&target, &origin), without(&origin, &target));
+        let mut replicas = Replicas { all: [&target[..], &removing].concat(), adding, removing };
+        replicas.complete(&mut ids(isr), rules);
+        replicas == Replicas { all: target, adding: Vec::new(), removing: Vec::new() }
+    }
+
+    #[test]
+    fn a_lower_replication_factor_waits_for_every_replica_that_stays() {
+        assert!(!completes(&[2, 3], &[1, 2], RULES));
+        assert!(completes(&[2, 3], &[2, 3], RULES));
+        assert!(!completes(&[3, 4], &[1, 2, 4], RULES));
+        assert!(completes(&[3, 4], &[1, 3, 4], RULES));
+        assert!(completes(&[2, 3, 4], &[1, 2, 4], RULES), "the factor stays the same");
+        let lowered =
+            PartitionImage { removing_replicas: ids(&[1]), ..partition(&[2, 3, 1], &[1], 1) };
+        let awaited = [1, 2, 3].map(|id| lowered.is_awaited_by_reassignment(BrokerId(id)));
+        assert_eq!(awaited, [false, true, true]);
+    }
+
     #[test]
     fn a_reassignment_removes_no_replica_that_the_minimum_isr_needs() {
-        let mut replicas = Replicas { all: ids(&[1, 2, 3]), adding: ids(&[]), removing: ids(&[3]) };
-        replicas.complete(&mut ids(&[2, 3]), Rules { min_isr: 2, ..RULES });
-        assert_eq!(replicas.all, ids(&[1, 2, 3]));
-        replicas.complete(&mut ids(&[1, 2, 3]), Rules { min_isr: 3, ..RULES });
-        assert_eq!(replicas.all, ids(&[1, 2]));
+        let min_isr = |min_isr| Rules { min_isr, ..RULES };
+        assert!(!completes(&[2, 3, 4], &[1, 4], min_isr(2)));
+        assert!(completes(&[2, 3, 4], &[1, 2, 4], min_isr(2)));
+        assert!(completes(&[1, 2], &[1, 2, 3], min_isr(3)), "the new factor limits the minimum");
+        assert!(completes(&[1, 2, 3, 4], &[1, 4], min_isr(3)), "no replica is removed");
     }
 
     #[test]
     fn a_reassignment_removes_no_replica_that_the_minimum_of_racks_needs() {
         let mut bed = super::super::testkit::Bed::new();
-        bed.brokers(&[1, 2, 3]);
-        let image = bed.image().clone();
-        for (isr, expected) in [(&[1, 3][..], &[1, 2, 3][..]), (&[1, 2, 3], &[1, 2])] {
-            let mut replicas =
-                Replicas { all: ids(&[1, 2, 3]), adding: ids(&[]), removing: ids(&[3]) };
-            replicas.complete(&mut ids(isr), Rules { min_racks: Some((2, &image)), ..RULES });
-            assert_eq!(replicas.all, ids(expected));
-        }
+        bed.brokers(&[1, 2, 3, 4]);
+        let rules = Rules { min_racks: Some((2, bed.image())), ..RULES };
+        assert!(!completes(&[2, 3, 4], &[1, 4], rules));
+        assert!(completes(&[2, 3, 4], &[1, 2, 4], rules));
     }
 
     /// As Apache Kafka 4.4.0 wrote it when its only broker shut down.

@@ -91,6 +91,18 @@ impl PartitionImage {
     pub fn is_reassigning(&self) -> bool {
         !self.removing_replicas.is_empty() || !self.adding_replicas.is_empty()
     }
+
+    /// Whether a reassignment in progress cannot end before this replica is in the ISR.
+    #[must_use]
+    pub fn is_awaited_by_reassignment(&self, id: BrokerId) -> bool {
+        is_awaited(id, &self.adding_replicas, &self.removing_replicas)
+    }
+}
+
+/// Kafka's rule: a reassignment waits for the replicas that it adds, and for every replica that
+/// stays if it lowers the replication factor.
+pub(crate) fn is_awaited(id: BrokerId, adding: &[BrokerId], removing: &[BrokerId]) -> bool {
+    adding.contains(&id) || adding.len() < removing.len() && !removing.contains(&id)
 }
 
 /// A topic with its partitions.
