@@ -1,5 +1,6 @@
-//! DeleteRecords (21), v0 to v2. KIP-107: moves the start of a log, and is answered once all replicas in sync have made theirs durable: whoever leads
-//! next has nothing of what was deleted.
+//! DeleteRecords (21), v0 to v2. KIP-107: moves the start of a log. The response waits for the ISR
+//! and for every other live replica, so that neither the next leader nor a follower serves the
+//! deleted records.
 
 use std::pin::Pin;
 use std::rc::Rc;
@@ -11,10 +12,11 @@ use kafka_protocol::messages::delete_records_response::{
 };
 use kafka_protocol::messages::{DeleteRecordsRequest, DeleteRecordsResponse};
 use protocol_compat::ErrorCode;
-use protocol_compat::ids::{Offset, PartitionIndex};
+use protocol_compat::ids::{BrokerId, Offset, PartitionIndex};
 use protocol_compat::system_topics;
 use tokio::time::sleep;
 
+use super::metadata::is_offline;
 use crate::coordination::cuts;
 use crate::core::Core;
 use crate::net::context::Context;
@@ -88,11 +90,14 @@ fn advance(
             return Err(ErrorCode::PolicyViolation);
         }
         cuts::await_copy(&core, &partition, copy_deadline).await;
-        partition.high_watermark_current().await?;
+        let is_outdated = partition.is_high_watermark_outdated().await?;
         let kept_from = crate::partition::mirrored::kept_for_return(&core, &partition);
         let start = {
             let mut replica = partition.replica.borrow_mut();
             let log = replica.log_mut();
+            if is_outdated && (offset == HIGH_WATERMARK || offset > log.high_watermark().0) {
+                return Err(ErrorCode::OffsetNotAvailable);
+            }
             let offset = if offset == HIGH_WATERMARK { log.high_watermark().0 } else { offset };
             if offset < 0 || offset > log.high_watermark().0 {
                 return Err(ErrorCode::OffsetOutOfRange);
@@ -110,9 +115,16 @@ fn advance(
     })
 }
 
-/// Waits until the log start offset is durable on the ISR.
+/// Whether a replica's broker is unfenced, and its log directory online.
+fn is_live(core: &Core, partition: &Partition, id: BrokerId) -> bool {
+    let image = core.image();
+    let state = image.topics().partition(partition.topic.id, partition.index);
+    state.is_some_and(|state| !is_offline(&image, state, id))
+}
+
+/// Waits until the log start offset is durable on the ISR and on the other live replicas.
 fn replicated(
-    _: Rc<Core>,
+    core: Rc<Core>,
     partition: Rc<Partition>,
     (start, deadline): (Offset, Instant),
 ) -> LogStart {
@@ -126,9 +138,10 @@ fn replicated(
                     return Err(ErrorCode::NotLeaderOrFollower);
                 }
                 let isr = replica.isr().ok_or(ErrorCode::NotLeaderOrFollower)?;
+                let lowest = isr.lowest_start(|id| is_live(&core, &partition, id));
                 // Below the minimum ISR, an eligible replica outside it may become the next leader.
-                let is_replicated = replica.has_min_isr()
-                    && isr.lowest_start().is_none_or(|lowest| lowest >= start);
+                let is_replicated =
+                    replica.has_min_isr() && lowest.is_none_or(|lowest| lowest >= start);
                 if replica.log().log_start_offset() < start {
                     // The topic was recreated or the log was truncated in the meantime.
                     return Err(ErrorCode::NotLeaderOrFollower);

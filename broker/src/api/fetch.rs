@@ -234,18 +234,22 @@ impl Fetch<'_> {
     async fn read(&self, session: Option<&Incremental>, visits: &mut Visits) {
         let Self { core, connection, version, request, .. } = *self;
         let follower = follower(request);
+        let from_any = version >= FOLLOWERS_SINCE;
+        let has_rack = follower.is_none() && from_any && !request.rack_id.is_empty();
         let rules = ReadRules {
             read_committed: request.isolation_level == 1,
             max_bytes: u32::try_from(request.max_bytes).unwrap_or(0).min(self.max_bytes),
             follower,
-            from_any: version >= FOLLOWERS_SINCE,
+            from_any,
+            is_rack_aware: has_rack && core.config().reads_from_closest,
             is_again: false,
             tells_commits: follower.is_some() && core.config().reads_from_closest,
         };
         let max_wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0));
         let may_wait = connection.memory.may_long_poll();
         let wait = Wait {
-            min_bytes: u64::try_from(request.min_bytes).unwrap_or(0),
+            // A full response does not wait, also if a quota or the broker has lowered its limit.
+            min_bytes: u32::try_from(request.min_bytes).unwrap_or(0).min(rules.max_bytes).into(),
             max: if may_wait { max_wait } else { Duration::ZERO },
         };
         // A follower's next request adds partitions, which must not wait.
@@ -272,8 +276,7 @@ impl Fetch<'_> {
     /// Serves a consumer that needs an old message format or has a closer replica, if this is one.
     async fn convert_or_redirect(&self, visits: &mut Visits, rules: ReadRules, wait: Wait) -> bool {
         let Self { core, connection, version, request, .. } = *self;
-        let has_rack = rules.follower.is_none() && rules.from_any && !request.rack_id.is_empty();
-        if version >= BATCHES_SINCE && !(has_rack && core.config().reads_from_closest) {
+        if version >= BATCHES_SINCE && !rules.is_rack_aware {
             return false;
         }
         let allowed = visits.allowed();

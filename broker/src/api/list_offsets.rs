@@ -159,9 +159,9 @@ fn find_before(
     asked: AskedBefore,
 ) -> Pin<Box<dyn Future<Output = Result<Vec<i64>, ErrorCode>>>> {
     Box::pin(async move {
-        if asked.timestamp != EARLIEST && !asked.is_debugging {
-            partition.high_watermark_current().await?;
-        }
+        let is_outdated = asked.timestamp != EARLIEST
+            && !asked.is_debugging
+            && partition.is_high_watermark_outdated().await?;
         let (mut list, end) = {
             let replica = partition.replica.borrow();
             let log = replica.log();
@@ -187,6 +187,9 @@ fn find_before(
                 .await
                 .map_err(|_| ErrorCode::NotLeaderOrFollower)?,
         };
+        if is_outdated && list.first().is_some_and(|newest| newest.offset > end) {
+            return Err(ErrorCode::OffsetNotAvailable);
+        }
         let mut offsets: Vec<i64> =
             list.iter().take(asked.count).map(|at| at.offset.min(end).0).collect();
         offsets.dedup();

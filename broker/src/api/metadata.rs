@@ -208,16 +208,17 @@ pub fn wire_ids(ids: &[ids::BrokerId]) -> Vec<BrokerId> {
 /// Replicas on brokers that are not alive.
 #[must_use]
 pub fn offline_replicas(image: &MetadataImage, partition: &PartitionImage) -> Vec<BrokerId> {
-    partition
-        .replicas
-        .iter()
-        .filter(|id| {
-            image
-                .broker(**id)
-                .is_none_or(|broker| broker.fenced || !partition.is_directory_online(broker))
-        })
-        .map(|id| BrokerId(id.0))
-        .collect()
+    let offline = partition.replicas.iter().filter(|id| is_offline(image, partition, **id));
+    offline.map(|id| BrokerId(id.0)).collect()
+}
+
+/// Whether a replica's broker is fenced or unregistered, or its log directory is offline.
+pub(super) fn is_offline(
+    image: &MetadataImage,
+    partition: &PartitionImage,
+    id: protocol_compat::ids::BrokerId,
+) -> bool {
+    image.broker(id).is_none_or(|broker| broker.fenced || !partition.is_directory_online(broker))
 }
 
 /// The code and leader that clients are told.

@@ -58,11 +58,8 @@ fn find(_core: Rc<Core>, partition: Rc<Partition>, asked: Asked) -> Finding {
         if asked.epoch.0 == -1 {
             return Ok((-1, -1));
         }
-        if let Some(end) = mirrored::end_of_source_epoch(&partition, asked.epoch) {
-            return Ok((asked.epoch.0, end.0));
-        }
         let replica = partition.replica.borrow();
-        let end = replica.log().offset_for_leader_epoch(asked.epoch);
+        let end = mirrored::end_of_epoch(&partition.topic, replica.log(), asked.epoch);
         Ok(end.map_or((-1, -1), |end| (end.leader_epoch.0, end.end_offset.0)))
     })
 }

@@ -442,6 +442,7 @@ async fn read(
         max_bytes: size(request.max_bytes),
         follower: None,
         from_any: false,
+        is_rack_aware: false,
         // The console's reads are not counted as traffic.
         is_again: true,
         tells_commits: false,

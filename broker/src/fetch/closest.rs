@@ -9,6 +9,7 @@ use std::time::Duration;
 use protocol_compat::ErrorCode;
 use protocol_compat::hot::fetch_request::FetchPartition;
 use protocol_compat::ids::BrokerId;
+use storage::log::Log;
 
 use super::long_poll::read_enough;
 use super::read::{Read, ReadRules};
@@ -22,8 +23,7 @@ use crate::runtime::stats::counters::Flow;
 
 /// Brokers in a client's rack that it can reach; none where this one is among them.
 fn near(core: &Core, peer: &Peer, rack: &str) -> Vec<BrokerId> {
-    let own = core.config().rack.as_deref();
-    if !core.config().reads_from_closest || rack.is_empty() || own == Some(rack) {
+    if core.config().rack.as_deref() == Some(rack) {
         return Vec::new();
     }
     let image = core.image();
@@ -43,6 +43,26 @@ fn sent_away(partition: &Partition, asked: &FetchPartition, near: &[BrokerId]) -
     }
     let to = replica.isr()?.best_to_read(asked.fetch_offset, |id| near.contains(&id))?;
     Some(Read { preferred: Some(to), ..Read::nothing_of(replica.log()) })
+}
+
+/// A follower's response that makes a consumer fetch from the leader again.
+///
+/// Several clients keep their preferred read replica after NOT_LEADER_OR_FOLLOWER, and
+/// OFFSET_OUT_OF_RANGE makes some reset their offset. All of them follow a new preferred read
+/// replica. Any other consumer is here because its metadata is outdated, and must refresh it.
+pub(super) fn back_to_leader(
+    core: &Core,
+    partition: &Partition,
+    log: &Log,
+    rules: ReadRules,
+) -> Read {
+    let image = core.image();
+    let leader =
+        image.topics().partition(partition.topic.id, partition.index).and_then(|it| it.leader);
+    match leader.filter(|id| rules.is_rack_aware && *id != core.shared.node_id()) {
+        Some(leader) => Read { preferred: Some(leader), ..Read::nothing_of(log) },
+        None => Read::failed(ErrorCode::NotLeaderOrFollower),
+    }
 }
 
 /// The redirect of each planned partition, or `None` if this broker serves it.

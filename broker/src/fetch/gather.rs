@@ -96,7 +96,8 @@ impl Visits {
             let has_failed =
                 read.error != ErrorCode::None && !matches!(state, State::Denied | State::Held);
             let is_full = *state == State::Deferred;
-            if has_failed || is_full || read.diverging_epoch.is_some() || read.has_commits {
+            let is_redirected = read.diverging_epoch.is_some() || read.preferred.is_some();
+            if has_failed || is_full || is_redirected || read.has_commits {
                 return true;
             }
             bytes += u64::from(read.size_bytes());

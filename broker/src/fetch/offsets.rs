@@ -80,9 +80,13 @@ pub(crate) fn find_boxed(
 
 async fn find(core: Rc<Core>, partition: Rc<Partition>, asked: Asked) -> Result<Found, ErrorCode> {
     check_epoch(&partition, asked.epoch)?;
-    if asked.bound != Bound::LogEnd && !matches!(asked.timestamp, EARLIEST | EARLIEST_LOCAL) {
-        partition.high_watermark_current().await?;
-    }
+    let is_outdated = asked.bound != Bound::LogEnd
+        && !matches!(asked.timestamp, EARLIEST | EARLIEST_LOCAL)
+        && partition.is_high_watermark_outdated().await?;
+    // An earlier leader may have committed a match above an outdated high watermark (KIP-207).
+    let no_match =
+        if is_outdated { Err(ErrorCode::OffsetNotAvailable) } else { Ok(Found::NOTHING) };
+    let includes_uncommitted = is_outdated || asked.bound == Bound::LogEnd;
     let (lookup, end) = {
         let replica = partition.replica.borrow();
         let log = replica.log();
@@ -93,6 +97,7 @@ async fn find(core: Rc<Core>, partition: Rc<Partition>, asked: Asked) -> Result<
         };
         let epoch_of_end = log.latest_leader_epoch().map_or(-1, |epoch| epoch.0);
         let lookup = match asked.timestamp {
+            LATEST if is_outdated => return Err(ErrorCode::OffsetNotAvailable),
             LATEST => {
                 return Ok(Found { timestamp: -1, offset: end.0, epoch: epoch_of_end });
             }
@@ -113,13 +118,14 @@ async fn find(core: Rc<Core>, partition: Rc<Partition>, asked: Asked) -> Result<
         let highest = remote.highest().await?;
         let found = tiered_end(open(&weak)?.replica.borrow().log(), highest, asked.timestamp);
         let is_visible = found.offset < end.0 || asked.bound == Bound::LogEnd;
-        return Ok(if is_visible { found } else { Found::NOTHING });
+        return if is_visible { Ok(found) } else { no_match };
     };
-    let mut found = search(&core, &weak, remote.as_ref(), lookup).await?;
+    let run = || search(&core, &weak, remote.as_ref(), lookup, includes_uncommitted);
+    let mut found = run().await?;
     if matches!(&found, Err(ReadError::Directory(failed)) if failed.cause.kind() == ErrorKind::NotFound)
     {
         // Retention was faster: the log has other segments now.
-        found = search(&core, &weak, remote.as_ref(), lookup).await?;
+        found = run().await?;
     }
     match found {
         Ok(Some(found)) if found.offset < end => Ok(Found {
@@ -127,7 +133,7 @@ async fn find(core: Rc<Core>, partition: Rc<Partition>, asked: Asked) -> Result<
             offset: found.offset.0,
             epoch: found.leader_epoch.map_or(-1, |epoch| epoch.0),
         }),
-        Ok(_) => Ok(Found::NOTHING),
+        Ok(_) => no_match,
         Err(error) => {
             let partition = open(&weak)?;
             tracing::warn!(partition = %partition.name(), %error, "offset lookup by timestamp failed");
@@ -160,6 +166,7 @@ async fn search(
     partition: &Weak<Partition>,
     remote: Option<&RemoteOffsets>,
     lookup: Lookup,
+    includes_uncommitted: bool,
 ) -> Result<Result<Option<TimestampOffset>, ReadError>, ErrorCode> {
     let older = match remote {
         Some(remote) => remote.find(lookup).await?,
@@ -172,7 +179,8 @@ async fn search(
     // Also readers of committed records are told of nothing where the record that is found is not yet one.
     let job = {
         let replica = partition.replica.borrow();
-        replica.log().lookup(lookup, replica.log().high_watermark())
+        let log = replica.log();
+        log.lookup(lookup, if includes_uncommitted { log.written() } else { log.high_watermark() })
     };
     let found = core.shared.pool.call_long(move || job.run()).await;
     let is_newer = |local: &TimestampOffset| older.is_none_or(|it| local.timestamp > it.timestamp);

@@ -28,10 +28,23 @@ pub struct ReadRules {
     pub follower: Option<(BrokerId, Option<BrokerEpoch>)>,
     /// Whether a replica that does not lead may be read (KIP-392).
     pub from_any: bool,
+    /// The consumer has named its rack, and this broker selects read replicas by rack.
+    pub is_rack_aware: bool,
     /// The request has read before and was counted then.
     pub is_again: bool,
     /// Whether a follower hears at once what is committed, for the consumers that read there.
     pub tells_commits: bool,
+}
+
+impl ReadRules {
+    /// The offset up to which the request may read a log.
+    pub(super) fn end_of(&self, log: &Log) -> Offset {
+        match self.follower {
+            Some(_) => log.written(),
+            None if self.read_committed => log.last_stable_offset(),
+            None => log.high_watermark(),
+        }
+    }
 }
 
 /// What reading one partition gave.

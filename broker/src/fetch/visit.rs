@@ -13,15 +13,18 @@ use storage::log::{Log, LogSlice, ReadError};
 use tokio::task::JoinSet;
 
 use super::budget::ResponseBudget;
+use super::closest::back_to_leader;
 use super::push::Push;
 use super::read::{Read, ReadRules};
 use crate::core::Core;
 use crate::partition::each_partition::{check_epoch, refusal};
+use crate::partition::mirrored::end_of_epoch;
 use crate::partition::read_error::report;
 use crate::partition::{Partition, Place, reader};
 use crate::remote_log::read::demand::Demand;
 use crate::remote_log::read::windows::{self, Served, Wanted};
 use crate::replica::Replica;
+use crate::replica::divergence::diverging_epoch;
 use crate::replica::waiters::{FollowerSession, PollRef};
 use crate::replication::alter_partition;
 use crate::runtime::device::Priority;
@@ -297,24 +300,15 @@ fn read_once(
 ) -> Result<(Read, State), ReadError> {
     let is_throttled = is_throttled(core, partition, rules);
     let mut replica = partition.replica.borrow_mut();
-    if let Some(read) = rejection(&mut replica, asked, rules) {
+    if let Some(read) = rejection(core, partition, &mut replica, asked, rules) {
         return Ok((read, State::Active));
-    }
-    let is_at_end = asked.fetch_offset >= replica.log().high_watermark();
-    if rules.follower.is_none() && is_at_end && !replica.leads() && !partition.is_in_isr.get() {
-        // The leader may have records that this follower will not get for long.
-        return Ok(failed(ErrorCode::NotLeaderOrFollower));
     }
     let cuts = replica.cuts();
     let (log, mut from) = (replica.log_mut(), asked.fetch_offset);
     let mut read = Read::nothing_of(log);
     read.has_commits =
         rules.tells_commits && asked.high_watermark.is_some_and(|it| it < log.high_watermark());
-    let end = match rules.follower {
-        Some(_) => log.written(),
-        None if rules.read_committed => log.last_stable_offset(),
-        None => log.high_watermark(),
-    };
+    let end = rules.end_of(log);
     let mut state = if from >= end && watch.is_some() { State::AtRest } else { State::Active };
     let local_start = log.local_log_start_offset();
     let mut is_remote = (log.log_start_offset()..local_start).contains(&from) && !log.is_cutting();
@@ -389,6 +383,8 @@ fn read_once(
 
 /// The response to a request that does not match the replica's state, epoch or history.
 fn rejection<T>(
+    core: &Core,
+    partition: &Partition,
     replica: &mut Replica<T>,
     asked: &FetchPartition,
     rules: ReadRules,
@@ -397,8 +393,18 @@ fn rejection<T>(
         return Some(Read::failed(ErrorCode::KafkaStorageError));
     }
     // Another epoch may have begun while the request waited.
-    let parted = replica.check_epoch(asked.current_leader_epoch).and_then(|()| {
-        asked.last_fetched_epoch.map_or(Ok(None), |it| replica.parts_from(it, asked.fetch_offset))
+    if let Err(code) = replica.check_epoch(asked.current_leader_epoch) {
+        return Some(Read::failed(code));
+    }
+    let (log, offset) = (replica.log(), asked.fetch_offset);
+    let is_outside_isr = !replica.leads() && !partition.is_in_isr.get();
+    if rules.follower.is_none() && is_outside_isr && offset >= rules.end_of(log) {
+        // The leader may have records that this follower will not get for long.
+        return Some(back_to_leader(core, partition, log, rules));
+    }
+    let parted = asked.last_fetched_epoch.map_or(Ok(None), |epoch| match rules.follower {
+        Some(_) => replica.parts_from(epoch, offset),
+        None => diverging_epoch(log, end_of_epoch(&partition.topic, log, epoch), epoch, offset),
     });
     match (parted, rules.follower) {
         (Err(code), _) => Some(Read::failed(code)),
@@ -410,8 +416,8 @@ fn rejection<T>(
             let epoch = asked.last_fetched_epoch.filter(|_| is_obsolete)?;
             Some(Read::compacted_past(replica.log(), epoch))
         }
-        (Ok(diverging_epoch), _) => {
-            Some(Read { diverging_epoch, ..Read::nothing_of(replica.log()) })
+        (Ok(parted), _) => {
+            Some(Read { diverging_epoch: parted, ..Read::nothing_of(replica.log()) })
         }
     }
 }

@@ -7,10 +7,10 @@ use controller::mirror::{MirroredTopic, Phase, read_only_message};
 use kelda_coordinator::marker::Marker;
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::{LeaderEpoch, Offset, Timestamp};
-use storage::log::Log;
+use storage::log::{EpochEnd, Log};
 
-use super::Partition;
 use super::origin::append_for_coordinator;
+use super::{Partition, Topic};
 use crate::core::Core;
 use crate::net::pending_produce::ProduceError;
 
@@ -65,12 +65,18 @@ pub(crate) fn start_of_epoch(log: &Log, epoch: i32) -> Option<Offset> {
     Some(log.offset_for_leader_epoch(LeaderEpoch(epoch - 1)).filter(|_| is_reached)?.end_offset)
 }
 
-/// The end of a leader epoch of the source, for a consumer that has moved here with it.
-pub(crate) fn end_of_source_epoch(partition: &Partition, epoch: LeaderEpoch) -> Option<Offset> {
-    let topic = partition.topic.mirrored().filter(|it| epoch.0 < it.first_epoch)?;
-    let replica = partition.replica.borrow();
+/// The end of a leader epoch as consumers learn it. One that has moved here brings an epoch of the
+/// source, which ends at the cut.
+///
+/// OffsetForLeaderEpoch and Fetch must agree: a consumer checks a divergence that Fetch reports
+/// with OffsetForLeaderEpoch, and repeats the same Fetch if that finds none.
+pub(crate) fn end_of_epoch(topic: &Topic, log: &Log, epoch: LeaderEpoch) -> Option<EpochEnd> {
+    let Some(topic) = topic.mirrored().filter(|it| epoch.0 < it.first_epoch) else {
+        return log.offset_for_leader_epoch(epoch);
+    };
     // While the copy lags, the consumer's position may be ahead of it without any truncation.
-    Some(cut_offset(replica.log(), &topic).unwrap_or(Offset(i64::MAX)))
+    let end_offset = cut_offset(log, &topic).unwrap_or(Offset(i64::MAX));
+    Some(EpochEnd { leader_epoch: epoch, end_offset })
 }
 
 /// Prepares a new leader for clients: the source's producers end with the cut, and no coordinator

@@ -30,6 +30,15 @@ impl Partition {
         // Leadership may have ended meanwhile.
         self.high_watermark_known().await
     }
+
+    /// As [`Self::high_watermark_current`], for a request that may concern only the records below
+    /// an outdated high watermark. Those are committed, so it needs no error (KIP-207).
+    pub(crate) async fn is_high_watermark_outdated(&self) -> Result<bool, ErrorCode> {
+        match self.high_watermark_current().await {
+            Err(ErrorCode::OffsetNotAvailable) => Ok(true),
+            result => result.map(|()| false),
+        }
+    }
 }
 
 /// Whether an unanswered partition needs a follower. The timeout limits no other wait.

@@ -315,11 +315,11 @@ impl Isr {
         true
     }
 
-    /// The lowest start of a log in sync, without the leader's own; `None` where it is alone.
+    /// The lowest log start offset of the followers that are live or may be in the ISR.
     #[must_use]
-    pub fn lowest_start(&self) -> Option<Offset> {
-        let in_sync = |follower: &&Follower| self.may_count(follower.id);
-        self.followers.iter().filter(in_sync).map(|follower| follower.start).min()
+    pub fn lowest_start(&self, is_live: impl Fn(BrokerId) -> bool) -> Option<Offset> {
+        let counts = |follower: &&Follower| self.may_count(follower.id) || is_live(follower.id);
+        self.followers.iter().filter(counts).map(|follower| follower.start).min()
     }
 
     pub(super) fn set_log_start(&mut self, start: Offset) {

@@ -59,7 +59,7 @@ fn a_follower_joins_once_it_has_deleted_what_the_leader_has() {
     assert_eq!(bed.propose(), None);
     bed.isr.begins(BrokerId(2), Offset(4));
     assert_eq!(bed.propose(), Some(vec![1, 2]));
-    assert_eq!(bed.isr.lowest_start(), Some(Offset(4)), "a proposed member counts");
+    assert_eq!(bed.isr.lowest_start(|_| false), Some(Offset(4)), "a proposed member counts");
 }
 
 #[test]

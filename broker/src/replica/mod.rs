@@ -6,6 +6,7 @@
 
 pub mod controlled;
 mod copies;
+pub(crate) mod divergence;
 pub(crate) mod eligibility;
 pub mod isr;
 pub(crate) mod laggard;
@@ -32,6 +33,7 @@ use storage::mutation::Safeguard;
 
 use crate::health::laggards::timing::Timing;
 use crate::replica::copies::Copies;
+use crate::replica::divergence::diverging_epoch;
 use crate::replica::isr::{Assignment, Ends, Isr, NewIsr, Outcome};
 use crate::replica::waiters::{AppendWaiters, Watchers};
 
@@ -476,7 +478,8 @@ impl<T> Replica<T> {
         }
     }
 
-    /// Where this log parts from that of a reader whose last record, before `end`, is of `last_epoch` (KIP-595).
+    /// As [`diverging_epoch`], for a follower. Its log also counts as diverged if this log has
+    /// deleted its last epoch, because it may hold other records and producers there.
     ///
     /// # Errors
     /// OFFSET_OUT_OF_RANGE where no record of that epoch or a later one is known, and where this log begins after `end`, whatever was
@@ -487,16 +490,13 @@ impl<T> Replica<T> {
         end: Offset,
     ) -> Result<Option<EpochAndOffset>, ErrorCode> {
         let own = self.log.offset_for_leader_epoch(last_epoch);
-        let own = own.filter(|_| end >= self.log.log_start_offset());
-        let own = own.ok_or(ErrorCode::OffsetOutOfRange)?;
+        let parted = diverging_epoch(&self.log, own, last_epoch, end)?;
         if !self.log.reaches_back_to(last_epoch) {
             // Nobody can say whether the reader has what was here: it is to begin anew.
             let before = Offset((self.log.log_start_offset().0 - 1).max(0));
             return Ok(Some(EpochAndOffset { epoch: last_epoch, end_offset: before }));
         }
-        let is_other = own.leader_epoch < last_epoch || own.end_offset < end;
-        let parted = EpochAndOffset { epoch: own.leader_epoch, end_offset: own.end_offset };
-        Ok(is_other.then_some(parted))
+        Ok(parted)
     }
 
     /// Whether a follower that has not diverged must discard its log, because compaction has

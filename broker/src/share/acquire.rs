@@ -306,6 +306,7 @@ pub(super) async fn read_from(
         max_bytes,
         follower: None,
         from_any: false,
+        is_rack_aware: false,
         is_again: true,
         tells_commits: false,
     };

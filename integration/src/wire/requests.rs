@@ -210,6 +210,16 @@ impl Client {
         self.call(12, &request).responses.remove(0).partitions.remove(0)
     }
 
+    /// Fetches partition 0 as a consumer whose last record has this leader epoch. Returns the end
+    /// offset of the diverging epoch or -1, and the number of records.
+    pub fn fetch_after(&mut self, topic: &str, last_epoch: i32, offset: i64) -> (i64, usize) {
+        let mut request = fetch_request(topic, 0, offset);
+        request.topics[0].partitions[0].last_fetched_epoch = last_epoch;
+        let data = self.call(12, &request).responses.remove(0).partitions.remove(0);
+        assert_eq!(data.error_code, 0, "{data:?}");
+        (data.diverging_epoch.end_offset, read(&data.records.unwrap_or_default()).1.len())
+    }
+
     /// The values of [`Self::committed_records`].
     pub fn read_committed(&mut self, topic: &str, partition: i32) -> Vec<String> {
         let records = self.committed_records(topic, partition).into_iter();

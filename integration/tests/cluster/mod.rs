@@ -5,6 +5,7 @@ mod chaos;
 mod histories;
 mod listeners;
 mod pipeline;
+mod reads;
 mod recovery;
 mod replicas;
 mod replication;

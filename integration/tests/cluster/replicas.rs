@@ -19,7 +19,7 @@ use uuid::Uuid;
 
 const LIMIT: Duration = Duration::from_secs(60);
 /// Consumers are sent to replicas in their racks.
-const CLOSEST: (&str, &str) =
+pub(super) const CLOSEST: (&str, &str) =
     ("replica.selector.class", "org.apache.kafka.common.replica.RackAwareReplicaSelector");
 
 /// Bytes of a topic that a node has sent to consumers.
@@ -159,7 +159,7 @@ fn what_one_in_sync_lacks_is_not_committed(cluster: &mut Cluster, topic: &str) {
 }
 
 /// Sets a config of all brokers.
-fn set_config(cluster: &mut Cluster, name: &str, value: &str) {
+pub(super) fn set_config(cluster: &mut Cluster, name: &str, value: &str) {
     let change = AlterableConfig::default().with_name(text(name)).with_value(Some(text(value)));
     let resource = AlterConfigsResource::default().with_resource_type(4).with_configs(vec![change]);
     let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);

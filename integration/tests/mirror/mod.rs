@@ -21,6 +21,7 @@ mod logins;
 mod managed;
 mod manual;
 mod omissions;
+mod positions;
 mod refusals;
 mod relay;
 mod released;

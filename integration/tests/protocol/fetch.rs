@@ -374,3 +374,14 @@ fn a_fetch_of_many_partitions_answers_each() {
     }
     assert_eq!(answered(&answer).len(), 31);
 }
+
+#[test]
+fn a_full_response_does_not_wait_for_min_bytes() {
+    let mut client = connect();
+    let topic = create_topic(&mut client, "full", 1);
+    let batch = Batch::value(&"x".repeat(1_000)).bytes();
+    assert_eq!(client.produce(&topic, 0, batch.clone()).error_code, 0);
+    let request = fetch_request(&topic, 0, 0).with_max_wait_ms(i32::MAX);
+    let answer = client.call(12, &request.with_min_bytes(100_000).with_max_bytes(1_000));
+    assert_eq!(size(answer.responses[0].partitions[0].records.as_ref()), batch.len());
+}
