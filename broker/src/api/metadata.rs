@@ -216,7 +216,7 @@ pub fn offline_replicas(image: &MetadataImage, partition: &PartitionImage) -> Ve
 pub(super) fn is_offline(
     image: &MetadataImage,
     partition: &PartitionImage,
-    id: protocol_compat::ids::BrokerId,
+    id: ids::BrokerId,
 ) -> bool {
     image.broker(id).is_none_or(|broker| broker.fenced || !partition.is_directory_online(broker))
 }

@@ -478,8 +478,8 @@ impl<T> Replica<T> {
         }
     }
 
-    /// As [`diverging_epoch`], for a follower. Its log also counts as diverged if this log has
-    /// deleted its last epoch, because it may hold other records and producers there.
+    /// As [`diverging_epoch`], for a follower. Its log also counts as diverged if this log does
+    /// not reach back to its last epoch, because it may hold other records and producers there.
     ///
     /// # Errors
     /// OFFSET_OUT_OF_RANGE where no record of that epoch or a later one is known, and where this log begins after `end`, whatever was

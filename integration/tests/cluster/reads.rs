@@ -124,15 +124,14 @@ fn delete_records_waits_for_a_live_replica_outside_the_isr() {
 
 /// kafka-python sends the epoch of its position in each Fetch request.
 #[test]
-fn a_consumer_continues_after_the_records_of_its_last_epoch_were_deleted() {
-    let (mut cluster, topic) = start(&[], &[1, 2]);
+fn a_consumer_continues_at_a_leader_that_never_had_its_last_epoch() {
+    let (mut cluster, topic) = start(&[], &[1]);
     cluster.write(&topic, "read");
     let epoch = cluster.node(1).connect().list_offset(7, &topic, 0, -2).leader_epoch;
-    cluster.reassign(&topic, &[2, 1]);
-    cluster.elect_preferred(&topic);
+    assert_eq!(cluster.node(1).connect().delete_records(&topic, 0, 1), (0, 1));
+    cluster.reassign(&topic, &[2]);
     cluster.write(&topic, "unread");
     let mut leader = cluster.node(2).connect();
-    assert_eq!(leader.delete_records(&topic, 0, 1), (0, 1));
     assert_eq!(leader.fetch_after(&topic, epoch, 1), (-1, 1));
     assert_eq!(leader.fetch_after(&topic, epoch, 2), (1, 0), "the epoch has ended earlier");
 }
