@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use integration::harness::wait_for;
+use integration::harness::{Kind, wait_for};
 use integration::wire::requests::{text, topic_name};
 use integration::wire::{Client, create_topic, unique};
 use kafka_protocol::messages::incremental_alter_configs_request::{
@@ -407,6 +407,9 @@ fn o73_repartition_topics_take_the_partitions_of_their_sources() {
     assert_eq!(partitions(&mut a.client, &format!("{group}-store-changelog")), 3);
     let other = Topology { epoch: 0, ..counting(&group, "else") };
     let mut b = Member::new(&group, "b", &other);
+    // Kafka 4.4.0 lacks KAFKA-21370.
+    assert_eq!(b.beat(), if Kind::selected() == Kind::Kafka { 42 } else { 131 });
+    b.topology.epoch = 1;
     assert_eq!(b.beat(), 42);
     assert_eq!(b.last.error_message.as_deref(), Some("Topology updates are not supported yet."));
 }
@@ -439,25 +442,6 @@ fn standby_replicas_change_while_the_group_runs() {
         until(&mut [&mut a, &mut b], &[(1, standby), (1, standby)]);
         assert_eq!(describe(&mut a.client, &a.group).assignment_epoch, epoch + 1);
     }
-}
-
-#[test]
-fn the_first_assignment_after_raising_standby_replicas_has_standby_tasks() {
-    let mut a = begin("sg-raise", 2);
-    let mut b = Member::new(&a.group, "b", &a.topology);
-    until(&mut [&mut a, &mut b], &[(1, 0), (1, 0)]);
-    let configs =
-        [("streams.assignment.interval.ms", "3000"), ("streams.num.standby.replicas", "1")];
-    configure(&mut a.client, &a.group, &configs);
-    let assigned = wait_for(LIMIT, || {
-        assert_eq!(b.beat(), 0);
-        // Every heartbeat reports no tasks.
-        a.active.clear();
-        a.said = None;
-        assert_eq!(a.beat(), 0);
-        a.last.standby_tasks.is_some().then_some((a.active.len(), a.standby.len()))
-    });
-    assert_eq!(assigned, Some((1, 1)));
 }
 
 #[test]

@@ -119,13 +119,14 @@ impl Assignment {
         self.all.note(count);
     }
 
-    /// The one of these members with the least to do, in a process that does not have `but` yet.
-    fn least_of(&self, members: &[usize], but: Option<&Task>) -> Option<usize> {
-        let has = |member: &usize| {
-            but.is_some_and(|task| self.processes[self.process_of[*member]].tasks.contains(task))
+    /// The least loaded of the `members` that are below `quota`, and whose process lacks `task`.
+    fn least_of(&self, members: &[usize], task: &Task, quota: usize) -> Option<usize> {
+        let is_eligible = |member: &&usize| {
+            self.counts[**member] < quota
+                && !self.processes[self.process_of[**member]].tasks.contains(task)
         };
         let mut best: Option<(Load, usize, usize)> = None;
-        for member in members.iter().filter(|member| !has(member)) {
+        for member in members.iter().filter(is_eligible) {
             let load = self.processes[self.process_of[*member]].load();
             let count = self.counts[*member];
             if best.is_none_or(|(least, fewest, _)| load < least && count < fewest) {
@@ -194,8 +195,7 @@ pub(super) fn assign(
     });
     rest.retain(|task| {
         let members = states.get(task).map_or(&[][..], |members| members);
-        let member = assignment.least_of(members, None);
-        let member = member.filter(|m| assignment.counts[*m] < assignment.active.each());
+        let member = assignment.least_of(members, task, assignment.active.each());
         member.map(|member| assignment.give(member, task, true)).is_none()
     });
     rest.sort_unstable();
@@ -209,12 +209,10 @@ pub(super) fn assign(
     for task in standby {
         for replica in 0..standby_replicas {
             let quota = assignment.all.each();
-            let has_room = |member: &usize| assignment.counts[*member] < quota;
-            let before = ran.get(&task).copied();
-            let before = before.and_then(|member| assignment.least_of(&[member], Some(&task)));
-            let member = before.filter(has_room).or_else(|| {
+            let before = ran.get(&task).and_then(|at| assignment.least_of(&[*at], &task, quota));
+            let member = before.or_else(|| {
                 let members = states.get(&task).map_or(&[][..], |members| members);
-                assignment.least_of(members, Some(&task)).filter(has_room)
+                assignment.least_of(members, &task, quota)
             });
             let Some(member) = member else {
                 rest.push((task, standby_replicas - replica));
@@ -338,6 +336,24 @@ mod tests {
         let left = run(&["q"], &mut owned, 6, 1);
         assert_eq!(sizes(&left), [(6, 0)]);
         assert!(states.is_subset(&left[0].active));
+    }
+
+    /// KAFKA-21167.
+    #[test]
+    fn a_member_at_its_quota_does_not_hide_another_with_the_state() {
+        let task = |partition| (Arc::from("0"), PartitionIndex(partition));
+        let owns = |active: &[i32], standby: &[i32]| OwnedTasks {
+            active: active.iter().map(|it| (task(*it), 1)).collect(),
+            standby: standby.iter().map(|it| task(*it)).collect(),
+            warmup: BTreeSet::new(),
+        };
+        // The first member is at its quota, in a process that is no more loaded than the next.
+        let owned = [owns(&[0, 1], &[7]), owns(&[], &[]), owns(&[2], &[7]), owns(&[], &[])];
+        let workers: Vec<_> = std::iter::zip(["p", "p", "q", "r"], &owned)
+            .map(|(process, owned)| Worker { process, owned, offsets: None })
+            .collect();
+        let given = assign(&workers, &parts(8, true), 0);
+        assert!(given[2].active.contains(&task(7)), "{given:?}");
     }
 
     #[test]

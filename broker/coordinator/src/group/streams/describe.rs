@@ -1,6 +1,6 @@
 //! StreamsGroupDescribe.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use protocol_compat::ErrorCode;
@@ -57,8 +57,7 @@ impl StreamsGroup {
     fn describe_topology(&self) -> Option<DescribedTopology> {
         let topology = &self.protocol.plan.as_ref()?.topology;
         // Where the topics are right it is told how many partitions they have.
-        let ready =
-            self.protocol.configured.as_ref().filter(|configured| configured.problem.is_none());
+        let ready = self.protocol.ready();
         let count = |topic: &TopicInfo| {
             let counts = ready.map(|configured| &configured.counts);
             counts.and_then(|counts| counts.get(topic.name.as_str())).copied()
@@ -93,7 +92,10 @@ impl StreamsGroup {
 
     fn describe_member(&self, id: &Arc<str>, member: &Member) -> DescribedMember {
         let Member { metadata, assignment } = member;
-        let (owned, target) = (&assignment.assigned, self.target(id));
+        // A member owns a task until it has acknowledged the revocation (KAFKA-21182).
+        let (owned, revoking) = (&assignment.assigned, &assignment.revoking);
+        let active: BTreeSet<_> = owned.active.keys().chain(revoking.active.keys()).collect();
+        let target = self.target(id);
         let known = self.protocol.offsets.get(id).cloned().unwrap_or_default();
         let tags = metadata.client_tags.iter();
         DescribedMember {
@@ -115,9 +117,9 @@ impl StreamsGroup {
             task_offsets: on_wire(&known.offsets),
             task_end_offsets: on_wire(&known.ends),
             assignment: Assignment {
-                active_tasks: task_ids(owned.active.keys()),
-                standby_tasks: task_ids(&owned.standby),
-                warmup_tasks: task_ids(&owned.warmup),
+                active_tasks: task_ids(active),
+                standby_tasks: task_ids(owned.standby.union(&revoking.standby)),
+                warmup_tasks: task_ids(owned.warmup.union(&revoking.warmup)),
             },
             target_assignment: Assignment {
                 active_tasks: task_ids(&target.active),

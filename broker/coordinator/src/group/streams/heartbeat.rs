@@ -19,7 +19,7 @@ use super::reconcile::reconcile;
 use super::said::{
     check_request, check_tasks, is_subset, needs_assignment, offsets, owned_tasks, said,
 };
-use super::topology::{Plan, configure};
+use super::topology::{Configured, Plan, configure, is_same};
 use super::{Member, Problem, StreamsGroup, streams_mut};
 use crate::group::classic::text;
 use crate::group::kind::Group;
@@ -117,38 +117,49 @@ impl GroupShard {
     ) -> Result<(), Refused> {
         let id: Arc<str> = request.group_id.as_str().into();
         let joins = request.member_epoch == 0;
-        if let Some(Group::Classic(group)) = self.groups.get(&id)
-            && joins
-            && group.is_empty()
-        {
-            group.put_tombstones(fx);
-            let body = GroupRequestBody::StreamsGroupHeartbeat(Box::new(request));
-            self.again(token, GroupRequest { context, body }, fx);
-            return Ok(());
-        }
+        let empty_classic = match self.groups.get(&id) {
+            Some(Group::Classic(group)) if joins && group.is_empty() => Some(group),
+            _ => None,
+        };
         let new = StreamsGroup::new(Arc::clone(&id));
-        let group = StreamsGroup::find_or(&self.groups, &new, joins, self.config.groups_max)?;
+        let group = match empty_classic {
+            Some(_) => &new,
+            None => StreamsGroup::find_or(&self.groups, &new, joins, self.config.groups_max)?,
+        };
         let member_id: Arc<str> = request.member_id.as_str().into();
         let caller = Caller { id: &member_id, instance: request.instance_id.as_deref(), joins };
         if joins {
             self.check_capacity(group, &caller, self.config.streams.size_max)?;
         }
-        if let Some(old) = group.replaced_by(&caller)? {
-            group.replace(old, &member_id, fx);
-            self.timelines.tell(now, &id, caller.returned(old, &context));
-            let body = GroupRequestBody::StreamsGroupHeartbeat(Box::new(request));
-            self.again(token, GroupRequest { context, body }, fx);
-            return Ok(());
-        }
+        let replaced = group.replaced_by(&caller)?;
         let owned = owned_tasks(&request);
         let member = group.check_member(&caller, request.member_epoch, |own| {
             owned.as_ref().is_some_and(|owned| is_subset(owned, &own.assigned))
         })?;
         if let Some(topology) = &request.topology {
-            group.check_topology(topology, &self.topics, fx)?;
+            group.check_topology(topology, &self.topics)?;
         }
         if let (Some(configured), Some(owned)) = (&group.protocol.configured, &owned) {
             check_tasks(configured, owned)?;
+        }
+        let offsets = [
+            offsets(request.task_offsets.as_deref())?,
+            offsets(request.task_end_offsets.as_deref())?,
+        ];
+        // Every check precedes these records, because a rejected request must replace nothing.
+        if let Some(classic) = empty_classic {
+            classic.put_tombstones(fx);
+        } else if let Some(old) = replaced {
+            group.replace(old, &member_id, fx);
+            self.timelines.tell(now, &id, caller.returned(old, &context));
+        }
+        if empty_classic.is_some() || replaced.is_some() {
+            let body = GroupRequestBody::StreamsGroupHeartbeat(Box::new(request));
+            self.again(token, GroupRequest { context, body }, fx);
+            return Ok(());
+        }
+        if let (None, Some(topology)) = (&group.protocol.plan, &request.topology) {
+            group.write([StreamsRecord::Topology(Some(Arc::new(topology.clone())))], fx);
         }
         let before = member.cloned().unwrap_or_default();
         let metadata = said(&before.metadata, member.is_none(), &context, &request);
@@ -173,10 +184,7 @@ impl GroupShard {
             is_new: group.epoch.is_none(),
             was_empty: group.member_count() == 0,
             endpoint_epoch: request.endpoint_information_epoch,
-            offsets: [
-                offsets(request.task_offsets.as_deref())?,
-                offsets(request.task_end_offsets.as_deref())?,
-            ],
+            offsets,
             shutdown: request.shutdown_application,
             api_version: context.api_version,
             status,
@@ -300,22 +308,9 @@ impl GroupShard {
             partitions_by_user_endpoint: endpoints,
             ..StreamsGroupHeartbeatResponse::default()
         };
-        // Who says something else may have lost an answer. Kafka 4.4 leaves it without its tasks then.
-        let lacks = |owned: &Tasks| {
-            !owned.active.iter().eq(assigned.active.keys())
-                || owned.standby != assigned.standby
-                || owned.warmup != assigned.warmup
-        };
-        let needs_resend =
-            group.protocol.resend.remove(&beat.member) || beat.owned.as_ref().is_some_and(lacks);
-        let is_new = beat.joins || has_moved;
-        if needs_resend && !is_new && group.target_epoch() < group.epoch() {
-            // The member would take its old tasks for the result of the pending rebalance.
-            let mut resend = std::mem::take(&mut group.protocol.resend);
-            resend.retain(|id| group.member(id).is_some());
-            resend.insert(Arc::clone(&beat.member));
-            group.protocol.resend = resend;
-        } else if is_new || needs_resend {
+        // A member that reports its tasks may have lost a response (KAFKA-21255). Tasks that equal
+        // its assignment prove nothing, because the member may still be moving to an older one.
+        if beat.joins || has_moved || beat.owned.is_some() {
             response.active_tasks = Some(task_ids(assigned.active.keys()));
             response.standby_tasks = Some(task_ids(&assigned.standby));
             response.warmup_tasks = Some(task_ids(&assigned.warmup));
@@ -408,31 +403,21 @@ impl GroupEpoch {
 
 impl StreamsGroup {
     /// The first member brings the topology, the others must have the same, or an older one.
-    fn check_topology(
-        &self,
-        topology: &Topology,
-        topics: &Topics,
-        fx: &mut Fx,
-    ) -> Result<(), Refused> {
+    fn check_topology(&self, topology: &Topology, topics: &Topics) -> Result<(), Refused> {
         let Some(plan) = &self.protocol.plan else {
-            let topology = Arc::new(topology.clone());
-            configure(&Plan::new(Arc::clone(&topology)), 0, topics)?;
-            fx.records.push(StreamsRecord::Topology(Some(topology)).write(&self.id));
-            return Ok(());
+            return configure(&Plan::new(Arc::new(topology.clone())), 0, topics).map(drop);
         };
-        let known = &plan.topology;
-        let is_same = || {
-            let mut parts = [&known.subtopologies, &topology.subtopologies]
-                .map(|parts| parts.iter().collect::<Vec<_>>());
-            for parts in &mut parts {
-                parts.sort_by(|a, b| a.subtopology_id.as_str().cmp(b.subtopology_id.as_str()));
-            }
-            known.epoch == topology.epoch && parts[0] == parts[1]
-        };
-        if known.epoch > topology.epoch || is_same() {
-            return Ok(());
+        let epoch = plan.topology.epoch;
+        if topology.epoch > epoch {
+            return Err(invalid("Topology updates are not supported yet."));
         }
-        Err(invalid("Topology updates are not supported yet."))
+        if topology.epoch == epoch && !is_same(&plan.topology, topology) {
+            let message = format!(
+                "The member's topology differs from the group's, although both have epoch {epoch}."
+            );
+            return Err(Refused::new(ErrorCode::StreamsInvalidTopologyEpoch, message));
+        }
+        Ok(())
     }
 
     /// Soft state of what a member has said.
@@ -477,7 +462,13 @@ impl StreamsGroup {
             assignment_configs: configs,
             description_epochs: self.epoch.as_ref().map_or([-1; 2], |e| e.description_epochs),
         };
-        self.protocol.configured = Some(configured);
+        // The partitions of an endpoint can change although no task moves (KAFKA-21486).
+        let before = self.protocol.configured.replace(configured);
+        if before.is_some_and(|before| before.metadata_hash != metadata_hash)
+            && self.members().any(|(_, member)| member.metadata.user_endpoint.is_some())
+        {
+            self.protocol.endpoint_epoch = self.protocol.endpoint_epoch.saturating_add(1);
+        }
         if is_due || self.epoch.as_ref() != Some(&next) {
             let next = GroupEpoch { epoch: next.epoch.saturating_add(1), ..next };
             tracing::debug!(group = %self.id, epoch = next.epoch, "started streams group rebalance");
@@ -488,6 +479,7 @@ impl StreamsGroup {
 
     /// Whose state can be asked for where; the member's own comes last.
     fn endpoints(&self, member: &str, topics: &Topics) -> Vec<EndpointToPartitions> {
+        let Some(configured) = self.protocol.ready() else { return Vec::new() };
         let others = self.members().filter(|(id, _)| ***id != *member);
         let own = self.member(member);
         let all = others.map(|(_, member)| member).chain(own);
@@ -496,23 +488,25 @@ impl StreamsGroup {
             let owned = &member.assignment.assigned;
             Some(EndpointToPartitions {
                 user_endpoint: Endpoint { host: text(host), port: *port },
-                active_partitions: self.partitions_of(owned.active.keys(), topics),
-                standby_partitions: self.partitions_of(owned.standby.union(&owned.warmup), topics),
+                active_partitions: configured.partitions_of(owned.active.keys(), topics),
+                standby_partitions: configured
+                    .partitions_of(owned.standby.union(&owned.warmup), topics),
             })
         })
         .collect()
     }
+}
 
+impl Configured {
     /// The partitions of the sources that tasks read.
     fn partitions_of<'a>(
         &self,
         tasks: impl IntoIterator<Item = &'a Task>,
         topics: &Topics,
     ) -> Vec<TopicPartition> {
-        let Some(configured) = &self.protocol.configured else { return Vec::new() };
         let mut found = Vec::new();
         for (part, partitions) in by_subtopology(tasks) {
-            let sources = configured.parts.get(part).into_iter().flat_map(|part| &part.sources);
+            let sources = self.parts.get(part).into_iter().flat_map(|part| &part.sources);
             for topic in sources {
                 let count = topics.id(topic).map_or(0, |id| topics.partition_count(id));
                 let there = partitions.iter().copied().filter(|p| *p < count).collect::<Vec<_>>();

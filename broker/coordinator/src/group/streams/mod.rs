@@ -20,7 +20,7 @@ mod said;
 mod target;
 pub mod topology;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -82,12 +82,17 @@ pub struct Streams {
     offsets: BTreeMap<Arc<str>, TaskOffsets>,
     /// Until when the first members wait for others.
     delay: Option<Instant>,
-    /// Members that get their tasks again once the pending target assignment is computed.
-    resend: BTreeSet<Arc<str>>,
     /// Who has asked all members to end.
     shutdown_by: Option<Arc<str>>,
     /// Grows with what members are told of each other's endpoints.
     endpoint_epoch: i32,
+}
+
+impl Streams {
+    /// The configured topology, if all of its topics exist with the right partition counts.
+    fn ready(&self) -> Option<&Configured> {
+        self.configured.as_deref().filter(|configured| configured.problem.is_none())
+    }
 }
 
 /// The group of this name, if it is a streams group.
@@ -156,7 +161,8 @@ impl Protocol for Streams {
     }
 
     fn tombstones(&self) -> Vec<StreamsRecord> {
-        vec![StreamsRecord::Epoch(None), StreamsRecord::Topology(None)]
+        // Kafka removes the group with its epoch, and would keep the topology's topics indexed.
+        vec![StreamsRecord::Topology(None), StreamsRecord::Epoch(None)]
     }
 
     fn deadline(&self) -> Option<Instant> {

@@ -137,7 +137,8 @@ pub(super) fn said(
     let tags = request.client_tags.as_ref().map(|tags| tags.iter().map(pair).collect());
     MemberMetadata {
         instance_id: or(&request.instance_id, &before.instance_id),
-        rack_id: or(&request.rack_id, &before.rack_id),
+        // A join omits the rack only if the member has none (KAFKA-21212).
+        rack_id: or(&request.rack_id, if joins { &None } else { &before.rack_id }),
         client_id: Arc::clone(&context.client_id),
         client_host: Arc::clone(&context.client_host),
         rebalance_timeout_ms: match request.rebalance_timeout_ms {

@@ -38,8 +38,7 @@ impl StreamsGroup {
             })
             .collect();
         // While topics are missing there are no tasks.
-        let ready =
-            self.protocol.configured.as_ref().filter(|configured| configured.problem.is_none());
+        let ready = self.protocol.ready();
         let none = Default::default();
         let parts = ready.map_or(&none, |configured| &configured.parts);
         let targets = assign(&workers, parts, replicas.unwrap_or(0));

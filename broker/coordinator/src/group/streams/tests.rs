@@ -13,6 +13,8 @@ use crate::group::classic::text;
 use crate::group::testkit::{Random, Story};
 use crate::group::{GroupRequestBody, GroupResponse};
 
+mod heartbeats;
+
 /// Histories of a usual run.
 const SEEDS: u64 = 1_000;
 const EVENTS: usize = 25;

@@ -1,8 +1,5 @@
 //! What a topology needs: topics that must be there, how many partitions those of the application itself get, and so how many
 //! tasks each part has.
-//!
-//! As in Apache Kafka, but for one thing: where all topics that must be partitioned alike belong to the application, Kafka 4.4 looks
-//! at the fixed partition counts of the whole topology, also of topics that have nothing to do with them; here only at theirs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -88,6 +85,9 @@ fn invalid(message: impl Into<String>) -> Refused {
 
 /// What no topology may have, whatever topics there are.
 pub(super) fn check(topology: &wire::Topology) -> Result<(), Refused> {
+    if topology.epoch < 0 {
+        return Err(invalid(format!("Topology epoch {} is negative.", topology.epoch)));
+    }
     let parts = &topology.subtopologies;
     if parts.iter().any(|part| !part.source_topic_regex.is_empty()) {
         let message = "Regular expressions for source topics are not supported yet.";
@@ -123,6 +123,28 @@ pub(super) fn check(topology: &wire::Topology) -> Result<(), Refused> {
         )));
     }
     Ok(())
+}
+
+/// Whether two topologies have the same subtopologies. Clients list copartition groups and their
+/// topics in no fixed order (KAFKA-21302).
+pub(super) fn is_same(a: &wire::Topology, b: &wire::Topology) -> bool {
+    let [a, b] = [a, b].map(|topology| {
+        let mut parts = topology.subtopologies.clone();
+        parts.sort_by(|a, b| a.subtopology_id.as_str().cmp(b.subtopology_id.as_str()));
+        let parts = parts.into_iter().map(|mut part| {
+            let groups = std::mem::take(&mut part.copartition_groups).into_iter().map(|it| {
+                let mut lists =
+                    [it.source_topics, it.source_topic_regex, it.repartition_source_topics];
+                lists.iter_mut().for_each(|indexes| indexes.sort_unstable());
+                lists
+            });
+            let mut groups: Vec<_> = groups.collect();
+            groups.sort_unstable();
+            (part, groups)
+        });
+        parts.collect::<Vec<_>>()
+    });
+    a == b
 }
 
 /// Up to three names, and how many more there are.
@@ -332,7 +354,7 @@ impl Counts<'_> {
                 return Err(different(&mut external.iter().copied()));
             }
             (None, Some(_)) if !same(&fixed) => {
-                return Err(different(&mut own.iter().map(|topic| topic.name.as_str())));
+                return Err(different(&mut fixed.iter().copied()));
             }
             (Some(first), _) | (None, Some(first)) => count(first),
             (None, None) => own.iter().map(|topic| count(&topic.name)).max().unwrap_or(0),

@@ -3,8 +3,9 @@
 use anyhow::Result;
 use serde_json::{Value, json};
 
+use super::super::sequence::MAIN;
 use super::{
-    Identity, STREAMS, Sequence, TIMEOUT_MS, configure, describe, items, items_mut, text, topics,
+    Identity, STREAMS, Sequence, TIMEOUT_MS, configure, int, items, items_mut, text, topics,
 };
 
 const CONFIGS: &[(&str, &[&str])] = &[
@@ -57,6 +58,41 @@ fn sort_topics(response: &mut Value, internal_topics: usize) {
     }
 }
 
+/// The tasks of one role, each as its subtopology and partition.
+fn tasks(role: &Value) -> Vec<(&Value, &Value)> {
+    let parts = items(role).iter();
+    parts
+        .flat_map(|it| items(&it["Partitions"]).iter().map(|p| (&it["SubtopologyId"], p)))
+        .collect()
+}
+
+/// Kafka 4.4.0 lacks KAFKA-21182, so Kelda may list more tasks for a member that is still revoking.
+fn describe(s: &mut Sequence) -> Result<()> {
+    let request =
+        json!({"GroupIds": [s.name(STREAMS)], "IncludeAuthorizedOperations": s.chance(20)});
+    let version = s.version("StreamsGroupDescribe");
+    let pending = s.send(MAIN, "StreamsGroupDescribe", version, request)?;
+    s.receive_adjusted(pending, |kafka, kelda| {
+        let group = &kafka["Groups"][0];
+        for ours in items_mut(&mut kelda["Groups"][0]["Members"]) {
+            let mut members = items(&group["Members"]).iter();
+            let Some(theirs) = members.find(|it| it["MemberId"] == ours["MemberId"]) else {
+                continue;
+            };
+            let is_behind =
+                (1..int(&group["AssignmentEpoch"])).contains(&int(&ours["MemberEpoch"]));
+            let has_all = ROLES.iter().all(|role| {
+                let listed = tasks(&ours["Assignment"][role]);
+                tasks(&theirs["Assignment"][role]).iter().all(|task| listed.contains(task))
+            });
+            if is_behind && has_all {
+                ours["Assignment"] = theirs["Assignment"].clone();
+            }
+        }
+    })
+    .map(drop)
+}
+
 impl Application {
     pub(super) fn identities(&self) -> impl Iterator<Item = &Identity> {
         self.members.iter().map(|member| &member.identity)
@@ -69,7 +105,7 @@ impl Application {
         match s.rng.u32(..20) {
             0 => configure(s, STREAMS, CONFIGS),
             1 | 2 => configure(s, STREAMS, &CONFIGS[..1]),
-            3 | 4 => describe(s, STREAMS, "Streams").map(drop),
+            3 | 4 => describe(s),
             number => self.heartbeat(s, number as usize % 2),
         }
     }
@@ -119,8 +155,20 @@ impl Application {
             }
         }
         let version = s.version("StreamsGroupHeartbeat");
-        let response = s.call_reduced("StreamsGroupHeartbeat", version, request, |it| {
-            sort_topics(it, self.internal_topics.len())
+        let reports_tasks = request["ActiveTasks"].is_array();
+        let pending = s.send(MAIN, "StreamsGroupHeartbeat", version, request)?;
+        let response = s.receive_adjusted(pending, |kafka, kelda| {
+            sort_topics(kafka, self.internal_topics.len());
+            sort_topics(kelda, self.internal_topics.len());
+            // Kafka 4.4.0 lacks KAFKA-21255, and does not repeat an unchanged assignment.
+            if reports_tasks && kafka["ActiveTasks"].is_null() && kelda["ActiveTasks"].is_array() {
+                for role in ROLES {
+                    let [sent, known] = [&*kelda, &member.tasks].map(|it| tasks(&it[role]));
+                    if sent.len() == known.len() && sent.iter().all(|it| known.contains(it)) {
+                        kelda[role].take();
+                    }
+                }
+            }
         })?;
         member.identity.update(&response);
         if response["MemberEpoch"] == -1 {
