@@ -29,7 +29,7 @@ const NEGATIVE_LEADER_EPOCH: Refusal =
 const NEGATIVE_STATE_EPOCH: Refusal =
     (ErrorCode::InvalidRequest, "The state epoch cannot be a negative number.");
 const NO_SUCH_RECORDS: Refusal =
-    (ErrorCode::InvalidRequest, "Invalid offset range or delivery state.");
+    (ErrorCode::InvalidRequest, "Invalid offset range, delivery state or delivery count.");
 
 fn not_negative(number: i32, refusal: Refusal) -> Result<i32, Refusal> {
     if number < 0 { Err(refusal) } else { Ok(number) }
@@ -210,12 +210,9 @@ pub async fn write(
 fn batch(wire: &s::StateBatch) -> Option<StateBatch> {
     let (first, last) = (wire.first_offset, wire.last_offset);
     let state = DeliveryState::from_number(wire.delivery_state)?;
-    (0 <= first && first <= last && last < i64::MAX).then_some(StateBatch {
-        first,
-        last,
-        state,
-        delivery_count: wire.delivery_count,
-    })
+    let delivery_count = wire.delivery_count;
+    let is_valid = 0 <= first && first <= last && last < i64::MAX && delivery_count >= 0;
+    is_valid.then_some(StateBatch { first, last, state, delivery_count })
 }
 
 /// DeleteShareGroupState v0.

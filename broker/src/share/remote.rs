@@ -45,9 +45,10 @@ pub(super) async fn ask_anywhere(
         ShareRequest::Initialize { state_epoch, start_offset, .. } => {
             let state_epoch = match state_epoch {
                 Some(epoch) => epoch,
+                // A state in epoch 0 without a start offset looks like no state.
                 None => look(core, to, key)
                     .await?
-                    .map_or(0, |state| state.state_epoch.saturating_add(1)),
+                    .map_or(1, |state| state.state_epoch.saturating_add(1)),
             };
             initialize(core, to, key, state_epoch, start_offset).await
         }

@@ -195,7 +195,7 @@ fn earlier_leaders_and_earlier_states_are_refused() {
     assert_eq!(group.summary(1).leader_epoch, 5);
     assert_eq!((group.write(1, write(5, 1)), group.write(1, write(4, 1))), (124, 74));
     assert_eq!((group.write(1, write(5, 9)), group.summary(1).state_epoch), (0, 2));
-    assert_eq!((group.initialize(1, 1, 7), group.initialize(1, 2, 7)), (124, 0));
+    assert_eq!((group.initialize(1, 1, 7), group.initialize(1, 3, 7)), (124, 0));
     // Also after a new beginning.
     assert_eq!((group.summary(1).leader_epoch, group.read(1, 4).0, group.read(1, 5).0), (0, 74, 0));
     assert_eq!((group.delete(1), group.initialize(1, 0, 0), group.read(1, 1).0), (0, 0, 0));
@@ -214,7 +214,9 @@ fn what_cannot_be_is_refused_and_no_question_has_no_answer() {
     assert_eq!(group.write(0, Change { leader_epoch: -1, ..Change::default() }), 42);
     // Apache Kafka takes it, or says that it knows no name for it: by what it has.
     let code = if Kind::selected() == Kind::Kafka { 0 } else { 42 };
-    assert_eq!(group.write(0, Change { records: &[(9, 3, 2, 1)], ..Change::default() }), code);
+    for records in [&[(9, 3, 2, 1)], &[(3, 9, 2, -1)]] {
+        assert_eq!(group.write(0, Change { records, ..Change::default() }), code);
+    }
     let known = std::mem::replace(&mut group.topic, Uuid::from_u128(77));
     assert_eq!((group.initialize(0, 0, 0), group.read(0, 0).0, group.delete(0)), (3, 42, 3));
     group.topic = known;

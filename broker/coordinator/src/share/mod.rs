@@ -202,7 +202,8 @@ pub enum ShareRequest {
     Initialize {
         /// Whose.
         key: ShareKey,
-        /// Refused where it is older than the current one; `None` for the next.
+        /// Refused where it is older than the current one, and ignored where the group has
+        /// consumed in it; `None` for the next.
         state_epoch: Option<i32>,
         /// Where; -1 leaves the choice to the first reader.
         start_offset: i64,
@@ -242,6 +243,14 @@ struct Kept {
     updates: usize,
 }
 
+impl Kept {
+    /// Whether the state may have been written since its initialization.
+    fn may_have_progress(&self) -> bool {
+        self.state.start_offset >= 0
+            && (self.updates > 0 || self.state.written != self.state.created)
+    }
+}
+
 /// What undoes a record.
 #[derive(Debug)]
 pub struct Undo(Option<(ShareKey, Option<Kept>)>);
@@ -276,7 +285,15 @@ impl ShareShard {
         start_offset: i64,
         fx: &mut Fx,
     ) -> ShareResponse {
-        let before = self.kept.get(key).map(|kept| &kept.state);
+        let kept = self.kept.get(key);
+        // A late or repeated request must not undo acknowledgements (KAFKA-21516). The epoch alone
+        // does not identify one, because Kafka 4.4 sends consecutive offset resets in one epoch.
+        if kept
+            .is_some_and(|it| Some(it.state.state_epoch) == state_epoch && it.may_have_progress())
+        {
+            return Ok(None);
+        }
+        let before = kept.map(|kept| &kept.state);
         let next = before.map_or(0, |state| state.state_epoch.saturating_add(1));
         let state_epoch = state_epoch.unwrap_or(next);
         if before.is_some_and(|state| state_epoch < state.state_epoch) {
@@ -372,7 +389,10 @@ impl Shard for ShareShard {
                 fx.is_divisible = true;
                 for (key, kept) in &self.kept {
                     let snapshot_epoch = kept.state.snapshot_epoch.wrapping_add(1);
-                    let state = ShareState { snapshot_epoch, ..kept.state.clone() };
+                    // Equal timestamps mark a state without progress.
+                    let created =
+                        if kept.may_have_progress() { kept.state.created } else { now.wall.0 };
+                    let state = ShareState { snapshot_epoch, created, ..kept.state.clone() };
                     Self::snapshot(now, key, state, fx);
                 }
                 Ok(None)

@@ -92,7 +92,7 @@ impl Story {
 
     fn ask(&mut self, request: ShareRequest) -> ShareResponse {
         let mut fx = Fx::default();
-        let now = Now { clock: Instant::now(), wall: Timestamp(1) };
+        let now = Now { clock: Instant::now(), wall: Timestamp(self.log.len() as i64) };
         self.shard.decide(now, Token(1), request, &mut fx);
         for record in fx.records {
             self.append(record);
@@ -139,4 +139,43 @@ fn a_log_that_is_cut_at_a_snapshot_has_everything() {
     assert_eq!(other.ask(write(1, 30)), Err(ErrorCode::FencedStateEpoch));
     assert_eq!(other.ask(ShareRequest::Delete(key(1))), Ok(None));
     assert_eq!(other.ask(ShareRequest::Look(key(1))), Ok(None));
+}
+
+/// KAFKA-21516.
+#[test]
+fn an_initialization_in_the_same_epoch_never_undoes_progress() {
+    let key = ShareKey {
+        group: "g".into(),
+        topic: TopicId(Uuid::from_u128(5)),
+        partition: PartitionIndex(0),
+    };
+    let initialize = |story: &mut Story, epoch, start_offset| {
+        let state_epoch = Some(epoch);
+        let request = ShareRequest::Initialize { key: key.clone(), state_epoch, start_offset };
+        assert_eq!(story.ask(request), Ok(None));
+        let state = story.ask(ShareRequest::Look(key.clone())).expect("found").expect("a state");
+        (state.start_offset, state.batches.len())
+    };
+    let mut story = Story::over(Vec::new());
+    assert_eq!(initialize(&mut story, 2, -1), (-1, 0));
+    // Neither a new leader nor a snapshot is progress, so these resets apply.
+    story.ask(ShareRequest::Read { key: key.clone(), leader_epoch: 1 }).expect("read");
+    assert_eq!(initialize(&mut story, 2, 3), (3, 0));
+    story.ask(ShareRequest::Snapshot).expect("written");
+    assert_eq!(initialize(&mut story, 2, 5), (5, 0));
+
+    let changes = ShareState {
+        state_epoch: 2,
+        leader_epoch: 1,
+        start_offset: 5,
+        batches: vec![batch(7, 8, DeliveryState::Acknowledged, 1)],
+        ..ShareState::default()
+    };
+    story.ask(ShareRequest::Write { key: key.clone(), changes }).expect("written");
+    for start_offset in [-1, 0, 5] {
+        assert_eq!(initialize(&mut story, 2, start_offset), (5, 1));
+        story.ask(ShareRequest::Snapshot).expect("written");
+        story = Story::over(story.log);
+    }
+    assert_eq!(initialize(&mut story, 3, 0), (0, 0));
 }
