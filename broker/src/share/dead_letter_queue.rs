@@ -237,7 +237,7 @@ struct Letters {
     /// Whether a batch that cannot be decompressed gets letters without copies. Otherwise it is an
     /// error, and the caller retries with a higher limit.
     skips_unreadable: bool,
-    /// Whether a letter includes the key and value of its record.
+    /// Whether a letter includes the key, value and headers of its record.
     has_copies: bool,
 }
 
@@ -271,8 +271,15 @@ impl Letters {
             let headers = headers.map(|(name, value)| (name.as_bytes(), Some(value.as_bytes())));
             let mut letter =
                 NewRecord { timestamp: now, headers: &headers, ..NewRecord::default() };
+            let mut copied_headers = Vec::new();
             if let Some(record) = found.get(&offset) {
+                // The headers of an earlier dead letter would contradict the new ones.
+                let original = record.headers.iter().map(|it| (&*it.key, it.value.as_deref()));
+                copied_headers
+                    .extend(original.filter(|(key, _)| headers.iter().all(|(own, _)| own != key)));
+                copied_headers.extend(headers);
                 let copy = NewRecord {
+                    headers: &copied_headers,
                     key: record.key.as_deref(),
                     value: record.value.as_deref(),
                     ..letter
@@ -303,6 +310,9 @@ impl Letters {
         let mut found = BTreeMap::new();
         let (mut end, mut held_bytes) = (None, 0);
         for batch in BatchIter::new(log).map_while(Result::ok) {
+            if batch.header.base_offset.0 > self.dead.last {
+                break;
+            }
             end = Some(batch.header.next_offset().0);
             let bytes = log.slice(batch.position..batch.position + batch.bytes.len());
             if batch.header.attributes.is_control() || !self.has_copies {
@@ -314,7 +324,9 @@ impl Letters {
                 Err(error) => return Err(error),
             };
             for record in list.map_while(Result::ok) {
-                held_bytes += record.key.iter().chain(&record.value).map(Bytes::len).sum::<usize>();
+                let headers = record.headers.iter().flat_map(|it| it.value.iter().chain([&it.key]));
+                let fields = record.key.iter().chain(&record.value).chain(headers);
+                held_bytes += fields.map(Bytes::len).sum::<usize>();
                 if (from..=self.dead.last).contains(&record.offset.0) {
                     found.insert(record.offset.0, record);
                 }
@@ -333,7 +345,7 @@ fn size_bytes(record: &NewRecord<'_>) -> usize {
     let fields = record.headers.iter().flat_map(|(key, value)| [Some(*key), *value]);
     let fields = fields.chain([record.key, record.value]);
     // Lengths, deltas and counts take up to 5 bytes each.
-    fields.flatten().map(|field| field.len() + 5).sum::<usize>() + 30
+    fields.map(|field| field.map_or(1, |field| field.len() + 5)).sum::<usize>() + 30
 }
 
 #[cfg(test)]
@@ -405,6 +417,34 @@ mod tests {
         let rest = read(&batches);
         assert_eq!((next, rest.len()), (15, 2));
         assert!(rest.iter().all(|letter| letter.key.is_none() && letter.value.is_none()));
+    }
+
+    /// KAFKA-21197.
+    #[test]
+    fn a_copy_keeps_the_original_headers_except_those_of_an_earlier_letter() {
+        let trace = (&b"trace"[..], Some(&b"7"[..]));
+        let stale = (&b"__dlq.errors.offset"[..], Some(&b"99"[..]));
+        let mut headers = vec![trace, stale];
+        headers.extend([(&b"null"[..], None); 100]);
+        let mut batch = BatchBuilder::new(BatchOptions::default());
+        batch.push(NewRecord { headers: &headers, ..NewRecord::default() }).expect("fits");
+        let piece = batch.build().expect("a batch");
+        // Headers that do not fit the topic are left out, like a key and a value.
+        for (batch_bytes_max, copied) in [(1 << 20, 101), (600, 0)] {
+            let written = letters(0, 0, batch_bytes_max).write(0, &piece, Timestamp(7));
+            let [letter] = &read(&written.expect("written").0)[..] else { panic!("one letter") };
+            assert_eq!(letter.headers.len(), copied + 6);
+            assert_eq!(letter.headers[0].key == trace.0, copied > 0);
+            assert_eq!(header(letter, "__dlq.errors.offset"), "0");
+        }
+    }
+
+    /// KAFKA-21356.
+    #[test]
+    fn batches_after_the_dead_records_are_not_read() {
+        let piece = Bytes::from([log(0, &[1]), log(1, &[1]), log(2, &[1])].concat());
+        let (found, end) = letters(0, 0, 1 << 20).read(&piece, 0).expect("read");
+        assert_eq!((found.len(), end), (1, Some(1)));
     }
 
     #[test]
