@@ -34,7 +34,7 @@ use crate::runtime::clock::monotonic;
 use crate::runtime::tasks::{self, Task};
 use crate::share::acquire::{self, Taken};
 use crate::share::long_poll;
-use crate::share::session::{FINAL_EPOCH, INITIAL_EPOCH, Places, Reader};
+use crate::share::session::{Ended, FINAL_EPOCH, INITIAL_EPOCH, Places, Reader};
 use crate::share::state::key;
 
 type Place = (TopicId, PartitionIndex);
@@ -152,14 +152,17 @@ async fn fetch(
         acks.insert(place, batches.and_then(|batches| allowed.map(|()| batches)));
     }
     let sizes = [request.max_bytes, request.min_bytes, request.max_records, request.max_wait_ms];
-    if (epoch == INITIAL_EPOCH && !acks.is_empty()) || (modes.is_renew && sizes != [0; 4]) {
+    if request.max_records < 0
+        || (epoch == INITIAL_EPOCH && !acks.is_empty())
+        || (modes.is_renew && sizes != [0; 4])
+    {
         return Err(ErrorCode::InvalidRequest);
     }
     let lock_ms = lock_ms(core, &reader);
     let ended = enter(core, connection, &reader, epoch)?;
     let acked = acknowledge(core, &reader, acks.clone()).await;
-    if let Some(places) = ended {
-        release(core, &reader, places).await;
+    if let Some(ended) = ended {
+        release(core, &reader, ended).await;
         let answers = acks.keys().map(|place| (*place, answer(*place, &acked, None)));
         return Ok(assemble(empty(ErrorCode::None, lock_ms), answers.collect()));
     }
@@ -235,17 +238,17 @@ fn enter(
     connection: &Connection,
     reader: &Reader,
     epoch: i32,
-) -> Result<Option<Places>, ErrorCode> {
+) -> Result<Option<Ended>, ErrorCode> {
     let mut sessions = core.shares.sessions.borrow_mut();
     match epoch {
         INITIAL_EPOCH => {
             let max =
                 core.config().group.share.sessions_max.div_ceil(core.shared.placement.count());
-            sessions.begin(reader, connection.number, max)?;
+            sessions.begin(reader, connection.number, max, monotonic())?;
             Ok(None)
         }
-        FINAL_EPOCH => sessions.end(reader).map(Some),
-        epoch => sessions.go_on(reader, epoch).map(|()| None),
+        FINAL_EPOCH => sessions.end(reader, connection.number).map(Some),
+        epoch => sessions.go_on(reader, connection.number, epoch).map(|()| None),
     }
 }
 
@@ -316,25 +319,27 @@ async fn acknowledge(core: &Rc<Core>, reader: &Reader, acks: Acks) -> Acked {
 }
 
 /// Gives back what a consumer has, on all cores.
-async fn release(core: &Rc<Core>, reader: &Reader, places: Places) {
+async fn release(core: &Rc<Core>, reader: &Reader, Ended { places, started }: Ended) {
     long_poll::release_watches(core);
     let keys = places
         .into_iter()
         .map(|(topic, index)| (core.owner_of(topic, index), key(&reader.group, topic, index.0)));
     let member = Arc::clone(&reader.member);
-    core.on_owners(keys, move |core, key| acquire::release(core, &key, &member)).await;
+    core.on_owners(keys, move |core, key| acquire::release(core, &key, &member, started)).await;
 }
 
 /// A connection has ended, and with it the sessions of its consumers.
 pub fn connection_ended(core: &Rc<Core>, connection: u64) {
     let ended = core.shares.sessions.borrow_mut().connection_ended(connection);
     long_poll::release_watches(core);
-    for (reader, places) in ended {
+    for (reader, Ended { places, started }) in ended {
         for place in places {
             let (key, member) =
                 (key(&reader.group, place.0, place.1.0), Arc::clone(&reader.member));
             let owner = core.owner_of(place.0, place.1);
-            core.shared.mailbox(owner).answer(move |core| acquire::release(core, &key, &member));
+            core.shared
+                .mailbox(owner)
+                .answer(move |core| acquire::release(core, &key, &member, started));
         }
     }
 }
@@ -419,8 +424,8 @@ async fn try_acknowledge(
         }
     }
     let acked = acknowledge(core, &reader, acks).await;
-    if let Some(places) = ended {
-        release(core, &reader, places).await;
+    if let Some(ended) = ended {
+        release(core, &reader, ended).await;
     }
     let topics = request.topics.into_iter().map(|topic| {
         let id = TopicId(topic.topic_id);

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use kelda_coordinator::group::share::config::{allows_renewal, is_read_committed};
 use kelda_coordinator::share::ShareKey;
@@ -42,6 +42,8 @@ pub struct Take {
     pub key: ShareKey,
     /// Who asks.
     pub member: Arc<str>,
+    /// When the member's share session began.
+    pub session_started: Instant,
     /// Bytes of records at most, but for the first batch.
     pub max_bytes: u32,
     /// How many records.
@@ -93,7 +95,7 @@ pub async fn take(core: Rc<Core>, take: Take) -> Taken {
 /// Loads the share partition and registers the request's long poll with the log.
 async fn watch(core: &Rc<Core>, take: &Take) -> Result<(Rc<Partition>, Rc<Held>), ErrorCode> {
     let partition = place(core, take.key.topic, take.key.partition)?;
-    let held = open_for(core, &partition, &take.key, &take.member).await?;
+    let held = open_for(core, &partition, &take.key, &take.member, take.session_started).await?;
     if let Some((from, number, index)) = take.watch {
         // Before anything is looked at, so that nothing is missed in between.
         let mailbox = core.shared.mailbox(from).clone();
@@ -385,9 +387,13 @@ pub async fn acknowledge(
     held.is_written(number).await.map_err(failed)
 }
 
-/// Takes back what a consumer has: it is gone.
-pub fn release(core: &Rc<Core>, key: &ShareKey, member: &str) {
+/// Releases a member's records at the end of its share session. A member that has reconnected to
+/// another core keeps them, because its newer session acknowledges them (KAFKA-21184).
+pub fn release(core: &Rc<Core>, key: &ShareKey, member: &str, session_started: Instant) {
     let Some(held) = core.shares.held.borrow().get(key).map(Rc::clone) else { return };
+    if held.members.borrow().get(member).is_some_and(|newest| *newest > session_started) {
+        return;
+    }
     held.members.borrow_mut().remove(member);
     let limits = held.limits(core);
     let released = held.machine.borrow_mut().release_member(member, &limits);

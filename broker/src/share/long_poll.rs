@@ -40,6 +40,7 @@ pub(crate) struct Round {
     poll: Rc<Poll>,
     number: u64,
     ticket: Arc<Ticket>,
+    session_started: std::time::Instant,
 }
 
 /// Applies a request's changes to its session, and selects the partitions that may have records.
@@ -61,10 +62,11 @@ pub(crate) async fn begin(
     let session = sessions.get(reader).ok_or(ErrorCode::ShareSessionNotFound)?;
     let marked = session.begin_visits(access, core.now());
     let (has_unvisited, ticket) = (marked.len() < session.len(), Arc::clone(&session.ticket));
+    let session_started = session.started;
     drop(sessions);
     release_watches(core);
     let seen = marked.iter().map(|it| it.number).max().unwrap_or(0);
-    Ok(Round { marked, seen, has_unvisited, poll, number, ticket })
+    Ok(Round { marked, seen, has_unvisited, poll, number, ticket, session_started })
 }
 
 /// Removes the watches of the partitions that sessions have dropped.
@@ -191,6 +193,7 @@ impl Fetch<'_> {
         Some(Take {
             key: key(&self.reader.group, *topic, partition.0),
             member: Arc::clone(&self.reader.member),
+            session_started: self.round.session_started,
             max_bytes,
             wanted: self.wanted,
             watch: Some((self.core.id, self.round.number, u32::try_from(marked.position).ok()?)),

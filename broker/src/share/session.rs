@@ -43,11 +43,20 @@ pub(super) struct Dropped {
     pub(super) is_closed: bool,
 }
 
+/// A session that has ended, whose records are to be released.
+#[derive(Debug)]
+pub(crate) struct Ended {
+    pub(crate) places: Places,
+    pub(crate) started: Instant,
+}
+
 #[derive(Debug)]
 pub(super) struct Session {
     /// Of the next request.
     epoch: i32,
     connection: u64,
+    /// Orders the sessions of a member that has reconnected to another core.
+    pub(super) started: Instant,
     places: Places,
     /// Partitions that were added, or have failed, since a response last listed them as healthy.
     unreported: Places,
@@ -135,13 +144,20 @@ impl Sessions {
     ///
     /// # Errors
     /// There are `max` already.
-    pub fn begin(&mut self, reader: &Reader, connection: u64, max: usize) -> Result<(), ErrorCode> {
+    pub fn begin(
+        &mut self,
+        reader: &Reader,
+        connection: u64,
+        max: usize,
+        now: Instant,
+    ) -> Result<(), ErrorCode> {
         if !self.sessions.contains_key(reader) && self.sessions.len() >= max {
             return Err(ErrorCode::ShareSessionLimitReached);
         }
         let session = Session {
             epoch: 1,
             connection,
+            started: now,
             places: Places::new(),
             unreported: Places::new(),
             turn: 0,
@@ -149,17 +165,23 @@ impl Sessions {
             poll: None,
             ticket: Arc::default(),
         };
-        let _ = self.end(reader);
+        self.remove(reader);
         self.sessions.insert(reader.clone(), session);
         Ok(())
+    }
+
+    /// Only the connection that began a session may use it.
+    fn owned(&mut self, reader: &Reader, connection: u64) -> Result<&mut Session, ErrorCode> {
+        let session = self.get(reader).filter(|session| session.connection == connection);
+        session.ok_or(ErrorCode::ShareSessionNotFound)
     }
 
     /// Goes on with a session.
     ///
     /// # Errors
-    /// There is none, or it is at another epoch.
-    pub fn go_on(&mut self, reader: &Reader, epoch: i32) -> Result<(), ErrorCode> {
-        let session = self.sessions.get_mut(reader).ok_or(ErrorCode::ShareSessionNotFound)?;
+    /// The connection has none, or it is at another epoch.
+    pub fn go_on(&mut self, reader: &Reader, connection: u64, epoch: i32) -> Result<(), ErrorCode> {
+        let session = self.owned(reader, connection)?;
         if epoch != session.epoch {
             return Err(ErrorCode::InvalidShareSessionEpoch);
         }
@@ -250,21 +272,26 @@ impl Sessions {
         has_failed || session.unreported.swap_remove(&place)
     }
 
-    /// Ends a session; gives what it read.
+    /// Ends a session at its member's request.
     ///
     /// # Errors
-    /// There is none.
-    pub fn end(&mut self, reader: &Reader) -> Result<Places, ErrorCode> {
-        let session = self.sessions.remove(reader).ok_or(ErrorCode::ShareSessionNotFound)?;
+    /// The connection has none.
+    pub(crate) fn end(&mut self, reader: &Reader, connection: u64) -> Result<Ended, ErrorCode> {
+        self.owned(reader, connection)?;
+        self.remove(reader).ok_or(ErrorCode::ShareSessionNotFound)
+    }
+
+    fn remove(&mut self, reader: &Reader) -> Option<Ended> {
+        let session = self.sessions.remove(reader)?;
         self.partition_count -= session.places.len();
         if let Some(poll) = session.poll {
             self.dropped.push(Dropped { poll, places: session.places.clone(), is_closed: true });
         }
-        Ok(session.places)
+        Some(Ended { places: session.places, started: session.started })
     }
 
     /// Ends those of a connection.
-    pub fn connection_ended(&mut self, connection: u64) -> Vec<(Reader, Places)> {
+    pub(crate) fn connection_ended(&mut self, connection: u64) -> Vec<(Reader, Ended)> {
         if self.sessions.is_empty() {
             return Vec::new();
         }
@@ -276,7 +303,7 @@ impl Sessions {
             .collect();
         ended
             .into_iter()
-            .filter_map(|reader| self.end(&reader).ok().map(|places| (reader, places)))
+            .filter_map(|reader| self.remove(&reader).map(|ended| (reader, ended)))
             .collect()
     }
 }
@@ -286,6 +313,7 @@ mod tests {
     use protocol_compat::ids::Uuid;
 
     use super::*;
+    use crate::runtime::clock::monotonic;
 
     fn place(partition: i32) -> (TopicId, PartitionIndex) {
         (TopicId(Uuid::from_u128(1)), PartitionIndex(partition))
@@ -295,14 +323,19 @@ mod tests {
     fn epochs_follow_each_other() {
         let mut sessions = Sessions::default();
         let reader = Reader { group: "g".into(), member: "m".into() };
-        assert_eq!(sessions.go_on(&reader, 1), Err(ErrorCode::ShareSessionNotFound));
-        sessions.begin(&reader, 1, 1).expect("the first");
-        assert_eq!(sessions.go_on(&reader, 1), Ok(()));
-        assert_eq!(sessions.go_on(&reader, 1), Err(ErrorCode::InvalidShareSessionEpoch));
-        assert_eq!(sessions.go_on(&reader, 2), Ok(()));
+        assert_eq!(sessions.go_on(&reader, 1, 1), Err(ErrorCode::ShareSessionNotFound));
+        sessions.begin(&reader, 1, 1, monotonic()).expect("the first");
+        assert_eq!(sessions.go_on(&reader, 1, 1), Ok(()));
+        assert_eq!(sessions.go_on(&reader, 1, 1), Err(ErrorCode::InvalidShareSessionEpoch));
+        assert_eq!(sessions.go_on(&reader, 1, 2), Ok(()));
         let other = Reader { group: "g".into(), member: "n".into() };
-        assert_eq!(sessions.begin(&other, 1, 1), Err(ErrorCode::ShareSessionLimitReached));
-        sessions.begin(&reader, 2, 1).expect("in its own place");
+        assert_eq!(
+            sessions.begin(&other, 1, 1, monotonic()),
+            Err(ErrorCode::ShareSessionLimitReached)
+        );
+        sessions.begin(&reader, 2, 1, monotonic()).expect("in its own place");
+        assert_eq!(sessions.go_on(&reader, 1, 1), Err(ErrorCode::ShareSessionNotFound));
+        assert_eq!(sessions.end(&reader, 1).err(), Some(ErrorCode::ShareSessionNotFound));
         assert!(sessions.connection_ended(1).is_empty());
         assert_eq!(sessions.connection_ended(2).len(), 1);
         assert!(sessions.is_empty());
@@ -312,7 +345,7 @@ mod tests {
     fn partitions_take_turns() {
         let mut sessions = Sessions::default();
         let reader = Reader { group: "g".into(), member: "m".into() };
-        sessions.begin(&reader, 1, 9).expect("room");
+        sessions.begin(&reader, 1, 9, monotonic()).expect("room");
         let mut first = |added: &[i32], gone: &[i32]| {
             let places = sessions
                 .plan(&reader, added.iter().map(|p| place(*p)), gone.iter().map(|p| place(*p)))

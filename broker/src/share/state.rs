@@ -1,7 +1,7 @@
 //! A share partition with its way to the share coordinator: loaded once, written one change after the other.
 
 use std::cell::{Cell, RefCell};
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -36,8 +36,9 @@ pub struct Held {
     leader_epoch: LeaderEpoch,
     /// The start offset that the coordinator is known to have.
     stored_start: Cell<i64>,
-    /// The members for whom this copy was compared with the coordinator's.
-    pub(super) members: RefCell<HashSet<Arc<str>>>,
+    /// The members for whom this copy was compared with the coordinator's, each with the start of
+    /// its newest share session.
+    pub(super) members: RefCell<HashMap<Arc<str>, Instant>>,
     /// When the last comparison began.
     compared_at: Cell<Instant>,
     /// The next write is for a member that is gone, so the group may have been reset or deleted.
@@ -213,10 +214,11 @@ pub(super) async fn open_for(
     partition: &Rc<Partition>,
     key: &ShareKey,
     member: &Arc<str>,
+    session_started: Instant,
 ) -> Result<Rc<Held>, ErrorCode> {
     let cached = core.shares.held.borrow().get(key).map(Rc::clone);
     if let Some(held) = cached {
-        let is_known = held.members.borrow().contains(member);
+        let is_known = held.members.borrow().get(member).is_some_and(|it| *it >= session_started);
         if is_known && core.now() < held.compared_at.get() + COMPARISON_INTERVAL {
             return Ok(held);
         }
@@ -232,7 +234,8 @@ pub(super) async fn open_for(
     if members.len() > MEMBERS_MAX {
         members.clear();
     }
-    members.insert(Arc::clone(member));
+    let newest = members.entry(Arc::clone(member)).or_insert(session_started);
+    *newest = session_started.max(*newest);
     drop(members);
     Ok(held)
 }

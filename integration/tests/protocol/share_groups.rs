@@ -335,6 +335,46 @@ fn sessions_have_epochs_and_end_with_what_was_held() {
 }
 
 #[test]
+fn a_negative_record_limit_is_rejected() {
+    let (mut a, _) = reader("sg-negative");
+    a.join();
+    let response = a.client.call(1, &a.fetch_request(&[], 0).with_max_records(-1));
+    // Kafka 4.4.0 does not check it.
+    assert_eq!(response.error_code, if Kind::selected() == Kind::Kafka { 0 } else { 42 });
+}
+
+/// KAFKA-21184.
+#[test]
+fn a_replaced_connection_does_not_release_the_records_of_its_successor() {
+    if Kind::selected() == Kind::Kafka {
+        return skip("Kafka has one share session for each connection");
+    }
+    let broker = Broker::start(&[("kelda.cores", "2")]);
+    let mut a = Member::over(broker.connect(), "g", &["t"]);
+    create_named(&mut a.client, "t", 1, &[]);
+    configure(&mut a.client, "g", &[("share.auto.offset.reset", "earliest")]);
+    a.join();
+    let id = a.id.clone();
+    // Consecutive connections belong to different cores.
+    for first in [0, 2, 4] {
+        // The release of this second member's record shows that the close has been handled.
+        (a.id, a.session) = (format!("witness-{first}"), 0);
+        a.client.produce("t", 0, records(1));
+        assert_eq!(a.take(&[]), [(first, first, 1)]);
+        (a.id, a.session) = (id.clone(), 0);
+        assert_eq!(a.fetch(&[], 0).error_code, 0);
+
+        let old = std::mem::replace(&mut a.client, broker.connect());
+        a.session = 0;
+        a.client.produce("t", 0, records(1));
+        assert_eq!(a.take(&[]), [(first + 1, first + 1, 1)]);
+        drop(old);
+        assert_eq!(a.take(&[]), [(first, first, 2)]);
+        assert_eq!(a.say(&[(first, first + 1, &[1])]), (0, None));
+    }
+}
+
+#[test]
 fn what_is_not_there_is_named() {
     let (mut a, topic) = reader("sg-none");
     a.join();
