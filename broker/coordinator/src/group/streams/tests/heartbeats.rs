@@ -191,3 +191,18 @@ fn the_group_epoch_is_the_last_tombstone_of_a_deletion() {
     streams(&story.shard().groups, "g").expect("a group").put_tombstones(&mut fx);
     assert_eq!(fx.records.last(), Some(&StreamsRecord::Epoch(None).write("g")));
 }
+
+#[test]
+fn a_static_member_joins_again_with_its_own_id() {
+    let (mut story, a) = stable(|_| ());
+    for has_left in [false, true] {
+        if has_left {
+            restart(&mut story, &a);
+        }
+        let mut again = Worker { instance: a.instance.clone(), ..Worker::new("a", "p") };
+        assert_eq!(again.beat(&mut story), ErrorCode::None);
+        assert_eq!((again.epoch, &again.tasks), (a.epoch, &a.tasks));
+    }
+    let mut renamed = Worker { instance: Some("other".into()), ..Worker::new("a", "p") };
+    assert_eq!(renamed.beat(&mut story), ErrorCode::InvalidRequest);
+}
