@@ -15,7 +15,7 @@ mod streams;
 use anyhow::Result;
 use serde_json::{Value, json};
 
-use super::sequence::Sequence;
+use super::sequence::{MAIN, Sequence};
 use super::{int, items, topics};
 
 /// The group that classic and consumer members share, so that it is upgraded and downgraded.
@@ -147,7 +147,15 @@ fn items_mut(value: &mut Value) -> impl Iterator<Item = &mut Value> {
 /// Describes a group with the API of `kind`: `Consumer`, `Share` or `Streams`.
 fn describe(s: &mut Sequence, group: &str, kind: &str) -> Result<Value> {
     let request = json!({"GroupIds": [s.name(group)], "IncludeAuthorizedOperations": s.chance(20)});
-    Ok(s.call_any(&format!("{kind}GroupDescribe"), request)?["Groups"][0].take())
+    let api = format!("{kind}GroupDescribe");
+    let version = s.version(&api);
+    let pending = s.send(MAIN, &api, version, request)?;
+    let mut response = s.receive_adjusted(pending, |kafka, kelda| {
+        if kind == "Streams" {
+            streams::align_description(kafka, kelda);
+        }
+    })?;
+    Ok(response["Groups"][0].take())
 }
 
 /// Sets or deletes one group config, and waits until the change applies.

@@ -3,9 +3,9 @@
 use anyhow::Result;
 use serde_json::{Value, json};
 
-use super::super::sequence::MAIN;
 use super::{
-    Identity, STREAMS, Sequence, TIMEOUT_MS, configure, int, items, items_mut, text, topics,
+    Identity, MAIN, STREAMS, Sequence, TIMEOUT_MS, configure, describe, int, items, items_mut,
+    text, topics,
 };
 
 const CONFIGS: &[(&str, &[&str])] = &[
@@ -67,30 +67,22 @@ fn tasks(role: &Value) -> Vec<(&Value, &Value)> {
 }
 
 /// Kafka 4.4.0 lacks KAFKA-21182, so Kelda may list more tasks for a member that is still revoking.
-fn describe(s: &mut Sequence) -> Result<()> {
-    let request =
-        json!({"GroupIds": [s.name(STREAMS)], "IncludeAuthorizedOperations": s.chance(20)});
-    let version = s.version("StreamsGroupDescribe");
-    let pending = s.send(MAIN, "StreamsGroupDescribe", version, request)?;
-    s.receive_adjusted(pending, |kafka, kelda| {
-        let group = &kafka["Groups"][0];
-        for ours in items_mut(&mut kelda["Groups"][0]["Members"]) {
-            let mut members = items(&group["Members"]).iter();
-            let Some(theirs) = members.find(|it| it["MemberId"] == ours["MemberId"]) else {
-                continue;
-            };
-            let is_behind =
-                (1..int(&group["AssignmentEpoch"])).contains(&int(&ours["MemberEpoch"]));
-            let has_all = ROLES.iter().all(|role| {
-                let listed = tasks(&ours["Assignment"][role]);
-                tasks(&theirs["Assignment"][role]).iter().all(|task| listed.contains(task))
-            });
-            if is_behind && has_all {
-                ours["Assignment"] = theirs["Assignment"].clone();
-            }
+pub(super) fn align_description(kafka: &Value, kelda: &mut Value) {
+    let group = &kafka["Groups"][0];
+    for ours in items_mut(&mut kelda["Groups"][0]["Members"]) {
+        let mut members = items(&group["Members"]).iter();
+        let Some(theirs) = members.find(|it| it["MemberId"] == ours["MemberId"]) else {
+            continue;
+        };
+        let is_behind = (1..int(&group["AssignmentEpoch"])).contains(&int(&ours["MemberEpoch"]));
+        let has_all = ROLES.iter().all(|role| {
+            let listed = tasks(&ours["Assignment"][role]);
+            tasks(&theirs["Assignment"][role]).iter().all(|task| listed.contains(task))
+        });
+        if is_behind && has_all {
+            ours["Assignment"] = theirs["Assignment"].clone();
         }
-    })
-    .map(drop)
+    }
 }
 
 impl Application {
@@ -105,7 +97,7 @@ impl Application {
         match s.rng.u32(..20) {
             0 => configure(s, STREAMS, CONFIGS),
             1 | 2 => configure(s, STREAMS, &CONFIGS[..1]),
-            3 | 4 => describe(s),
+            3 | 4 => describe(s, STREAMS, "Streams").map(drop),
             number => self.heartbeat(s, number as usize % 2),
         }
     }
