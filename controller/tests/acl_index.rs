@@ -31,7 +31,9 @@ const HOSTS: &[(&str, &[&str])] = &[
     ("10.0.0.9/16", &["10.0.0.1", "10.0.1.1"]),
     ("0:0:0:0:0:0:0:1", &["::1"]),
     ("::/0", &["::1"]),
-    ("::1", &[]),
+    ("::1", &["::1"]),
+    ("::ffff:10.0.1.1", &["10.0.1.1"]),
+    ("localhost", &[]),
 ];
 
 fn allow(name: &str, principal: &str, host: &str) -> AccessControlEntry {
@@ -250,6 +252,26 @@ proptest! {
     fn malformed_hosts_match_no_client(host in r"[0-9a-f:./%\[\]+é-]{0,24}", client: IpAddr) {
         let is_range = host.split_once('/').is_some_and(|(_, bits)| bits.parse::<i32>().is_ok());
         prop_assert!(!matches(&host, client) || is_range || host.starts_with(&host_text(client)));
+    }
+}
+
+#[test]
+fn every_spelling_of_an_address_matches_its_client() {
+    for (client, spellings, others) in [
+        (
+            "10.0.0.1",
+            "010.0.0.01 0010.0.0.1 ::ffff:10.0.0.1 ::FFFF:a00:1 0:0:0:0:0:ffff:010.0.0.1",
+            "8.0.0.1 10.1 10.0.0.257 10.0.0.+1 10.0.0.1. 10.0.0.1%1 ::10.0.0.1",
+        ),
+        (
+            "fe80::1",
+            "fe80::1 FE80::0001 fe80::00001 fe80:0:0:0:0:0:0:1 fe80::1%eth0 fe80::1%2",
+            "fe80::2 fe80:::1 fe80::1% fe80::1%a%b [fe80::1]",
+        ),
+    ] {
+        let client: IpAddr = client.parse().expect("an address");
+        spellings.split(' ').for_each(|host| assert!(matches(host, client), "{host}"));
+        others.split(' ').for_each(|host| assert!(!matches(host, client), "{host}"));
     }
 }
 

@@ -15,8 +15,8 @@ pub(crate) enum HostPattern {
     Never,
 }
 
-/// An address as an ACL must spell it. Kafka compares the text of Java's `getHostAddress`, which
-/// does not abbreviate IPv6: `::1` is `0:0:0:0:0:0:0:1`.
+/// An address as Java's `getHostAddress` spells it: `::1` is `0:0:0:0:0:0:0:1`. Kafka before 4.4.1
+/// matches no other spelling in an ACL.
 #[must_use]
 pub fn host_text(address: IpAddr) -> String {
     match address.to_canonical() {
@@ -39,11 +39,12 @@ impl HostPattern {
         if host.contains('/') {
             return Self::range(host).unwrap_or(Self::Never);
         }
-        let text = if host.contains(':') { without_zone(host) } else { host };
-        match text.parse() {
-            Ok(address) if host_text(address) == text => Self::Address(address),
-            _ => Self::Never,
-        }
+        let address = if host.contains(':') {
+            address_v6(host).map(IpAddr::V6)
+        } else {
+            address_v4(host).map(IpAddr::V4)
+        };
+        address.map_or(Self::Never, |address| Self::Address(address.to_canonical()))
     }
 
     /// Parses CIDR notation. The error is the reason that Kafka gives.
@@ -70,6 +71,35 @@ impl HostPattern {
             _ => false,
         }
     }
+}
+
+/// Java reads leading zeros as decimal; the standard library rejects them.
+fn address_v4(text: &str) -> Option<Ipv4Addr> {
+    let octet = |digits: &str| {
+        digits.parse::<u8>().ok().filter(|_| digits.bytes().all(|byte| byte.is_ascii_digit()))
+    };
+    let octets: Vec<u8> = text.split('.').map(octet).collect::<Option<_>>()?;
+    <[u8; 4]>::try_from(octets).ok().map(Ipv4Addr::from)
+}
+
+/// As in Java, a zone does not count, and each group may have any number of leading zeros.
+fn address_v6(text: &str) -> Option<Ipv6Addr> {
+    let is_zone = |zone: &str| {
+        !zone.is_empty()
+            && zone.bytes().all(|it| it.is_ascii_alphanumeric() || b"_.-".contains(&it))
+    };
+    if text.split_once('%').is_some_and(|(_, zone)| !is_zone(zone)) {
+        return None;
+    }
+    let plain = |group: &str| {
+        if group.contains('.') {
+            return address_v4(group).map(|address| address.to_string());
+        }
+        let digits = group.trim_start_matches('0');
+        Some(if digits.is_empty() && !group.is_empty() { "0" } else { digits }.to_owned())
+    };
+    let groups: Vec<String> = without_zone(text).split(':').map(plain).collect::<Option<_>>()?;
+    groups.join(":").parse().ok()
 }
 
 fn unparsed(text: &str) -> String {

@@ -1,8 +1,6 @@
 //! Finds ACLs that brokers accept, but that do not match what their author probably meant.
 
-use std::net::IpAddr;
-
-use controller::acl::{AccessControlEntry, PatternType, ResourceType, WILDCARD, host_text};
+use controller::acl::{AccessControlEntry, PatternType, ResourceType, WILDCARD, can_match_host};
 use controller::decide::names;
 
 /// Why no resource can match the pattern, if none can.
@@ -58,11 +56,9 @@ fn doubtful_principal(principal: &str) -> Option<String> {
 }
 
 fn doubtful_host(host: &str) -> Option<String> {
-    match host.parse::<IpAddr>().map(host_text) {
-        Ok(text) => (text != host).then(|| format!("{host:?} matches no client; write {text}")),
-        Err(_) if host == WILDCARD || host.contains('/') => None,
-        Err(_) => Some(format!("{host:?} matches no client; give one IP address or CIDR range")),
-    }
+    // The controller rejects a malformed range with its own reason.
+    (!host.contains('/') && !can_match_host(host))
+        .then(|| format!("{host:?} matches no client; give one IP address or CIDR range"))
 }
 
 /// The doubts about the resource, the principal and the host of an ACL.

@@ -140,7 +140,7 @@ fn names<'a>(operations: impl Iterator<Item = &'a AclOperation>) -> String {
     names.collect::<Vec<_>>().join(", ")
 }
 
-/// Brokers compare the text of addresses, so an ACL needs Java's spelling and no host name.
+/// An address gets Java's spelling, which every version of Kafka matches.
 fn host(text: &str) -> Result<String, String> {
     match text.parse::<IpAddr>() {
         Ok(address) => Ok(host_text(address)),

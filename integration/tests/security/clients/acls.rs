@@ -93,7 +93,7 @@ fn acls_that_may_match_nothing_cause_a_warning() {
         (format!("{own} app-* -t t"), "only on its own"),
         (format!("{own} CN=ann,O=shop -t . --prefixed"), ""),
         (format!("{stock} --deny-principal User:ann --topic a,b"), "repeat --topic"),
-        (format!("{stock} --deny-principal User:ann --topic t --deny-host ::1"), "0:0:0:0:0:0:0:1"),
+        (format!("{stock} --deny-principal User:ann --topic t --deny-host ::1"), ""),
         (format!("{stock} --deny-principal User:ann --topic t --deny-host db"), "no client"),
     ] {
         let added = outcome(&mut rig.command(&line), "");
