@@ -11,6 +11,15 @@ use super::{Rule, TOPIC_DENIED, Verdict, message};
 use crate::authorization::Caller;
 use crate::authorization::changes::each;
 
+/// The replica id of a consumer's ListOffsets request.
+const CONSUMER: m::BrokerId = m::BrokerId(-1);
+
+/// Another replica id than a consumer's also sees uncommitted records, so it needs CLUSTER_ACTION.
+fn offset_permission(caller: &Caller<'_>, replica: m::BrokerId) -> impl Fn(&str) -> bool {
+    let of_replica = (replica != CONSUMER).then(|| caller.allows_cluster(ClusterAction));
+    move |topic| of_replica.unwrap_or_else(|| caller.allows(Describe, Topic, topic))
+}
+
 impl Rule for m::ListOffsetsRequest {
     type Response = m::ListOffsetsResponse;
 
@@ -24,7 +33,8 @@ impl Rule for m::ListOffsetsRequest {
             .iter_mut()
             .flat_map(|it| &mut it.partitions)
             .for_each(|it| it.unknown_tagged_fields.clear());
-        let denied = caller.remove_denied(Describe, Topic, &mut self.topics, |it| &it.name);
+        let allows = offset_permission(caller, self.replica_id);
+        let denied = Vec::from_iter(self.topics.extract_if(.., |it| !allows(&it.name)));
         let topics = denied.into_iter().map(|topic| {
             let partitions = topic.partitions.iter().map(|partition| {
                 r::ListOffsetsPartitionResponse::default()
@@ -52,9 +62,10 @@ impl Rule for OffsetsBeforeRequest {
     fn screen(&mut self, caller: &Caller<'_>) -> Verdict<Self::Response> {
         let mut counts = std::mem::take(&mut self.counts).into_iter();
         let mut denied = Vec::new();
+        let allows = offset_permission(caller, self.request.replica_id);
         self.request.topics.retain(|topic| {
             let own: Vec<_> = counts.by_ref().take(topic.partitions.len()).collect();
-            if caller.allows(Describe, Topic, &topic.name) {
+            if allows(&topic.name) {
                 self.counts.extend(own);
                 return true;
             }

@@ -264,6 +264,22 @@ fn cluster_action_allows_the_lookups_of_a_node_and_no_write() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn list_offsets_with_a_replica_id_needs_cluster_action() -> Result<()> {
+    let acls = [allow("alice", Read, Topic, "a"), allow("bob", ClusterAction, Cluster, "*")];
+    let node = start(&["a"], &acls, &[])?;
+    let (mut alice, mut bob) = (node.login("alice")?, node.login("bob")?);
+    for replica in [-1, -2, 2] {
+        let topics = json!([{"Name": "a", "Partitions": [{"Timestamp": -1}]}]);
+        let request = json!({"ReplicaId": replica, "Topics": topics});
+        let (allowed, denied) =
+            if replica == -1 { (&mut alice, &mut bob) } else { (&mut bob, &mut alice) };
+        assert_eq!(errors(&denied.call("ListOffsets", 7, &request)?), [TOPIC_DENIED], "{replica}");
+        allowed.must("ListOffsets", 7, &request)?;
+    }
+    Ok(())
+}
+
 /// Three nodes, and the addresses of their SASL listeners. On node N, `userN` is a super user.
 fn unstarted_cluster() -> (harness::Cluster, Vec<String>) {
     let mut cluster = harness::Cluster::unstarted(3, &[]);
