@@ -118,6 +118,8 @@ pub struct BrokerConfig {
     pub max_request_partition_size_limit: usize,
     /// `max.incremental.fetch.session.cache.slots`.
     pub max_incremental_fetch_session_cache_slots: usize,
+    /// `max.partitions.per.fetch.session`.
+    pub max_partitions_per_fetch_session: usize,
     /// `offsets.topic.num.partitions`.
     pub offsets_topic_num_partitions: i32,
     /// Whether this broker is the only controller. Other brokers may have joined it.
@@ -295,6 +297,7 @@ impl BrokerConfig {
             max_request_partition_size_limit: read.size("max.request.partition.size.limit"),
             max_incremental_fetch_session_cache_slots: read
                 .size("max.incremental.fetch.session.cache.slots"),
+            max_partitions_per_fetch_session: read.size("max.partitions.per.fetch.session"),
             offsets_topic_num_partitions: read.int("offsets.topic.num.partitions"),
             is_alone,
             offsets_topic_segment_bytes: read.int("offsets.topic.segment.bytes"),

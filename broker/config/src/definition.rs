@@ -91,6 +91,7 @@ const OWN_DEFAULTS: &[(&str, &str)] = &[
     ("controller.quorum.election.timeout.ms", "500"),
     ("controller.quorum.fetch.timeout.ms", "1000"),
     ("log.dir", "kelda-data"),
+    ("max.partitions.per.fetch.session", "2147483647"),
     ("node.id", "1"),
     ("process.roles", "broker,controller"),
 ];
@@ -245,7 +246,7 @@ mod tests {
 
     #[test]
     fn tables_are_whole() {
-        assert_eq!(all().count(), 384 + 61);
+        assert_eq!(all().count(), 389 + 61);
         // 38 of Kafka, four of Kelda, and two for schema id validation.
         assert_eq!(topic().len(), 44);
         assert_eq!(group().len(), 27);

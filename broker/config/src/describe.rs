@@ -504,6 +504,9 @@ mod tests {
                     "process.roles",
                     // Kafka shows the default where a dynamic log.retention.ms is set beside: an accident of its parsing.
                     "log.retention.hours",
+                    // New in Kafka 4.4.1.
+                    "max.partitions.per.fetch.session",
+                    "ssl.max.net.write.buffer.bytes",
                 ],
             );
         });

@@ -251,6 +251,8 @@ mod tests {
             ),
             ("1", "max.connections.per.ip.overrides", "127.0.0.9:5", None),
             ("1", "super.users", "User:a", None),
+            ("", "ssl.max.net.write.buffer.bytes", "65536", None),
+            ("1", "listener.name.x.ssl.max.net.write.buffer.bytes", "1048576", None),
         ] {
             assert_eq!(said(resource, name, value).as_deref(), due, "{resource} {name}={value}");
         }

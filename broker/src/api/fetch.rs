@@ -15,7 +15,7 @@ use protocol_compat::hot::{TopicRef, TopicSpan};
 use protocol_compat::ids::{BrokerEpoch, BrokerId};
 
 use super::RequestHeader;
-use crate::authorization::{DataAccess, UNREADABLE_IN_SESSION_MAX};
+use crate::authorization::DataAccess;
 use crate::core::Core;
 use crate::fetch::assemble::{name_fetch_leaders, trim};
 use crate::fetch::closest::send_away;
@@ -24,7 +24,7 @@ use crate::fetch::incremental::{self, Incremental};
 use crate::fetch::long_poll::{Wait, read_without_session};
 use crate::fetch::messages::{BATCHES_SINCE, read_messages};
 use crate::fetch::read::{Read, ReadRules};
-use crate::fetch::session::{Context, Planned, Reader};
+use crate::fetch::session::{Context, Planned, Reader, may_keep};
 use crate::net::addresses::is_inter_broker;
 use crate::net::connection::{CloseReason, Connection};
 use crate::net::context::FETCH;
@@ -104,7 +104,8 @@ pub async fn handle(
                 let size_bytes = visits.reads.iter().map(|it| u64::from(it.size_bytes())).sum();
                 limits.admit_fetch(monotonic(), size_bytes).err()
             });
-            if withheld.is_some() {
+            let is_kept = may_keep(visits.reads.iter().map(|read| read.error), is_follower);
+            let (mut response, reads) = if withheld.is_some() {
                 (throttled(context), Vec::new())
             } else {
                 if session.is_some_and(|session| !session.complete(core, &visits)) {
@@ -112,16 +113,19 @@ pub async fn handle(
                 }
                 let Visits { planned, reads, .. } = visits;
                 answer(core, connection, version, is_follower, context, &planned, reads)
+            };
+            if !is_kept {
+                core.sessions.borrow_mut().close(std::mem::take(&mut response.session_id));
             }
+            (response, reads)
         }
         Err(code) => (empty(code), Vec::new()),
     };
-    if claims_replica && request.session_epoch == 0 {
-        // A follower that the authorizer denies reconnects too, and must leave no session either.
+    if is_follower && request.session_epoch == 0 {
         core.sessions.borrow_mut().bind_follower(response.session_id, connection.number);
     }
     if access.is_some() && response.session_id != 0 {
-        guard_session(core, connection, is_follower, &mut response);
+        core.sessions.borrow_mut().set_owner(response.session_id, connection.principal());
     }
     incremental::release_watches(core);
     let encode = |response: &FetchResponse| {
@@ -160,29 +164,6 @@ pub async fn handle(
         }
     });
     Ok(())
-}
-
-/// Reserves the response's session for its principal, or closes it if too much of it is unreadable.
-fn guard_session(
-    core: &Core,
-    connection: &Connection,
-    is_follower: bool,
-    response: &mut FetchResponse,
-) {
-    use ErrorCode::{TopicAuthorizationFailed, UnknownTopicId, UnknownTopicOrPartition};
-    // Every response of a session lists all of its partitions that have errors.
-    let unreadable = response.partitions.iter().filter(|partition| {
-        matches!(
-            partition.error_code,
-            TopicAuthorizationFailed | UnknownTopicId | UnknownTopicOrPartition
-        )
-    });
-    let mut sessions = core.sessions.borrow_mut();
-    if is_follower || unreadable.count() <= UNREADABLE_IN_SESSION_MAX {
-        sessions.set_owner(response.session_id, connection.principal());
-    } else {
-        sessions.close(std::mem::take(&mut response.session_id));
-    }
 }
 
 /// The size of a response without its records.

@@ -21,7 +21,7 @@ use crate::core::Core;
 use crate::fetch::session::Planned;
 use crate::net::connection::Connection;
 
-/// Denied or unknown partitions that a fetch or share session keeps. All sessions share one limit
+/// Denied or unknown partitions that a share session keeps. All sessions share one limit
 /// on partitions, which a client without permissions must not use up.
 pub(crate) const UNREADABLE_IN_SESSION_MAX: usize = 100;
 

@@ -189,7 +189,8 @@ impl Core {
             shares: Shares::default(),
             sessions: RefCell::new(
                 Sessions::new(id, slots.div_ceil(shared.placement.count()))
-                    .with_follower_slots(slots),
+                    .with_follower_slots(slots)
+                    .with_partitions_max(shared.config.max_partitions_per_fetch_session),
             ),
             shared,
             remote: RemoteProduces::default(),

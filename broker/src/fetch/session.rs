@@ -122,6 +122,8 @@ pub enum Context {
 pub struct Sessions {
     sessions: HashMap<i32, Session>,
     slots: usize,
+    /// `max.partitions.per.fetch.session`.
+    partitions_max: usize,
     /// The sessions of followers by connection, and how many of them need none of `slots`.
     followers: HashMap<u64, i32>,
     follower_slots: usize,
@@ -143,6 +145,7 @@ impl Sessions {
         Self {
             sessions: HashMap::new(),
             slots,
+            partitions_max: usize::MAX,
             followers: HashMap::new(),
             follower_slots: 0,
             random: SplitMix64::seed_from_u64(seed),
@@ -157,6 +160,11 @@ impl Sessions {
     /// Adds slots for followers, which need a session for each of their cores.
     pub(crate) fn with_follower_slots(self, follower_slots: usize) -> Self {
         Self { follower_slots, ..self }
+    }
+
+    /// Limits the partitions of each session. A client with more sends full requests.
+    pub(crate) fn with_partitions_max(self, partitions_max: usize) -> Self {
+        Self { partitions_max, ..self }
     }
 
     /// The partitions that a request must visit, and how its response is made.
@@ -189,7 +197,7 @@ impl Sessions {
         }
         let has_outgrown = session.partitions.size_bytes() > before
             && self.size_bytes > self.max_bytes[usize::from(session.is_follower)];
-        if has_outgrown {
+        if has_outgrown || session.partitions.len() > self.partitions_max {
             self.close(id);
             return Err(ErrorCode::FetchSessionIdNotFound);
         }
@@ -224,7 +232,7 @@ impl Sessions {
         std::mem::take(&mut self.dropped)
     }
 
-    /// Begins a session after a full request; 0 when there is no room.
+    /// Begins a session after a full request; 0 if its partitions do not fit or must not be kept.
     pub fn begin(
         &mut self,
         version: i16,
@@ -234,9 +242,11 @@ impl Sessions {
         now: Instant,
     ) -> i32 {
         let size_bytes = Partitions::size_bytes_of(planned);
-        // Denied or unknown partitions must not let a client evict other sessions.
+        // Partitions that this broker does not serve must not let a client evict other sessions.
         let served = answered.iter().filter(|it| it.error_code == ErrorCode::None).count();
-        if planned.is_empty() || !self.make_room(size_bytes, served, is_follower, now) {
+        let may_begin = (1..=self.partitions_max).contains(&planned.len())
+            && may_keep(answered.iter().map(|it| it.error_code), is_follower);
+        if !may_begin || !self.make_room(size_bytes, served, is_follower, now) {
             return 0;
         }
         let session = Session {
@@ -397,6 +407,16 @@ impl Sessions {
             }
         }
     }
+}
+
+/// Whether a session may keep partitions with these errors. Otherwise a client that can read
+/// nothing could occupy every slot. A follower may know of a topic before its leader does.
+pub(crate) fn may_keep(mut errors: impl Iterator<Item = ErrorCode>, is_follower: bool) -> bool {
+    use ErrorCode::{TopicAuthorizationFailed, UnknownTopicId, UnknownTopicOrPartition};
+    !errors.any(|code| {
+        code == TopicAuthorizationFailed
+            || !is_follower && matches!(code, UnknownTopicId | UnknownTopicOrPartition)
+    })
 }
 
 /// Each partition once.

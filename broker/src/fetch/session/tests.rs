@@ -286,3 +286,38 @@ fn a_session_that_cannot_fit_evicts_nothing() {
     assert_ne!(begin_with(&mut sessions, 5, true, now), 0);
     assert_eq!(sessions.evicted(), 1);
 }
+
+#[test]
+fn a_session_has_at_most_the_configured_partitions() {
+    let now = crate::runtime::clock::monotonic();
+    let mut sessions = Sessions::new(CoreId(0), 10).with_partitions_max(2);
+    assert_eq!(begin_with(&mut sessions, 3, false, now), 0);
+    let id = begun(&mut sessions, now);
+    let mut exchange = request(id, 1, &[2]);
+    exchange.forgotten = vec![protocol_compat::hot::fetch_request::ForgottenTopic {
+        topic: TopicRef::Name(StrBytes::from_static_str("t")),
+        partitions: vec![PartitionIndex(0)],
+    }];
+    assert_eq!(sessions.open(12, &exchange, now).expect("two").0, Context::Incremental { id });
+    let grown = sessions.open(12, &request(id, 2, &[3]), now);
+    assert_eq!(grown.expect_err("three"), ErrorCode::FetchSessionIdNotFound);
+    assert_eq!(sessions.len(), 0);
+}
+
+#[test]
+fn denied_partitions_get_no_session_and_unknown_ones_only_that_of_a_follower() {
+    let now = crate::runtime::clock::monotonic();
+    for (error_code, expected) in [
+        (ErrorCode::TopicAuthorizationFailed, [false, false]),
+        (ErrorCode::UnknownTopicOrPartition, [false, true]),
+        (ErrorCode::UnknownTopicId, [false, true]),
+        (ErrorCode::NotLeaderOrFollower, [true, true]),
+    ] {
+        let mut sessions = Sessions::new(CoreId(0), 10);
+        let (_, planned) = sessions.open(12, &request(0, 0, &[0, 1]), now).expect("full");
+        let answers = [answer(0, 5, 0), FetchPartitionResponse { error_code, ..answer(1, -1, 0) }];
+        let has_session =
+            |is_follower| sessions.begin(12, &planned, &answers, is_follower, now) != 0;
+        assert_eq!([false, true].map(has_session), expected, "{error_code:?}");
+    }
+}

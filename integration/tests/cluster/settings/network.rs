@@ -69,6 +69,16 @@ pub(super) fn cases() -> Vec<Case> {
             },
         )
         .given("queued.max.request.bytes=0"),
+        case("max.partitions.per.fetch.session=1", |rig| {
+            create_named(&mut rig.client(), "u", 1, &[]);
+            let mut request = fetch_request("t", 0, 0).with_session_epoch(0);
+            until(|| {
+                rig.call(12, &fetch_request("u", 0, 0)).responses[0].partitions[0].error_code == 0
+            })?;
+            ensure!(rig.call(12, &request).session_id != 0);
+            request.topics.extend(fetch_request("u", 0, 0).topics);
+            equal(rig.call(12, &request).session_id, 0)
+        }),
         case("kelda.memory.bytes=50000000", |rig| {
             rig.write(vec![record(400_000); 2])?;
             equal(rig.metric("kelda_memory_budget_bytes"), 50e6)?;

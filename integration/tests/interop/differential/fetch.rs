@@ -81,6 +81,13 @@ pub(super) fn whole_log(s: &mut Sequence, topic: &Topic, partition: i32) -> Resu
     }
 }
 
+/// Kelda and Kafka 4.4.1 keep no session with an unknown partition, but Kafka 4.4.0 does.
+fn has_unknown_partition(response: &Value) -> bool {
+    let mut partitions =
+        items(&response["Responses"]).iter().flat_map(|it| items(&it["Partitions"]));
+    partitions.any(|it| [3, 100, 103].contains(&int(&it["ErrorCode"])))
+}
+
 /// A client's incremental fetch session.
 #[derive(Default)]
 pub(super) struct Session {
@@ -95,9 +102,11 @@ impl Session {
         // A session keeps its limits, and a later operation may enable recompression.
         let mut request = random_request(s, false);
         if self.id.is_null() || s.chance(8) {
-            request["SessionId"] = if self.id.is_null() { 0.into() } else { self.id.take() };
-            request["SessionEpoch"] = s.mostly(0, &[-1]).into();
             self.version = s.version("Fetch").max(7);
+            let is_unknown =
+                has_unknown_partition(&s.call("Fetch", self.version, request.clone())?);
+            request["SessionId"] = if self.id.is_null() { 0.into() } else { self.id.take() };
+            request["SessionEpoch"] = if is_unknown { -1 } else { s.mostly(0, &[-1]) }.into();
             let response = s.call("Fetch", self.version, request)?;
             if response["SessionId"].is_string() {
                 (self.id, self.epoch) = (response["SessionId"].clone(), 1);
@@ -121,6 +130,8 @@ impl Session {
             self.epoch += 1;
             if response["SessionId"] == 0 {
                 self.id = Value::Null;
+            } else if has_unknown_partition(&response) {
+                self.close(s)?;
             }
         }
         Ok(())

@@ -194,6 +194,11 @@ pub(crate) fn align_fetch(request: &Value, kafka: &mut Value, kelda: &mut Value)
     }
     let may_be_cut = request["MaxBytes"].as_i64().is_some_and(|limit| limit < 1 << 16);
     let has_session = request["SessionId"].is_string();
+    // Kelda has Kafka 4.4.1's fix "Don't keep fetch sessions with unauthorized or unknown partitions".
+    let is_unknown = partitions(kelda).any(|it| it["ErrorCode"] == 3 || it["ErrorCode"] == 100);
+    if has_session && is_unknown && kelda["SessionId"] == 0 {
+        kelda["SessionId"] = kafka["SessionId"].clone();
+    }
     for (kafka, kelda) in partitions(kafka).zip(partitions(kelda)) {
         if !has_session && kafka["ErrorCode"] != kelda["ErrorCode"] && kelda["ErrorCode"] == 100 {
             kelda["ErrorCode"] = "100 without a session".into();

@@ -74,8 +74,12 @@ fn a_fetch_session_loses_a_topic_that_its_requests_no_longer_name() -> Result<()
     let response = alice.call("Fetch", 12, &json!({"SessionId": id, "SessionEpoch": 1}))?;
     assert_eq!((errors(&response), batches(&response)), (vec![TOPIC_DENIED], 1));
     assert_eq!(response["Responses"][0]["Partitions"][0]["HighWatermark"], -1);
+    assert_eq!(response["SessionId"], 0);
+    let session_not_found = 70;
+    let next = json!({"SessionId": id, "SessionEpoch": 2});
+    assert_eq!(errors(&alice.call("Fetch", 12, &next)?), [session_not_found]);
     remove_denials(&mut admin)?;
-    let response = alice.call("Fetch", 12, &json!({"SessionId": id, "SessionEpoch": 2}))?;
+    let response = alice.call("Fetch", 12, &fetch_both())?;
     assert_eq!((errors(&response), batches(&response)), (vec![], 2));
     Ok(())
 }
@@ -161,7 +165,7 @@ fn a_share_session_loses_its_topic_and_its_group() -> Result<()> {
 }
 
 #[test]
-fn a_fetch_session_serves_only_its_principal_and_keeps_few_denied_partitions() -> Result<()> {
+fn a_fetch_session_serves_only_its_principal_and_keeps_no_denied_partition() -> Result<()> {
     let (_node, mut admin, mut alice) = start()?;
     let id = alice.must("Fetch", 12, &fetch_both())?["SessionId"].clone();
     let next = json!({"SessionId": id, "SessionEpoch": 1});
@@ -171,29 +175,12 @@ fn a_fetch_session_serves_only_its_principal_and_keeps_few_denied_partitions() -
     assert_eq!(alice.call("Fetch", 12, &next)?["SessionId"], id);
 
     add(&mut admin, deny("alice", Read, Topic, "a"))?;
-    let partitions = Value::from_iter((0..101).map(|index| json!({"Partition": index})));
-    let request = json!({"SessionEpoch": 0, "Topics": [{"Topic": "a", "Partitions": partitions}]});
-    let response = alice.call("Fetch", 12, &request)?;
-    assert_eq!((errors(&response).len(), &response["SessionId"]), (101, &json!(0)));
+    let mut as_follower = fetch_both();
+    as_follower["ReplicaId"] = 2.into();
+    for (request, denials) in [(fetch_both(), 1), (as_follower, 2)] {
+        let response = alice.call("Fetch", 12, &request)?;
+        assert_eq!(errors(&response), vec![TOPIC_DENIED; denials]);
+        assert_eq!(response["SessionId"], 0);
+    }
     Ok(())
-}
-
-#[test]
-fn the_fetch_session_of_a_denied_follower_ends_with_its_connection() -> Result<()> {
-    // With one core, both connections use the same session cache.
-    let mut node = Node::start(Kind::Kelda, &["alice"], &[("kelda.cores", "1")]);
-    create_topic(&mut node, "a")?;
-    create_topic(&mut node, "b")?;
-    let (mut follower, mut observer) = (node.login("alice")?, node.login("alice")?);
-    let mut request = fetch_both();
-    request["ReplicaId"] = 2.into();
-    let response = follower.call("Fetch", 12, &request)?;
-    assert_eq!(errors(&response), [TOPIC_DENIED; 2]);
-
-    // A wrong epoch shows whether the session exists, and does not change it.
-    let probe = json!({"SessionId": response["SessionId"], "SessionEpoch": 9});
-    let (session_not_found, invalid_session_epoch) = (70, 71);
-    assert_eq!(errors(&observer.call("Fetch", 12, &probe)?), [invalid_session_epoch]);
-    drop(follower);
-    observer.until("Fetch", 12, &probe, |it| errors(it) == [session_not_found]).map(drop)
 }
