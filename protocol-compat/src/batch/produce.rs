@@ -18,8 +18,9 @@ use crate::ids::Timestamp;
 const ZSTD_SINCE: i16 = 7;
 /// The least length field of a record in the format of magic 0.
 const SMALLEST_OLD_RECORD: i32 = 14;
-/// Errors of single records that are told; the others are counted.
-const RECORD_ERRORS_MAX: usize = 10_000;
+/// The invalid records that a response lists, as in Kafka 4.4.1. A list of all could be many times
+/// larger than a compressed request.
+const RECORD_ERRORS_MAX: usize = 3;
 
 /// Bytes of records up to which a compressed batch is looked into on a core, which takes 100 µs or so. A few hundred kilobytes
 /// can hold gigabytes.
@@ -365,7 +366,7 @@ fn skim_records(
     (earliest <= lowest && highest <= latest).then_some(Timestamp(highest.max(-1)))
 }
 
-/// Parses every record, and reports each invalid one.
+/// Parses every record, and reports the first invalid ones.
 fn parse_records(
     header: &BatchHeader,
     body: &[u8],
@@ -422,7 +423,7 @@ fn parse_records(
         format!(
             "One or more records have been rejected due to {} record errors in total, and only showing the first three errors at most: {:?}",
             errors_count,
-            errors.iter().take(3).filter_map(|error| error.message.as_deref()).collect::<Vec<_>>()
+            errors.iter().filter_map(|error| error.message.as_deref()).collect::<Vec<_>>()
         )
     };
     Err(BatchError { code, message, record_errors: errors })

@@ -96,6 +96,13 @@ fn records_out_of_the_time_range_are_named() {
 }
 
 #[test]
+fn only_the_first_three_invalid_records_are_listed() {
+    let keyless = batch(BatchOptions::default(), &[(NOW, None); 5]);
+    let error = check(keyless, &ProduceRules { compacted: true, ..rules() }).expect_err("no keys");
+    assert_eq!(Vec::from_iter(error.record_errors.iter().map(|it| it.batch_index)), [0, 1, 2]);
+}
+
+#[test]
 fn compacted_topics_need_keys_in_every_codec() {
     let compacted = ProduceRules { compacted: true, ..rules() };
     for codec in [Codec::None, Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd] {
