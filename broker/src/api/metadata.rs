@@ -47,7 +47,11 @@ pub(super) async fn respond_to(
 ) -> MetadataResponse {
     let version = context.version;
     let key = |topic: &MetadataRequestTopic| (topic.topic_id, topic.name.clone());
-    request.topics = request.topics.map(|topics| distinct(topics, key));
+    request.topics = request.topics.map(|mut topics| {
+        // An entry with neither a name nor an id asks for nothing (KAFKA-21786).
+        topics.retain(|topic| topic.name.is_some() || !topic.topic_id.is_nil());
+        distinct(topics, key)
+    });
     let all = match &request.topics {
         None => true,
         Some(topics) => version == 0 && topics.is_empty(),

@@ -175,8 +175,7 @@ fn parse_changes(
                 1 => Change::Delete,
                 2 => Change::Append(value),
                 3 => Change::Subtract(value),
-                // Kafka has no better answer to this than an unexpected error.
-                _ => return Err(RequestError::new(ErrorCode::UnknownServerError, "")),
+                _ => return Err(invalid_request(format!("Unknown operation type {operation}"))),
             };
             Ok((name.to_owned(), change))
         })

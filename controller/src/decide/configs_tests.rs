@@ -131,7 +131,7 @@ fn single_changes_are_answered_as_kafka_does() {
             42,
             "Null value not supported for : retention.ms",
         ),
-        (2, "ok_1", vec![("retention.ms", 7, Some("1"))], -1, ""),
+        (2, "ok_1", vec![("retention.ms", 7, Some("1"))], 42, "Unknown operation type 7"),
         (
             2,
             "",

@@ -126,6 +126,10 @@ fn o08_topics_by_id_from_version_12_on() {
         let unknown = client.call(version, &by_id(Uuid::from_u128(12345)));
         assert_eq!(unknown.topics[0].error_code, 100);
         assert_eq!(unknown.topics[0].topic_id, Uuid::from_u128(12345));
+        // Kafka 4.4.0 fails the request (KAFKA-21786).
+        if Kind::selected() == Kind::Kelda {
+            assert_eq!(client.call(version, &by_id(Uuid::nil())).topics, []);
+        }
     }
 }
 
