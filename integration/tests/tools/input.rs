@@ -116,6 +116,38 @@ fn a_reset_plan_may_come_from_a_spreadsheet() -> Result<()> {
 }
 
 #[test]
+fn the_consumer_group_tool_does_not_reset_a_streams_group() -> Result<()> {
+    let (broker, mut client) = (Broker::shared(), Client::connect(Broker::shared())?);
+    let (topic, group) = (create_topic(&mut client, "streamed", 1), unique("streams"));
+    let source = Subtopology { source_topics: vec![text(&topic)], ..Subtopology::default() };
+    let join = StreamsGroupHeartbeatRequest {
+        group_id: text(&group),
+        member_id: text("member"),
+        rebalance_timeout_ms: 60_000,
+        topology: Some(Topology { epoch: 0, subtopologies: vec![source] }),
+        process_id: Some(text("process")),
+        active_tasks: Some(Vec::new()),
+        standby_tasks: Some(Vec::new()),
+        warmup_tasks: Some(Vec::new()),
+        ..StreamsGroupHeartbeatRequest::default()
+    };
+    commit(&mut client, &group, &topic, 1);
+    assert_eq!(client.call(1, &join).error_code, 0);
+    assert_eq!(
+        client.call(1, &StreamsGroupHeartbeatRequest { member_epoch: -1, ..join }).error_code,
+        0
+    );
+    commit(&mut client, &group, &topic, 2);
+    let reset = format!(
+        "kafka-consumer-groups --bootstrap-server {broker} --group {group} --reset-offsets \
+         --topic {topic} --to-earliest --execute"
+    );
+    run(&reset, b"")?;
+    assert_eq!(committed(&mut client, &group, &topic), 2);
+    Ok(())
+}
+
+#[test]
 fn addresses_may_have_a_scheme() -> Result<()> {
     let admin = format!("127.0.0.1:{}", free_port_pair());
     let broker = Broker::start_kind(Kind::Kelda, &[("kelda.admin.listener", &admin)]);

@@ -409,8 +409,13 @@ impl Named {
 }
 
 /// A group of consumers; `None` where there is none of this name.
-pub(super) fn consumers(cluster: &mut Cluster, id: &str) -> Result<Option<Group>, CliError> {
-    Ok(cluster.describe(id)?.filter(|group| ["classic", "consumer"].contains(&group.kind)))
+fn consumers(cluster: &mut Cluster, id: &str) -> Result<Option<Group>, CliError> {
+    Ok(cluster.describe(id)?.filter(has_consumers))
+}
+
+/// Whether this tool manages groups of the type.
+pub(super) fn has_consumers(group: &Group) -> bool {
+    ["classic", "consumer"].contains(&group.kind)
 }
 
 /// `orders:0,1;users:3`.

@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use clap::Args;
-use kelda_client::admin::{Cluster, Committer, Group, Place};
+use kelda_client::admin::{Cluster, Committer, Place};
 use protocol_compat::ErrorCode;
 use protocol_compat::hashing::java_string_hash;
 
 use super::columns::{Column, print};
-use super::consumer_groups::{Named, Refusal, consumers, message};
+use super::consumer_groups::{Named, Refusal, has_consumers, message};
 use super::{HASH_MAP_CAPACITY, failed, in_hash_order, log, partition_hash};
 use crate::group::ago;
 use crate::output::{payload, print_raw};
@@ -96,7 +96,16 @@ impl Reset {
         let mut rows = Vec::new();
         in_hash_order(&mut groups, HASH_MAP_CAPACITY, |group| java_string_hash(group));
         for id in groups {
-            if let Some(group) = consumers(cluster, &id)?.filter(Group::is_live) {
+            let group = cluster.describe(&id)?;
+            // An empty streams group would accept the commit (KAFKA-20454).
+            if group.as_ref().is_some_and(|group| group.kind == "streams") {
+                say!("");
+                say!(
+                    "Error: '{id}' is a streams group: reset its offsets with `kelda group reset`."
+                );
+                continue;
+            }
+            if let Some(group) = group.filter(|group| has_consumers(group) && group.is_live()) {
                 say!("");
                 say!(
                     "Error: Assignments can only be reset if the group '{id}' is inactive, but the current state is {}.",
