@@ -13,7 +13,6 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kelda_config::dynamic;
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::{DirectoryId, Offset, PartitionIndex};
 use storage::copy::{CopyError, LogCopy, STEP_BYTES};
@@ -25,14 +24,12 @@ use crate::core::Core;
 use crate::core::shared::BrokerState;
 use crate::kraft::assignments::assign;
 use crate::log_dirs;
-use crate::quota::bucket::Bucket;
+use crate::quota::resizable::WINDOW;
 use crate::runtime::background::Background;
 use crate::runtime::clock::monotonic;
 use crate::runtime::device::{PIECE_BYTES, Priority};
 use crate::runtime::tasks::{self, Task};
 
-/// Unused rate that a copy may catch up with.
-const WINDOW: Duration = Duration::from_secs(1);
 /// How often a move checks whether a truncation or compaction of its source has ended.
 const STABLE_POLL: Duration = Duration::from_millis(10);
 /// How often a move that has caught up checks whether the controller is back.
@@ -192,7 +189,6 @@ async fn copy(
     moving: &Move,
 ) -> Result<LogCopy, Ended> {
     await_stable(partition, moving).await?;
-    let mut rate = Bucket::new(bytes_a_second(core), WINDOW, WINDOW, monotonic());
     let (directories, now, to) =
         (Arc::clone(&core.shared.directories), core.wall_clock(), moving.to);
     // The operator may have just made room for this move.
@@ -235,7 +231,7 @@ async fn copy(
             Ok(Some(slice)) if !space.take_spare(slice.len.into()) => Err(Ended::NoSpace),
             Ok(Some(slice)) => {
                 let now = core.wall_clock();
-                rate.charge(monotonic(), slice.len.into());
+                core.shared.throttles.moves.charge(slice.len.into());
                 let turn = space.device.join(Priority::Maintenance, slice.len.into());
                 space.device.wait(turn).await;
                 let take = move || {
@@ -252,7 +248,7 @@ async fn copy(
                 copy = back;
                 moving.end.set(copy.end());
                 moving.size_bytes.set(copy.size_bytes());
-                wait(core, moving, &mut rate).await;
+                wait(core, moving).await;
                 taken.map_err(Ended::from)
             }
             Err(ended) => Err(ended),
@@ -295,24 +291,13 @@ fn next_slice(
 }
 
 /// Waits until the rate allows more, which may change meanwhile.
-async fn wait(core: &Core, moving: &Move, rate: &mut Bucket) {
-    loop {
-        let wait = rate.wait(monotonic());
-        if wait.is_zero() || moving.is_cancelled.get() || check_target(core, moving.to).is_err() {
+async fn wait(core: &Core, moving: &Move) {
+    while let Some(wait) = core.shared.throttles.moves.try_take(0) {
+        if moving.is_cancelled.get() || check_target(core, moving.to).is_err() {
             return;
         }
         tokio::time::sleep(wait.min(WINDOW)).await;
-        rate.set_rate(bytes_a_second(core), monotonic());
     }
-}
-
-/// `replica.alter.log.dirs.io.max.bytes.per.second`, of which each core has its part.
-fn bytes_a_second(core: &Core) -> f64 {
-    let image = core.image();
-    let settings =
-        dynamic::effective(&core.config().settings, image.configs(), core.shared.node_id());
-    let rate = settings.int("replica.alter.log.dirs.io.max.bytes.per.second").max(1);
-    rate as f64 / core.shared.placement.count() as f64
 }
 
 async fn discard(core: &Core, directory: DirectoryId, copy: LogCopy) {

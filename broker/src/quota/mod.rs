@@ -13,6 +13,7 @@
 pub mod bucket;
 pub(crate) mod limit;
 pub mod replication;
+pub(crate) mod resizable;
 pub mod rules;
 pub mod window;
 

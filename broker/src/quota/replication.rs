@@ -12,6 +12,7 @@ use kelda_config::throttled::Replica;
 use kelda_config::throttled::Throttled;
 
 use super::bucket::Bucket;
+use super::resizable::Rate;
 
 /// What this broker's throttled replicas may send, or get.
 #[derive(Debug)]
@@ -69,6 +70,12 @@ impl Throttle {
 
 const LEADER_RATE: &str = "leader.replication.throttled.rate";
 const FOLLOWER_RATE: &str = "follower.replication.throttled.rate";
+const MOVE_RATE: &str = "replica.alter.log.dirs.io.max.bytes.per.second";
+
+/// A bucket without a rate could hold no debt, so a rate of 0 would throttle nothing.
+fn rate(settings: &Settings, name: &str) -> f64 {
+    settings.int(name).max(1) as f64
+}
 
 /// The throttles of a broker.
 #[derive(Debug)]
@@ -77,6 +84,8 @@ pub struct Throttles {
     pub leader: Throttle,
     /// Of what it fetches as a follower.
     pub follower: Throttle,
+    /// Of the replicas that move between its log directories.
+    pub(crate) moves: Rate,
 }
 
 impl Throttles {
@@ -86,14 +95,18 @@ impl Throttles {
         let seconds = u64::try_from(settings.int("replication.quota.window.size.seconds"));
         let window = Duration::from_secs(seconds.unwrap_or(1));
         let samples = u32::try_from(settings.int("replication.quota.window.num")).unwrap_or(1);
-        let throttle = |rate| Throttle::new(settings.int(rate) as f64, window, samples, now);
-        Self { leader: throttle(LEADER_RATE), follower: throttle(FOLLOWER_RATE) }
+        let throttle = |name| Throttle::new(rate(settings, name), window, samples, now);
+        let (leader, follower) = (throttle(LEADER_RATE), throttle(FOLLOWER_RATE));
+        let throttles = Self { leader, follower, moves: Rate::default() };
+        throttles.configure(settings, now);
+        throttles
     }
 
     /// Takes other rates.
     pub fn configure(&self, settings: &Settings, now: Instant) {
-        self.leader.change(|bucket| bucket.set_rate(settings.int(LEADER_RATE) as f64, now));
-        self.follower.change(|bucket| bucket.set_rate(settings.int(FOLLOWER_RATE) as f64, now));
+        self.leader.change(|bucket| bucket.set_rate(rate(settings, LEADER_RATE), now));
+        self.follower.change(|bucket| bucket.set_rate(rate(settings, FOLLOWER_RATE), now));
+        self.moves.set(u64::try_from(settings.int(MOVE_RATE)).ok());
     }
 }
 
@@ -137,6 +150,24 @@ mod tests {
         throttles.leader.count(&all, OWN, 5000, at(500));
         throttles.configure(&settings("9223372036854775807"), at(500));
         assert_eq!(wait(&all, false, 500), 0, "the throttle was removed");
+    }
+
+    #[test]
+    fn every_rate_that_is_lowered_to_0_throttles_until_it_is_restored() {
+        let now = monotonic();
+        let throttles = Throttles::new(&Settings::default(), now);
+        let are_used_up = |now| {
+            let moves = throttles.moves.try_take(0) > Some(Duration::from_millis(1));
+            [throttles.leader.is_used_up(now), throttles.follower.is_used_up(now), moves]
+        };
+        let zeros = [LEADER_RATE, FOLLOWER_RATE, MOVE_RATE].map(|name| format!("{name}=0"));
+        throttles.configure(&Settings::load(None, [], &zeros).expect("valid"), now);
+        throttles.leader.count(&Throttled::All, OWN, 1 << 20, now);
+        throttles.follower.count(&Throttled::All, OWN, 1 << 20, now);
+        throttles.moves.charge(1 << 20);
+        assert_eq!(are_used_up(now), [true; 3]);
+        throttles.configure(&Settings::default(), now);
+        assert_eq!(are_used_up(now + Duration::from_millis(1)), [false; 3]);
     }
 
     #[test]

@@ -32,13 +32,13 @@ mod deletion;
 mod error;
 mod expiry;
 mod handle;
-mod limits;
 mod metadata;
 pub(crate) mod read;
 pub(crate) mod rebuild;
 mod refill;
 pub(crate) mod replicas;
 mod restored;
+mod retries;
 pub(crate) mod stats;
 mod upload;
 
@@ -52,10 +52,11 @@ use kelda_objects::{Cache, Store, StoreConfig};
 
 pub(crate) use self::deletion::clean_up_deleted_topics;
 pub(crate) use self::expiry::expired_under;
-use self::limits::{Rate, Retries, Slots};
 use self::metadata::Metadata;
 pub(crate) use self::replicas::RemoteLogs;
+use self::retries::Retries;
 use crate::core::Core;
+use crate::quota::resizable::{Rate, Slots};
 use crate::runtime::budget::Budget;
 use crate::runtime::{host, lock};
 

@@ -36,10 +36,10 @@ pub(super) use self::logs::Copies;
 pub(crate) use self::logs::{lacks_cut, set_targets, spoiled_cuts};
 pub(crate) use self::requests::{Last, is_saved, request};
 use super::handle::Handle;
-use super::limits::Rate;
 use super::{RemoteStorage, lock, may_write};
 use crate::core::Core;
 use crate::core::shared::Shared;
+use crate::quota::resizable::Rate;
 use crate::runtime::clock::monotonic;
 use crate::runtime::tasks::Task;
 
