@@ -38,6 +38,10 @@ const FULL_BACKOFF: Duration = Duration::from_secs(2);
 const SURVEY_STEP: usize = 1_024;
 /// The least that is read at a time.
 const BUFFER_BYTES_MIN: usize = 64 << 10;
+/// Smaller key maps would need so many passes that fewer threads are faster.
+const MAP_BYTES_MIN: usize = 1 << 20;
+/// Kafka's limit for one thread. The whole map is charged to the memory budget, even if unused.
+const MAP_BYTES_MAX: usize = 2 << 30;
 const DEDUPE_BUFFER: &str = "log.cleaner.dedupe.buffer.size";
 const DEDUPE_BUFFER_DEFAULT: usize = 128 << 20;
 
@@ -66,10 +70,11 @@ impl CleanerConfig {
     pub fn of(settings: &Settings) -> Self {
         let size = |name| usize::try_from(settings.int(name)).unwrap_or(0);
         let number = |name| kelda_config::valid::double(settings.text(name)).unwrap_or(f64::MAX);
+        let threads = size("log.cleaner.threads").min(size(DEDUPE_BUFFER) / MAP_BYTES_MIN).max(1);
         Self {
             enable: settings.flag("log.cleaner.enable"),
-            threads: size("log.cleaner.threads").max(1),
-            dedupe_buffer_bytes: size(DEDUPE_BUFFER),
+            threads,
+            dedupe_buffer_bytes: size(DEDUPE_BUFFER).min(threads.saturating_mul(MAP_BYTES_MAX)),
             load_factor: number("log.cleaner.io.buffer.load.factor"),
             io_buffer_bytes: size("log.cleaner.io.buffer.size"),
             max_bytes_per_second: number("log.cleaner.io.max.bytes.per.second"),
@@ -478,6 +483,17 @@ mod tests {
                 backoff: Duration::from_secs(15),
             }
         );
+    }
+
+    #[test]
+    fn extreme_settings_leave_each_thread_a_usable_key_map() {
+        let shares = |setting: &str| {
+            let config = Arc::clone(&cleaner(&[setting]).config.borrow());
+            (config.threads, config.dedupe_buffer_bytes / config.threads)
+        };
+        assert_eq!(shares("log.cleaner.threads=2147483647"), (128, MAP_BYTES_MIN));
+        assert_eq!(shares("log.cleaner.threads=0"), (1, DEDUPE_BUFFER_DEFAULT));
+        assert_eq!(shares(&format!("{DEDUPE_BUFFER}={}", i64::MAX)), (1, MAP_BYTES_MAX));
     }
 
     #[test]

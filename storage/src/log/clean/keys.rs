@@ -39,7 +39,7 @@ impl KeyMap {
         let load = if load > 0.0 { load.min(LOAD_MAX) } else { LOAD_MAX };
         let offsets = usize::try_from((end.0 - first.0).max(0)).unwrap_or(usize::MAX);
         // No more than a key for each offset.
-        let useful = (offsets as f64 / load) as usize + 1;
+        let useful = ((offsets as f64 / load) as usize).saturating_add(1);
         let slots = (bytes / ENTRY_BYTES).min(useful).clamp(1, u32::MAX as usize);
         let [low, high] = [secret as u64, (secret >> 64) as u64];
         Self {
@@ -49,6 +49,14 @@ impl KeyMap {
             limit: ((slots as f64 * load) as usize).min(slots - 1),
             first,
             hasher: SipHasher13::new_with_keys(low, high),
+        }
+    }
+
+    /// Enlarges an empty map that is too small for a batch of `keys`. A cleaning maps whole batches,
+    /// so it could otherwise make no progress.
+    pub(super) fn fit_first_batch(&mut self, keys: usize) {
+        if self.count == 0 && self.limit < keys {
+            (self.entries, self.limit) = (vec![[0; 2]; keys + keys / 8 + 1], keys);
         }
     }
 
@@ -143,6 +151,17 @@ mod tests {
         assert_eq!(map.entries.len(), 11);
         assert!(map.limit >= 9);
         assert_eq!(KeyMap::new(Offset(10), Offset(10), 128 << 20, 0.9, 7).entries.len(), 1);
+    }
+
+    #[test]
+    fn the_first_batch_fits_under_any_settings() {
+        for (bytes, load) in [(0, 0.9), (1600, f64::MIN_POSITIVE), (1600, f64::NAN)] {
+            let mut map = KeyMap::new(Offset(0), Offset(1000), bytes, load, 7);
+            map.fit_first_batch(200);
+            assert!((0..200_i64).all(|it| map.put(map.hash(&it.to_be_bytes()), Offset(it))));
+            map.fit_first_batch(400);
+            assert!(!map.put(map.hash(b"next"), Offset(200)), "a later batch needs another pass");
+        }
     }
 
     #[test]

@@ -54,7 +54,8 @@ pub trait Pace: std::fmt::Debug + Send + Sync {
 pub struct CleaningOrder {
     /// The wall clock.
     pub now: Timestamp,
-    /// Most memory for the map of keys (`log.cleaner.dedupe.buffer.size` for one thread). Bytes.
+    /// Most memory for the map of keys (`log.cleaner.dedupe.buffer.size` for one thread). Bytes; the first
+    /// batch may take more.
     pub map_bytes: usize,
     /// The part of it that may be used (`log.cleaner.io.buffer.load.factor`).
     pub map_load: f64,
@@ -299,6 +300,7 @@ impl Mapping {
                     if !skips && header.last_offset() >= *from {
                         hash_keys(&keys, header, batch, *from, &mut hashes)
                             .map_err(|error| unreadable(&error))?;
+                        keys.fit_first_batch(hashes.len());
                         for (hash, offset) in hashes.drain(..) {
                             if !keys.put(hash, offset) {
                                 return Ok(false);
@@ -312,12 +314,6 @@ impl Mapping {
                 break;
             }
             mapped_to = mapped_to.max(source.end);
-        }
-        if mapped_to <= *from {
-            return Err(Halt::Uncleanable(format!(
-                "a batch has more keys than fit in {} bytes (log.cleaner.dedupe.buffer.size)",
-                order.map_bytes
-            )));
         }
         let report = CleaningReport {
             upto: mapped_to,

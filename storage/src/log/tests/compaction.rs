@@ -425,7 +425,7 @@ fn keys_that_do_not_fit_take_several_passes() {
 }
 
 #[test]
-fn a_batch_with_more_keys_than_there_is_memory_for_is_said() {
+fn a_batch_with_more_keys_than_there_is_memory_for_is_cleaned() {
     let mut t = T::new(LogConfig { segment_bytes: 4000, ..config() });
     let keys: Vec<[u8; 1]> = (0..30).map(|n| [n]).collect();
     let records: Vec<(&[u8], Option<&[u8]>)> =
@@ -433,12 +433,9 @@ fn a_batch_with_more_keys_than_there_is_memory_for_is_said() {
     t.pairs(Pairs { records: &records, ..Pairs::default() });
     t.roll();
     let outcome = t.try_clean(16 * 12);
-    assert!(
-        matches!(&outcome, Some(CleaningOutcome::Uncleanable(why)) if why.contains("dedupe")),
-        "{outcome:?}"
-    );
-    assert_eq!(t.log.cleanable(Timestamp(t.now)), None);
-    assert!(t.log.uncleanable_bytes(Timestamp(t.now)).is_some_and(|bytes| bytes > 0));
+    let Some(CleaningOutcome::Done(report)) = &outcome else { panic!("{outcome:?}") };
+    assert_eq!((report.keys, report.upto), (30, Offset(30)));
+    assert_eq!(t.log.uncleanable_bytes(Timestamp(t.now)), None);
 }
 
 #[test]
