@@ -7,7 +7,9 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 use integration::harness::{Broker, Kind, build_kelda, free_port_pair};
 use integration::load::{commit, committed};
+use integration::wire::requests::text;
 use integration::wire::{Client, create_topic, unique};
+use protocol_compat::codec::streams::{StreamsGroupHeartbeatRequest, Subtopology, Topology};
 
 /// Runs a command line, split at spaces, and returns its standard output.
 pub(crate) fn run(line: &str, input: &[u8]) -> Result<Vec<u8>> {
@@ -119,7 +121,11 @@ fn a_reset_plan_may_come_from_a_spreadsheet() -> Result<()> {
 fn the_consumer_group_tool_does_not_reset_a_streams_group() -> Result<()> {
     let (broker, mut client) = (Broker::shared(), Client::connect(Broker::shared())?);
     let (topic, group) = (create_topic(&mut client, "streamed", 1), unique("streams"));
-    let source = Subtopology { source_topics: vec![text(&topic)], ..Subtopology::default() };
+    let source = Subtopology {
+        subtopology_id: text("0"),
+        source_topics: vec![text(&topic)],
+        ..Subtopology::default()
+    };
     let join = StreamsGroupHeartbeatRequest {
         group_id: text(&group),
         member_id: text("member"),

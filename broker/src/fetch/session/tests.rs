@@ -258,7 +258,7 @@ fn an_old_session_of_a_consumer_yields_to_a_larger_one() {
 }
 
 #[test]
-fn a_consumer_evicts_only_the_smallest_session_and_not_for_denied_partitions() {
+fn a_consumer_evicts_only_the_smallest_session_and_not_for_failed_partitions() {
     let now = crate::runtime::clock::monotonic();
     let mut sessions = Sessions::new(CoreId(0), 3);
     let ids = [9, 1, 5].map(|partitions| begin_with(&mut sessions, partitions, false, now));
@@ -266,9 +266,9 @@ fn a_consumer_evicts_only_the_smallest_session_and_not_for_denied_partitions() {
     for id in ids {
         sessions.open(12, &request(id, 1, &[]), later).expect("known");
     }
-    let error_code = ErrorCode::TopicAuthorizationFailed;
-    let denied = [0, 1].map(|index| FetchPartitionResponse { error_code, ..answer(index, 0, 0) });
-    assert_eq!(sessions.begin(12, &plan(&request(0, 0, &[0, 1])), &denied, false, later), 0);
+    let error_code = ErrorCode::NotLeaderOrFollower;
+    let failed = [0, 1].map(|index| FetchPartitionResponse { error_code, ..answer(index, 0, 0) });
+    assert_eq!(sessions.begin(12, &plan(&request(0, 0, &[0, 1])), &failed, false, later), 0);
     assert_ne!(begin_with(&mut sessions, 10, false, later), 0);
     assert_eq!(ids.map(|id| sessions.get(id).is_some()), [true, false, true]);
     sessions.max_bytes = [sessions.size_bytes; 2];

@@ -16,7 +16,7 @@ use kafka_protocol::messages::{
     GetTelemetrySubscriptionsRequest, PushTelemetryRequest,
 };
 
-use super::rig::{Rig, TIMEOUT, equal, record, rejected, takes_at_least};
+use super::rig::{Rig, TIMEOUT, equal, record, rejected, takes_at_least, until};
 use super::{Case, case};
 
 /// A listener that brokers do not use among themselves.
