@@ -70,7 +70,7 @@ pub async fn push(
     };
     let now = core.now();
     let told = match core.shared.telemetry.accept(&client(connection, context), &push, now) {
-        Ok(_) if request.metrics.is_empty() => Ok(()),
+        Ok(accepted) if !accepted.is_requested || request.metrics.is_empty() => Ok(()),
         Ok(accepted) => {
             let source = Source {
                 instance: push.instance,

@@ -44,6 +44,8 @@ pub struct Accepted {
     pub codec: Codec,
     /// How long it stands.
     pub for_time: Duration,
+    /// Whether a subscription asks this client for metrics. Others are discarded (KAFKA-21711).
+    pub is_requested: bool,
 }
 
 #[derive(Debug)]
@@ -169,7 +171,8 @@ impl Instances {
         if push.bytes > bytes_max {
             return Err(ErrorCode::TelemetryTooLarge);
         }
-        Ok(Accepted { codec, for_time: patience(instance.plan.interval) })
+        let is_requested = !instance.plan.metrics.is_empty();
+        Ok(Accepted { codec, for_time: patience(instance.plan.interval), is_requested })
     }
 }
 
@@ -205,6 +208,17 @@ mod tests {
         assert_eq!(told(Push { is_last: true, ..push(&plan) }, SECOND * 3), None, "the last one");
         assert_eq!(told(push(&plan), SECOND * 9), Some(42), "it has said goodbye");
         assert_eq!(told(Push { instance: Uuid::nil(), ..push(&plan) }, SECOND), Some(42));
+    }
+
+    #[test]
+    fn metrics_are_kept_only_under_a_subscription() {
+        for (mut instances, expected) in [(Instances::default(), false), (instances("1000"), true)]
+        {
+            let (now, client) = (Instant::now(), client("a"));
+            let plan = instances.ask(&client, Uuid::nil(), now).expect("a new client");
+            let accepted = instances.push(&client, &push(&plan), 100, now).expect("accepted");
+            assert_eq!(accepted.is_requested, expected);
+        }
     }
 
     #[test]
