@@ -139,10 +139,8 @@ fn the_consumer_group_tool_does_not_reset_a_streams_group() -> Result<()> {
     };
     commit(&mut client, &group, &topic, 1);
     assert_eq!(client.call(1, &join).error_code, 0);
-    assert_eq!(
-        client.call(1, &StreamsGroupHeartbeatRequest { member_epoch: -1, ..join }).error_code,
-        0
-    );
+    let leave = StreamsGroupHeartbeatRequest { member_epoch: -1, topology: None, ..join };
+    assert_eq!(client.call(1, &leave).error_code, 0);
     commit(&mut client, &group, &topic, 2);
     let reset = format!(
         "kafka-consumer-groups --bootstrap-server {broker} --group {group} --reset-offsets \
