@@ -15,6 +15,8 @@ campaign_in = KELDA_BIN="$(call broker_in,$1)" "$(BUILD_DIR)/$(1:dev=debug)/camp
 CAMPAIGN = $(call campaign_in,$(CAMPAIGN_PROFILE))
 BENCHMARK = $(call campaign_in,$(BENCH_PROFILE))
 LIVE_TESTS = integration/test.sh --workspace --test live --
+# `--test tidy` shares the build with `make test`.
+BUILD_TEST_BINARIES = $(CARGO) build --locked --workspace --features integration/live,integration/kafka --bin kelda --bin campaign --test tidy
 SIM_TESTS = $(CARGO) test --profile sim --locked -p broker -p controller -p kelda-coordinator -p storage --lib --
 
 .PHONY: campaign-binaries bench-binaries
@@ -28,6 +30,12 @@ campaign-binaries bench-binaries: setup-faults
 compat-secure: ## Run every stock client over TLS and with each SASL mechanism [CELLS]
 	integration/setup.sh clients gssapi
 	KELDA_TEST_CELLS='$(CELLS)' $(LIVE_TESTS) --nocapture --test-threads 2 security::clients::matrix::
+
+# CLIENTS='sarama kcat' selects clients of compat/load.tsv, and BROKER is kelda or kafka.
+# The defaults are all clients, both brokers, RESTARTS=3, ELECTIONS=200 and OFFSETS=1000000.
+client-restarts: setup-clients ## Compare the stock clients' errors with Kafka's, under restarts and elections [CLIENTS BROKER RESTARTS ELECTIONS OFFSETS]
+	$(BUILD_TEST_BINARIES)
+	$(call campaign_in,dev) client-restarts clients='$(CLIENTS)' broker=$(BROKER) restarts=$(RESTARTS) elections=$(ELECTIONS) offsets=$(OFFSETS)
 
 clickhouse-test debezium-test iceberg-test quix-test: $(if $(KELDA_BIN),,build) ## Install that application and check its results [KELDA_BIN]
 	integration/setup.sh $(@:-test=)
@@ -64,12 +72,11 @@ mirror-waves-test: ## Move from three Kafka brokers in three waves, and return w
 	KELDA_MIRROR_TOPICS=$(TOPICS) KELDA_MIRROR_ACLS=$(ACLS) $(LIVE_TESTS) --nocapture mirror::waves::
 
 # The old binary is KELDA_BEFORE, or else each commit in RELEASE, which is built once.
-# `--test tidy` shares the build with `make test`.
 RELEASE ?= fb66e2a 26cfba5 504feda fba3144 4f824556 611f73e0 c3a7280d
 BEFORE = $(or $(KELDA_BEFORE),$(RELEASE:%=$(BUILD_DIR)/released/%/kelda))
 upgrade-test: ROUNDS = 1
 upgrade-test: setup-faults setup-clients $(BEFORE) ## Upgrade from each release under load, and go back [RELEASE KELDA_BEFORE]
-	$(CARGO) build --locked --workspace --features integration/live,integration/kafka --bin kelda --bin campaign --test tidy
+	$(BUILD_TEST_BINARIES)
 	for before in $(BEFORE); do \
 	  KELDA_BEFORE=$$before KELDA_BIN="$${KELDA_BIN:-$(BUILD_DIR)/debug/kelda}" $(BUILD_DIR)/debug/campaign killloop $(ROUNDS) $(SEED) upgrade || exit; \
 	done

@@ -18,6 +18,8 @@ mod upgrade_bucket;
 use std::env;
 use std::process::{ExitCode, Termination};
 
+use integration::chaos::client_restarts;
+
 const USAGE: &str = "usage: campaign PROGRAM [ARGUMENTS...]
 
   killloop [ROUNDS [SEED [CAMPAIGN]]]  CAMPAIGN is power [ext4|xfs], write-errors [ext4|xfs],
@@ -29,6 +31,7 @@ const USAGE: &str = "usage: campaign PROGRAM [ARGUMENTS...]
   backup [CELL[=COUNT]...]             CELL is exact, requests or growth.
   bench [OPTIONS...]                   See docs/bench/method.md.
   bystander [CELLS [SETUPS...]]        SETUPS are default, container and kafka.
+  client-restarts [NAME=VALUE...]      NAME is clients, broker, restarts, elections or offsets.
   compaction [MB [KEYS [ROUNDS]]]
   console [PARTITIONS]
   growth                               See docs/bench/growth.md.
@@ -53,6 +56,7 @@ fn main() -> ExitCode {
         Some("backup") => integration::chaos::backup::run(&Vec::from_iter(arguments())).report(),
         Some("bench") => bench::main().report(),
         Some("bystander") => bystander::main().report(),
+        Some("client-restarts") => client_restarts::run(&Vec::from_iter(arguments())).report(),
         Some("compaction") => compaction::main().report(),
         Some("console") => console::main().report(),
         Some("failover") => failover::main(),

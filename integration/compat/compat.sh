@@ -37,7 +37,7 @@ if [ $# -eq 0 ]; then
   exit
 fi
 client=$1; shift
-folder=$(awk -F '\t' -v client="$client" '$1 == client { print $2 }' "$here"/{,registry-}clients.tsv)
-[ -n "$folder" ] || { echo "compat.sh: unknown client $client; see clients.tsv and registry-clients.tsv" >&2; exit 2; }
+folder=$(awk -F '\t' -v client="$client" '$1 == client { print $2; exit }' "$here"/{,registry-}clients.tsv "$here/load.tsv")
+[ -n "$folder" ] || { echo "compat.sh: unknown client $client; see clients.tsv, registry-clients.tsv and load.tsv" >&2; exit 2; }
 dir=$(installed "$folder") || exit 1
 exec "$here/$folder/run" "$dir" "$client" "$address" "$@"

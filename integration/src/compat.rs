@@ -27,6 +27,36 @@ pub struct Client {
     pub title: String,
 }
 
+/// A client of `load.tsv`.
+#[derive(Clone, Debug)]
+pub struct LoadClient {
+    pub(crate) name: String,
+    folder: String,
+    pub(crate) is_idempotent: bool,
+    /// The roles of each of its processes.
+    pub(crate) processes: Vec<Vec<String>>,
+}
+
+impl LoadClient {
+    pub(crate) fn roles(&self) -> impl Iterator<Item = &str> {
+        self.processes.iter().flatten().map(String::as_str)
+    }
+
+    pub(crate) fn input(&self) -> String {
+        format!("{}-input", self.name)
+    }
+
+    pub(crate) fn output(&self) -> String {
+        format!("{}-output", self.name)
+    }
+
+    /// Installs the client if necessary, which would look like a stall if it happened at its start.
+    pub(crate) fn install(&self) -> Result<()> {
+        let mut command = Command::new(folder().join("compat.sh"));
+        run(command.args(["--installed", &self.folder]), LIMIT).map(drop)
+    }
+}
+
 /// What a client said of a feature.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Said {
@@ -67,6 +97,25 @@ pub fn clients() -> Result<Vec<Client>> {
         Ok(Client { name, title })
     };
     rows("clients.tsv")?.into_iter().map(client).collect()
+}
+
+/// The clients of `load.tsv` with these names, or all if no name is given.
+///
+/// # Errors
+/// The file cannot be read, or lacks a name or a client of `clients.tsv`.
+pub fn load_clients(names: &[&str]) -> Result<Vec<LoadClient>> {
+    let client = |row: Vec<String>| {
+        let [name, folder, delivery, roles] = row.try_into().ok().context("four columns")?;
+        let processes = roles.split(' ').map(|it| it.split(',').map(str::to_owned).collect());
+        let is_idempotent = delivery == "idempotent";
+        Ok(LoadClient { name, folder, is_idempotent, processes: processes.collect() })
+    };
+    let mut all = rows("load.tsv")?.into_iter().map(client).collect::<Result<Vec<_>>>()?;
+    for name in clients()?.iter().map(|it| it.name.as_str()).chain(names.iter().copied()) {
+        ensure!(all.iter().any(|it| it.name == name), "load.tsv has no client {name}");
+    }
+    all.retain(|it| names.is_empty() || names.contains(&it.name.as_str()));
+    Ok(all)
 }
 
 /// Names and meanings of all features, in their order.

@@ -500,6 +500,9 @@ func main() {
 		fmt.Fprintln(os.Stderr, "unknown client", name)
 		os.Exit(2)
 	}
+	if len(wanted) > 0 && wanted[0] == "--load" {
+		runLoad(name, address, wanted[1:])
+	}
 	if len(wanted) > 0 && wanted[0] == "--read" {
 		for _, spec := range wanted[1:] {
 			topic, count, _ := strings.Cut(spec, ":")

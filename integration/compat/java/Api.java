@@ -50,4 +50,7 @@ interface Api {
     void deleteGroup(String group) throws Exception;
 
     boolean hasZstd();
+
+    /** Whether the consumer waits for the offsets of pending transactions (KIP-447). */
+    boolean fetchesStableOffsets();
 }

@@ -102,6 +102,10 @@ class Api011 implements Api {
         throw lacks("requests about groups");
     }
 
+    public boolean fetchesStableOffsets() {
+        return false;
+    }
+
     public boolean hasZstd() {
         return false;
     }

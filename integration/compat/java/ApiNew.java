@@ -82,6 +82,10 @@ abstract class ApiNew implements Api {
         get(admin.deleteConsumerGroups(List.of(group)).all());
     }
 
+    public boolean fetchesStableOffsets() {
+        return true;
+    }
+
     public boolean hasZstd() {
         return true;
     }

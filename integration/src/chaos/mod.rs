@@ -1,6 +1,7 @@
 //! Campaigns that inject faults into real brokers under load and check the resulting history.
 
 pub mod backup;
+pub mod client_restarts;
 pub mod failover;
 pub mod full_disk;
 pub mod killclean;

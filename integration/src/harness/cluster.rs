@@ -53,7 +53,12 @@ impl Cluster {
     /// When one does not.
     #[must_use]
     pub fn start(settings: &[(&str, &str)]) -> Self {
-        let node = |_| Broker::unstarted(Kind::Kelda, free_port_pair(), temporary());
+        Self::start_kind(Kind::Kelda, settings)
+    }
+
+    /// As [`Self::start`], of a given kind.
+    pub(crate) fn start_kind(kind: Kind, settings: &[(&str, &str)]) -> Self {
+        let node = |_| Broker::unstarted(kind, free_port_pair(), temporary());
         Self::of((0..3).map(node).collect(), settings)
     }
 

@@ -188,41 +188,53 @@ impl Router {
 
     /// Starts a reassignment.
     pub fn reassign(&self, topic: &str, index: i32, replicas: &[i32]) -> Result<()> {
-        let partition = ReassignablePartition::default()
-            .with_partition_index(index)
-            .with_replicas(Some(replicas.iter().copied().map(BrokerId).collect()));
         let topic = ReassignableTopic::default()
             .with_name(topic_name(topic))
-            .with_partitions(vec![partition]);
-        let request = AlterPartitionReassignmentsRequest::default().with_topics(vec![topic]);
+            .with_partitions(vec![reassignment(index, replicas)]);
+        self.reassign_topics(vec![topic])
+    }
+
+    fn reassign_topics(&self, topics: Vec<ReassignableTopic>) -> Result<()> {
+        let request = AlterPartitionReassignmentsRequest::default().with_topics(topics);
         let response = self.any()?.try_call(0, &request)?;
         success("AlterPartitionReassignments", response.error_code)?;
-        success("AlterPartitionReassignments", response.responses[0].partitions[0].error_code)
+        let mut partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
+        partitions.try_for_each(|it| success("AlterPartitionReassignments", it.error_code))
     }
 
     /// Asks for `node` to lead every partition that it has a replica of. Succeeds if it leads all
     /// of them already.
     pub fn lead_all(&self, node: i32) -> Result<()> {
-        let mut pending = Vec::new();
+        self.lead(|_, _| Some(node)).with_context(|| format!("node {node} does not lead yet"))
+    }
+
+    /// As [`Self::lead_all`], for the leader that a function names for a topic and a partition.
+    pub(crate) fn lead(&self, leader_of: impl Fn(&str, i32) -> Option<i32>) -> Result<()> {
+        let (mut reassignments, mut elections) = (Vec::new(), Vec::new());
         for topic in self.metadata()?.topics {
             let name = topic.name.context("a topic has no name")?;
-            let mut election = TopicPartitions::default().with_topic(name.clone());
-            for partition in topic.partitions {
-                let mut replicas: Vec<_> = partition.replica_nodes.iter().map(|id| id.0).collect();
-                let Some(place) = replicas.iter().position(|id| *id == node) else { continue };
-                if partition.leader_id.0 != node {
-                    replicas.rotate_left(place);
-                    self.reassign(&name, partition.partition_index, &replicas)?;
-                    election.partitions.push(partition.partition_index);
-                }
+            let moves = topic.partitions.iter().filter_map(|it| {
+                let index = it.partition_index;
+                let node = leader_of(&name, index).filter(|node| *node != it.leader_id.0)?;
+                let mut replicas: Vec<_> = it.replica_nodes.iter().map(|id| id.0).collect();
+                let place = replicas.iter().position(|id| *id == node)?;
+                replicas.rotate_left(place);
+                Some((index, reassignment(index, &replicas)))
+            });
+            let (indexes, partitions): (Vec<_>, Vec<_>) = moves.unzip();
+            if !indexes.is_empty() {
+                let topic = ReassignableTopic::default().with_name(name.clone());
+                reassignments.push(topic.with_partitions(partitions));
+                elections
+                    .push(TopicPartitions::default().with_topic(name).with_partitions(indexes));
             }
-            pending.extend((!election.partitions.is_empty()).then_some(election));
         }
-        if !pending.is_empty() {
-            let request = ElectLeadersRequest::default().with_topic_partitions(Some(pending));
+        if !elections.is_empty() {
+            self.reassign_topics(reassignments)?;
+            let request = ElectLeadersRequest::default().with_topic_partitions(Some(elections));
             let response = self.any()?.try_call(2, &request)?;
             return Err(ResponseError::new("Metadata", ErrorCode::PreferredLeaderNotAvailable))
-                .with_context(|| format!("node {node} does not lead yet: {response:?}"));
+                .with_context(|| format!("an election is pending: {response:?}"));
         }
         Ok(())
     }
@@ -249,6 +261,12 @@ impl Router {
         let partition = response.topics.first().and_then(|topic| topic.partitions.first());
         Ok(partition.map(|partition| partition.committed_offset))
     }
+}
+
+fn reassignment(index: i32, replicas: &[i32]) -> ReassignablePartition {
+    ReassignablePartition::default()
+        .with_partition_index(index)
+        .with_replicas(Some(replicas.iter().copied().map(BrokerId).collect()))
 }
 
 fn find_partition(metadata: &MetadataResponse, index: i32) -> Result<&MetadataResponsePartition> {

@@ -6,6 +6,7 @@ mod compat;
 mod connect;
 #[cfg(feature = "kafka")]
 mod jobs;
+mod restarts;
 #[cfg(feature = "kafka")]
 mod share_consumers;
 #[cfg(feature = "kafka")]

@@ -1,6 +1,7 @@
 //! The features of features.tsv for rdkafka: compat CLIENT ADDRESS [FEATURE...]
 
 mod client;
+mod load;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::mpsc;
@@ -339,6 +340,9 @@ fn attempt(feature: &'static str, address: String) -> String {
 fn main() {
     let arguments: Vec<String> = std::env::args().collect();
     let (address, wanted) = (&arguments[2], &arguments[3..]);
+    if wanted.first().is_some_and(|first| first == "--load") {
+        return load::run(address, &wanted[1..]);
+    }
     if wanted.first().is_some_and(|first| first == "--read") {
         let text = |bytes: Option<Vec<u8>>| String::from_utf8(bytes.unwrap_or_default()).expect("text");
         for spec in &wanted[1..] {
