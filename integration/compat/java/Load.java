@@ -112,7 +112,7 @@ public final class Load implements Runnable {
     private void consume() {
         try (KafkaConsumer<byte[], byte[]> consumer = member()) {
             while (true) {
-                for (ConsumerRecord<byte[], byte[]> record : api.poll(consumer, 1000)) print("consumed", new String(record.value()));
+                for (byte[] value : take(consumer, new HashMap<>())) print("consumed", new String(value));
                 try {
                     consumer.commitSync();
                 } catch (KafkaException error) {

@@ -132,7 +132,7 @@ impl Run {
 }
 
 fn parse(arguments: &[String]) -> Result<(Plan, Vec<Kind>)> {
-    let (clients, pause) = (load_clients(&[])?, Duration::from_millis(250));
+    let (clients, pause) = (load_clients(&[])?, Duration::from_millis(500));
     let mut plan = Plan { clients, restarts: 3, elections: 200, offsets: 1_000_000, pause };
     let mut kinds = vec![Kind::Kelda, Kind::Kafka];
     for argument in arguments {

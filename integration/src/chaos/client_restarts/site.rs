@@ -26,7 +26,9 @@ const RECORDS_PER_OFFSETS_PARTITION: usize = 100_000;
 const RECORDS_PER_COMMIT: usize = 1000;
 const FILLER: &str = "filler";
 
-const SETTINGS: [(&str, &str); 7] = [
+const SETTINGS: [(&str, &str); 8] = [
+    // On saturated CPUs, Kelda would demote a broker, which then loses every election.
+    ("kelda.self.healing.enable", "false"),
     ("min.insync.replicas", "2"),
     ("transaction.state.log.replication.factor", "3"),
     ("transaction.state.log.min.isr", "2"),
