@@ -31,7 +31,7 @@ const USAGE: &str = "usage: campaign PROGRAM [ARGUMENTS...]
   backup [CELL[=COUNT]...]             CELL is exact, requests or growth.
   bench [OPTIONS...]                   See docs/bench/method.md.
   bystander [CELLS [SETUPS...]]        SETUPS are default, container and kafka.
-  client-restarts [NAME=VALUE...]      NAME is clients, broker, restarts, elections or offsets.
+  client-restarts [NAME=VALUE...]      NAME is clients, broker, restarts, elections, offsets or pause.
   compaction [MB [KEYS [ROUNDS]]]
   console [PARTITIONS]
   growth                               See docs/bench/growth.md.

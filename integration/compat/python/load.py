@@ -94,7 +94,9 @@ class KafkaPython:
         self.kafka, self.address = importlib.import_module("kafka"), address
 
     def kind(self, error):
-        name = type(error).__name__
+        name, cause = type(error).__name__, error.__cause__ or error.__context__
+        if name == "KafkaError" and cause:
+            return self.kind(cause)
         return str(error) if name == "KafkaError" else name
 
     def is_recoverable(self, error):

@@ -2,6 +2,24 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+/// The clients' names for a broken or refused connection.
+const CONNECTION_ERRORS: [&str; 12] = [
+    "network",
+    "NetworkException",
+    "DisconnectException",
+    "KafkaConnectionError",
+    "NodeNotReadyError",
+    "KafkaJSBrokerNotFound",
+    "_TRANSPORT",
+    "_ALL_BROKERS_DOWN",
+    "BrokerTransportFailure",
+    "AllBrokersDown",
+    "Local: Broker transport failure",
+    "Local: All broker connections are down",
+];
+/// Any broker that stops closes its connections, and timing decides which client notices.
+pub(super) const NODE_DOWN: &str = "node down";
+
 /// What the runs on two brokers are compared by.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct ErrorKind {
@@ -26,6 +44,7 @@ pub(super) struct Events {
     pub(super) errors: BTreeMap<ErrorKind, Occurrences>,
     /// The roles whose next progress the campaign awaits.
     pub(super) idle: BTreeSet<String>,
+    pub(super) are_nodes_restarting: bool,
 }
 
 impl Events {
@@ -52,6 +71,8 @@ impl Events {
 
     /// Numbers are no part of a kind, because ports, ids and times differ between runs.
     pub(super) fn add_error(&mut self, kind: &str, is_fatal: bool, example: String) {
+        let is_node_down = self.are_nodes_restarting && CONNECTION_ERRORS.contains(&kind);
+        let kind = if is_node_down { NODE_DOWN } else { kind };
         let parts = kind.split(|it: char| it.is_ascii_digit()).filter(|it| !it.is_empty());
         let kind = ErrorKind { name: Vec::from_iter(parts).join("N"), is_fatal };
         self.errors.entry(kind).or_insert(Occurrences { count: 0, example }).count += 1;

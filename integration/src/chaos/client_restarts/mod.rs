@@ -33,7 +33,7 @@ pub struct Plan {
     pub clients: Vec<LoadClient>,
     /// Rolling restarts of all nodes.
     pub restarts: usize,
-    /// Each moves one partition of every topic, including the coordinators' topics.
+    /// Each moves a partition of both coordinators' topics, and some data partitions.
     pub elections: usize,
     /// Records in `__consumer_offsets` before the clients start.
     pub offsets: usize,
@@ -81,9 +81,8 @@ impl Run {
         // The restarts divide the elections into equal parts.
         let parts = plan.restarts + 1;
         for part in 0..parts {
-            for id in NODES.into_iter().filter(|_| part > 0) {
-                self.site.restart(id)?;
-                self.await_progress(&format!("restart {part} of node {id}"))?;
+            if part > 0 {
+                self.roll(part)?;
             }
             let end = plan.elections * (part + 1) / parts;
             for count in plan.elections * part / parts + 1..=end {
@@ -97,6 +96,16 @@ impl Run {
         self.outcomes = records::drain_and_check(&mut self.applications, &self.site)?;
         self.site.check_offsets_topic(plan.offsets)?;
         self.note("the records were checked");
+        Ok(())
+    }
+
+    fn roll(&mut self, round: usize) -> Result<()> {
+        self.applications.iter_mut().for_each(|it| it.events.are_nodes_restarting = true);
+        for id in NODES {
+            self.site.restart(id)?;
+            self.await_progress(&format!("restart {round} of node {id}"))?;
+        }
+        self.applications.iter_mut().for_each(|it| it.events.are_nodes_restarting = false);
         Ok(())
     }
 
@@ -136,7 +145,7 @@ fn parse(arguments: &[String]) -> Result<(Plan, Vec<Kind>)> {
     let mut plan = Plan { clients, restarts: 3, elections: 200, offsets: 1_000_000, pause };
     let mut kinds = vec![Kind::Kelda, Kind::Kafka];
     for argument in arguments {
-        let number = |text: &str| text.parse().with_context(|| argument.clone());
+        let number = |text: &str| text.parse::<usize>().with_context(|| argument.clone());
         match argument.split_once('=') {
             Some((_, "")) => {}
             Some(("clients", names)) => {
@@ -147,6 +156,7 @@ fn parse(arguments: &[String]) -> Result<(Plan, Vec<Kind>)> {
             Some(("restarts", count)) => plan.restarts = number(count)?,
             Some(("elections", count)) => plan.elections = number(count)?,
             Some(("offsets", count)) => plan.offsets = number(count)?,
+            Some(("pause", ms)) => plan.pause = Duration::from_millis(number(ms)?.try_into()?),
             _ => bail!("unknown argument {argument}"),
         }
     }
@@ -154,7 +164,7 @@ fn parse(arguments: &[String]) -> Result<(Plan, Vec<Kind>)> {
 }
 
 /// Runs the campaign and prints a table. The arguments are `clients=NAMES`, `broker=kelda|kafka`,
-/// `restarts=N`, `elections=N` and `offsets=N`; an empty value selects the default.
+/// `restarts=N`, `elections=N`, `offsets=N` and `pause=MS`; an empty value selects the default.
 ///
 /// # Errors
 /// A client raises an error only on Kelda, or the records on Kelda are not exact. If only one

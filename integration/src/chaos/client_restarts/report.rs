@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::events::{ErrorKind, Occurrences};
+use super::events::{ErrorKind, NODE_DOWN, Occurrences};
 use crate::harness::Kind;
 
 /// What one client did on one broker.
@@ -40,7 +40,8 @@ pub(super) fn faults(outcomes: &[Outcome], on_kafka: Option<&[Outcome]>) -> Vec<
     let mut faults = Vec::new();
     for (index, Outcome { client, errors, anomaly, .. }) in outcomes.iter().enumerate() {
         faults.extend(anomaly.iter().map(|it| format!("{client}: {it}")));
-        for (kind, Occurrences { example, .. }) in errors {
+        for (kind, Occurrences { example, .. }) in errors.iter().filter(|it| it.0.name != NODE_DOWN)
+        {
             if on_kafka.map_or(kind.is_fatal, |others| !others[index].has(kind)) {
                 faults.push(format!("{client}: {} ({example})", label(kind)));
             }
@@ -74,7 +75,11 @@ mod tests {
     use super::*;
 
     fn outcome(line: &str) -> [Outcome; 1] {
-        let mut events = Events::default();
+        outcome_while(line, false)
+    }
+
+    fn outcome_while(line: &str, are_nodes_restarting: bool) -> [Outcome; 1] {
+        let mut events = Events { are_nodes_restarting, ..Events::default() };
         events.add(line);
         let client = "client".to_owned();
         [Outcome { client, records: 0, transactions: 0, errors: events.errors, anomaly: None }]
@@ -90,5 +95,12 @@ mod tests {
         assert_eq!(count(fatal, Some(error)), 1);
         assert_eq!(count(error, Some("classic\terror\tanother\tx")), 1);
         assert_eq!([count(error, None), count(fatal, None)], [0, 1]);
+    }
+
+    #[test]
+    fn a_broken_connection_is_a_fault_unless_nodes_restart() {
+        let line = "producer\tfatal\tnetwork\tEOF";
+        let count = |restarts| faults(&outcome_while(line, restarts), None).len();
+        assert_eq!([count(true), count(false)], [0, 1]);
     }
 }

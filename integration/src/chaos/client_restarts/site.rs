@@ -24,6 +24,8 @@ const OFFSETS: &str = "__consumer_offsets";
 /// Few partitions make each election move many groups, and small ones keep their loads short.
 const RECORDS_PER_OFFSETS_PARTITION: usize = 100_000;
 const RECORDS_PER_COMMIT: usize = 1000;
+/// Moving every topic in every election would take most of the campaign's CPU time.
+const DATA_ELECTION_INTERVAL: usize = 5;
 const FILLER: &str = "filler";
 
 const SETTINGS: [(&str, &str); 8] = [
@@ -113,12 +115,18 @@ impl Site {
         self.settle()
     }
 
-    /// Moves one partition of each topic to the next node. The partitions take turns.
+    /// Moves one partition of each coordinator's topic, and of some other topics, to the next node.
     pub(super) fn elect(&self, turn: usize) -> Result<()> {
         let mut moves = Vec::new();
-        for topic in self.router.metadata()?.topics {
+        let mut topics = self.router.metadata()?.topics;
+        topics.sort_by(|left, right| left.name.cmp(&right.name));
+        for (place, topic) in topics.into_iter().enumerate() {
+            let interval = if topic.is_internal { 1 } else { DATA_ELECTION_INTERVAL };
+            if !(turn + place).is_multiple_of(interval) {
+                continue;
+            }
             let name = topic.name.context("a topic has no name")?;
-            let index = i32::try_from(turn % topic.partitions.len())?;
+            let index = i32::try_from(turn / interval % topic.partitions.len())?;
             let partition = topic.partitions.iter().find(|it| it.partition_index == index);
             let leader = partition.context("a partition is missing")?.leader_id.0;
             moves.push((name.to_string(), index, leader % 3 + 1));
