@@ -28,7 +28,7 @@ const RECORDS_PER_COMMIT: usize = 1000;
 const DATA_ELECTION_INTERVAL: usize = 5;
 const FILLER: &str = "filler";
 
-const SETTINGS: [(&str, &str); 8] = [
+const SETTINGS: [(&str, &str); 6] = [
     // On saturated CPUs, Kelda would demote a broker, which then loses every election.
     ("kelda.self.healing.enable", "false"),
     ("min.insync.replicas", "2"),
@@ -36,9 +36,6 @@ const SETTINGS: [(&str, &str); 8] = [
     ("transaction.state.log.min.isr", "2"),
     ("transaction.state.log.num.partitions", "2"),
     ("log.cleaner.min.compaction.lag.ms", "86400000"),
-    // Frequent heartbeats meet each load of a coordinator. Classic members set their own interval.
-    ("group.consumer.min.heartbeat.interval.ms", "300"),
-    ("group.consumer.heartbeat.interval.ms", "300"),
 ];
 
 pub(super) struct Site {
