@@ -32,7 +32,7 @@ compat-secure: ## Run every stock client over TLS and with each SASL mechanism [
 	KELDA_TEST_CELLS='$(CELLS)' $(LIVE_TESTS) --nocapture --test-threads 2 security::clients::matrix::
 
 # CLIENTS='sarama kcat' selects clients of compat/load.tsv, and BROKER is kelda or kafka.
-# The defaults are all clients, both brokers, RESTARTS=3, ELECTIONS=200, OFFSETS=1000000 and PAUSE_MS=500.
+# The defaults are all clients, both brokers, RESTARTS=3, ELECTIONS=200, OFFSETS=1000000 and PAUSE_MS=1000.
 client-restarts: setup-clients ## Compare the stock clients' errors with Kafka's, under restarts and elections [CLIENTS BROKER RESTARTS ELECTIONS OFFSETS PAUSE_MS]
 	$(BUILD_TEST_BINARIES)
 	$(call campaign_in,dev) client-restarts clients='$(CLIENTS)' broker=$(BROKER) \

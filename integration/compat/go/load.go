@@ -25,6 +25,9 @@ const (
 
 var aborted = []byte("aborted")
 
+// Only franz-go compresses by default, and the raw client that checks the records does not decompress.
+var uncompressed = kgo.ProducerBatchCompression(kgo.NoCompression())
+
 // A role's methods return its fatal error, or nil if it must start again for another reason.
 type role struct {
 	name, input, output string
@@ -108,7 +111,7 @@ func (r *role) produce(send func(value []byte) error) error {
 }
 
 func (r *role) franzProduce() error {
-	producer := must(kgo.NewClient(kgo.SeedBrokers(r.brokers...), kgo.DefaultProduceTopic(r.input)))
+	producer := must(kgo.NewClient(kgo.SeedBrokers(r.brokers...), kgo.DefaultProduceTopic(r.input), uncompressed))
 	return r.produce(func(value []byte) error {
 		return producer.ProduceSync(context.Background(), kgo.KeySliceRecord(value, value)).FirstErr()
 	})
@@ -139,7 +142,8 @@ func (r *role) franzConsume() error {
 // franzTransform relies on the session, which rewinds the consumer after an abort.
 func (r *role) franzTransform() error {
 	ctx := context.Background()
-	session := must(kgo.NewGroupTransactSession(r.franzMember(kgo.TransactionalID(r.id), isolation(true), kgo.DefaultProduceTopic(r.output))...))
+	options := r.franzMember(kgo.TransactionalID(r.id), isolation(true), kgo.DefaultProduceTopic(r.output), uncompressed)
+	session := must(kgo.NewGroupTransactSession(options...))
 	defer session.Close()
 	for round := 1; ; round++ {
 		var records []*kgo.Record

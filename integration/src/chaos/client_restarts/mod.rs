@@ -141,7 +141,7 @@ impl Run {
 }
 
 fn parse(arguments: &[String]) -> Result<(Plan, Vec<Kind>)> {
-    let (clients, pause) = (load_clients(&[])?, Duration::from_millis(500));
+    let (clients, pause) = (load_clients(&[])?, Duration::from_millis(1000));
     let mut plan = Plan { clients, restarts: 3, elections: 200, offsets: 1_000_000, pause };
     let mut kinds = vec![Kind::Kelda, Kind::Kafka];
     for argument in arguments {
