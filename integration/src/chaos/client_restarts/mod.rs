@@ -24,7 +24,7 @@ use crate::harness::{Broker, Kind, wait_for};
 const STALL_TIME: Duration = Duration::from_secs(100);
 /// Lets clients find the new leaders, so that the next election meets requests in flight.
 const ELECTION_PAUSE: Duration = Duration::from_millis(300);
-const ELECTIONS_PER_PROGRESS: usize = 20;
+const ELECTIONS_PER_PROGRESS: usize = 25;
 
 /// What the campaign runs on each broker.
 #[derive(Debug)]
