@@ -383,7 +383,8 @@ fn validate(
     let settings = &context.settings.static_configs;
     match resource.kind {
         ConfigResourceKind::Topic => validate_topic(context, configs),
-        ConfigResourceKind::Group => config_defs::validate_group(configs, settings),
+        ConfigResourceKind::Group => config_defs::validate_group(configs, settings)
+            .and_then(|()| validate_dead_letter_topic(configs)),
         ConfigResourceKind::ClientMetrics => {
             config_defs::validate_client_metrics(&resource.name, configs)
         }
@@ -394,6 +395,16 @@ fn validate(
         }
     }
     .map_err(|refusal| RequestError::new(refusal.code, refusal.message))
+}
+
+/// No dead letter could be written to a topic with an invalid name. An empty name means no topic.
+fn validate_dead_letter_topic(
+    configs: &BTreeMap<String, String>,
+) -> Result<(), config_defs::Refusal> {
+    const NAME: &str = "errors.deadletterqueue.topic.name";
+    let topic = configs.get(NAME).map(|topic| topic.trim()).filter(|topic| !topic.is_empty());
+    let checked = topic.map_or(Ok(()), names::validate);
+    checked.map_err(|problem| config_defs::Refusal::config(format!("{NAME}: {problem}")))
 }
 
 fn changed_value(

@@ -63,6 +63,16 @@ fn ok() -> (i16, String) {
     (0, String::new())
 }
 
+/// Kafka checks this since 4.4.1.
+#[test]
+fn a_dead_letter_topic_needs_a_valid_name() {
+    let mut bed = bed();
+    for (topic, code) in [("dlq.a b", 40), ("..", 40), (" dlq.a ", 0), ("", 0)] {
+        let change = ("errors.deadletterqueue.topic.name", SET, Some(topic));
+        assert_eq!(bed.inc(32, "g", &[change]).0, code, "{topic}");
+    }
+}
+
 #[test]
 fn a_topic_with_configs_of_kafka_3_9_stays_alterable() {
     let mut bed = bed();
