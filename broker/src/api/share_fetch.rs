@@ -152,7 +152,8 @@ async fn fetch(
         acks.insert(place, batches.and_then(|batches| allowed.map(|()| batches)));
     }
     let sizes = [request.max_bytes, request.min_bytes, request.max_records, request.max_wait_ms];
-    if request.max_records < 0
+    if modes.has_unknown_mode
+        || request.max_records < 0
         || (epoch == INITIAL_EPOCH && !acks.is_empty())
         || (modes.is_renew && sizes != [0; 4])
     {

@@ -20,6 +20,8 @@ pub struct ShareModes {
     pub is_record_limit: bool,
     /// Locks of records are renewed (KIP-1222).
     pub is_renew: bool,
+    /// ShareAcquireMode is neither of the two modes.
+    pub has_unknown_mode: bool,
 }
 
 fn places(api_key: i16, version: i16, body: &Bytes) -> [Option<usize>; 2] {
@@ -38,7 +40,8 @@ impl ShareModes {
         let [mode, renew] = places(api_key, version, body);
         let is_set =
             |at: Option<usize>| at.and_then(|at| body.get(at)).is_some_and(|byte| *byte != 0);
-        Self { is_record_limit: is_set(mode), is_renew: is_set(renew) }
+        let has_unknown_mode = mode.and_then(|at| body.get(at)).is_some_and(|byte| *byte > 1);
+        Self { is_record_limit: is_set(mode), is_renew: is_set(renew), has_unknown_mode }
     }
 }
 
@@ -116,6 +119,21 @@ mod tests {
             assert_eq!(ShareModes::read(79, 2, &newer).is_renew, renew == 1);
             let read: m::ShareAcknowledgeRequest = decode_request(79, 2, newer).expect("a request");
             assert_eq!(read, request);
+        }
+    }
+
+    #[test]
+    fn an_unknown_acquire_mode_is_reported() {
+        let request = m::ShareFetchRequest::default()
+            .with_group_id(Some(m::GroupId("g".into())))
+            .with_member_id(Some("m".into()));
+        let mut body = BytesMut::new();
+        request.encode(&mut body, 1).expect("of version 1");
+        // The two ids, the epoch and five limits.
+        let at = 2 + 2 + 6 * 4;
+        for (mode, is_unknown) in [(0, false), (1, false), (2, true), (0xff, true)] {
+            let newer = Bytes::from([&body[..at], &[mode, 0], &body[at..]].concat());
+            assert_eq!(ShareModes::read(78, 2, &newer).has_unknown_mode, is_unknown, "{mode}");
         }
     }
 
