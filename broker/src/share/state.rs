@@ -253,7 +253,6 @@ pub(super) async fn open(
     let leader_epoch = partition.replica.borrow().leader_epoch();
     let read = ShareRequest::Read { key: key.clone(), leader_epoch: leader_epoch.0 };
     let state = ask(core, key, read).await.map_err(client_code)?.unwrap_or_default();
-    partition.high_watermark_current().await?;
     let start = if state.start_offset < 0 { begin(core, partition, key).await? } else { 0 };
     // Another request may have been faster.
     if let Some(held) = known(core) {
@@ -297,17 +296,17 @@ async fn begin(
     partition: &Rc<Partition>,
     key: &ShareKey,
 ) -> Result<i64, ErrorCode> {
-    let (first, next) = {
-        let replica = partition.replica.borrow();
-        (replica.log().log_start_offset().0, replica.log().high_watermark().0)
-    };
     Ok(match offset_reset(&core.image(), &key.group) {
-        OffsetReset::Latest => next,
-        OffsetReset::Earliest => first,
+        OffsetReset::Latest => {
+            partition.high_watermark_current().await?;
+            partition.replica.borrow().log().high_watermark().0
+        }
+        OffsetReset::Earliest => partition.replica.borrow().log().log_start_offset().0,
         OffsetReset::Since(age) => {
             let now = core.wall_clock().0.saturating_sub(core.known_clock_doubt_ms());
-            let time = now.saturating_sub(age).max(0);
-            offset_at(core, partition, time).await?.unwrap_or(next)
+            // A record that is committed during the search must not be skipped.
+            let end = partition.replica.borrow().log().high_watermark().0;
+            offset_at(core, partition, now.saturating_sub(age).max(0)).await?.unwrap_or(end)
         }
     })
 }

@@ -9,7 +9,14 @@ use integration::wire::requests::{fetch_request, produce_request, text, topic_na
 use kafka_protocol::messages::delete_records_request::{
     DeleteRecordsPartition, DeleteRecordsTopic,
 };
-use kafka_protocol::messages::{DeleteRecordsRequest, TransactionalId};
+use kafka_protocol::messages::incremental_alter_configs_request::{
+    AlterConfigsResource, AlterableConfig,
+};
+use kafka_protocol::messages::share_fetch_request::{FetchPartition, FetchTopic};
+use kafka_protocol::messages::{
+    DeleteRecordsRequest, FindCoordinatorRequest, IncrementalAlterConfigsRequest,
+    ShareFetchRequest, ShareGroupHeartbeatRequest, TransactionalId,
+};
 use protocol_compat::ErrorCode;
 
 use super::replicas::{CLOSEST, set_config};
@@ -34,9 +41,46 @@ fn delete_briefly(client: &mut Client, topic: &str, offset: i64) -> i16 {
     client.call(2, &request).topics[0].partitions[0].error_code
 }
 
+/// The first offset that a new share group acquires from the beginning of a topic.
+fn first_shared_offset(client: &mut Client, topic: &str) -> Option<i64> {
+    const GROUP_RESOURCE: i8 = 32;
+    let (group, member) = (text("jobs"), text("member"));
+    let earliest = AlterableConfig::default()
+        .with_name(text("share.auto.offset.reset"))
+        .with_value(Some(text("earliest")));
+    let resource = AlterConfigsResource::default()
+        .with_resource_type(GROUP_RESOURCE)
+        .with_resource_name(group.clone())
+        .with_configs(vec![earliest]);
+    let alter = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
+    assert_eq!(client.call(1, &alter).responses[0].error_code, 0);
+    let find = FindCoordinatorRequest::default().with_key(group.clone());
+    let join = ShareGroupHeartbeatRequest::default()
+        .with_group_id(group.clone().into())
+        .with_member_id(member.clone())
+        .with_subscribed_topic_names(Some(vec![topic_name(topic)]));
+    wait_for(LIMIT, || {
+        client.call(3, &find);
+        let topic_id = client.call(1, &join).assignment?.topic_partitions.first()?.topic_id;
+        let partitions = vec![FetchPartition::default()];
+        let fetch = ShareFetchRequest::default()
+            .with_group_id(Some(group.clone().into()))
+            .with_member_id(Some(member.clone()))
+            .with_max_records(10)
+            .with_batch_size(10)
+            .with_topics(vec![
+                FetchTopic::default().with_topic_id(topic_id).with_partitions(partitions),
+            ]);
+        let response = client.call(1, &fetch);
+        Some(response.responses.first()?.partitions.first()?.acquired_records.first()?.first_offset)
+    })
+}
+
 #[test]
 fn an_outdated_high_watermark_fails_only_the_requests_that_reach_it() {
-    let (mut cluster, topic) = start(&[], &[1, 2]);
+    let single =
+        ["offsets.topic.replication.factor", "share.coordinator.state.topic.replication.factor"];
+    let (mut cluster, topic) = start(&single.map(|name| (name, "1")), &[1, 2]);
     cluster.write(&topic, "a");
     cluster.write(&topic, "b");
     cluster.node(2).stop();
@@ -59,6 +103,8 @@ fn an_outdated_high_watermark_fails_only_the_requests_that_reach_it() {
         let code = client.list_offset(7, &topic, 0, timestamp).error_code;
         assert_eq!(code, unavailable, "timestamp {timestamp}");
     }
+
+    assert_eq!(first_shared_offset(client, &topic), Some(0));
 
     for offset in [latest, 3] {
         assert_eq!(delete_briefly(client, &topic, offset), unavailable, "offset {offset}");
