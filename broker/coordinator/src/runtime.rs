@@ -16,7 +16,7 @@ use protocol_compat::batch::BATCH_OVERHEAD_BYTES;
 use protocol_compat::compression::{Codec, Compression};
 use protocol_compat::ids::{LeaderEpoch, Offset, PartitionIndex};
 
-use batches::{RECORD_OVERHEAD_BYTES, build, divide, record_size};
+use batches::{RECORD_OVERHEAD_BYTES, build, divide, fits, record_size};
 use changed::Changed;
 use load::Load;
 
@@ -535,8 +535,8 @@ impl<S: Shard> Slot<S> {
             return Ok(());
         }
         let batch_bytes_max = config.batch_bytes_max.saturating_sub(BATCH_OVERHEAD_BYTES);
-        if let Some(size) = fx.records.iter().map(record_size).find(|size| *size > batch_bytes_max)
-        {
+        let too_large = fx.records.iter().find(|record| !fits(record, now.wall, config));
+        if let Some(size) = too_large.map(record_size) {
             tracing::warn!(%partition, size, "rejected coordinator request: its record exceeds max.message.bytes");
             let code = ErrorCode::MessageTooLarge;
             let replies = fx.replies_when_committed.into_iter();

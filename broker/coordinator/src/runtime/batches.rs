@@ -1,10 +1,13 @@
 //! Records of a step, and the batches that they become.
 
 use bytes::Bytes;
-use protocol_compat::batch::{BatchBuilder, BatchError, BatchOptions, NewRecord, ProducerStamp};
+use protocol_compat::batch::{
+    BATCH_OVERHEAD_BYTES, BatchBuilder, BatchError, BatchOptions, NewRecord, ProducerStamp,
+};
 use protocol_compat::compression::Compression;
 use protocol_compat::ids::Timestamp;
 
+use super::RuntimeConfig;
 use crate::shard::{CoordinatorRecord, InTransaction};
 
 /// Lengths, deltas and counts of the record format take less.
@@ -36,6 +39,15 @@ pub(super) fn record_size(record: &CoordinatorRecord) -> usize {
     record.key.len() + record.value.as_ref().map_or(0, Bytes::len) + RECORD_OVERHEAD_BYTES
 }
 
+/// Whether the log takes a record in a batch of its own, if necessary thanks to compression.
+pub(super) fn fits(record: &CoordinatorRecord, now: Timestamp, config: &RuntimeConfig) -> bool {
+    let compressed = || build(std::slice::from_ref(record), None, now, config.compression);
+    let size = BATCH_OVERHEAD_BYTES + record_size(record);
+    size <= config.batch_bytes_max
+        || size <= config.load_batch_bytes_max
+            && compressed().is_ok_and(|batch| batch.len() <= config.batch_bytes_max)
+}
+
 /// The batch of a step.
 pub(super) fn build(
     records: &[CoordinatorRecord],
@@ -63,4 +75,22 @@ pub(super) fn build(
         })?;
     }
     builder.build()
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol_compat::compression::Codec;
+
+    use super::*;
+
+    #[test]
+    fn a_large_record_fits_if_it_compresses_and_can_be_loaded() {
+        let record =
+            CoordinatorRecord { key: "group".into(), value: Some(vec![0; 2 << 20].into()) };
+        let plain = RuntimeConfig::default();
+        let compressed = RuntimeConfig { compression: Codec::Lz4.into(), ..plain };
+        let unloadable = RuntimeConfig { load_batch_bytes_max: 1 << 20, ..compressed };
+        let results = [plain, compressed, unloadable].map(|it| fits(&record, Timestamp(1), &it));
+        assert_eq!(results, [false, true, false]);
+    }
 }
