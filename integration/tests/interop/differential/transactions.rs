@@ -103,12 +103,16 @@ impl Producer {
         let (id, epoch) = self.identity(s);
         // A batch of a future epoch leaves the same trace in Kafka as one that rewinds.
         let epoch = if self.transactional_id.is_some() { epoch.min(self.epoch) } else { epoch };
-        let next = self.sequences.entry((topic.name.clone(), partition)).or_default();
+        let key = (topic.name.clone(), partition);
+        let has_only_failed = self.sequences.get(&key) == Some(&0);
+        let next = self.sequences.entry(key).or_default();
         let sequence = if is_irregular {
             s.pick(&[0, *next, *next - 1])
         } else {
             s.mostly(*next, &[*next + 1])
         };
+        // Kelda lets no batch overtake a first one that has failed (KAFKA-15591).
+        let sequence = if has_only_failed { sequence.min(0) } else { sequence };
         batch["ProducerId"] = id;
         batch["ProducerEpoch"] = epoch.into();
         batch["BaseSequence"] = sequence.into();
