@@ -36,7 +36,7 @@ const NEWEST: i16 = 13;
 const ADDS_PARTITIONS_SINCE: i16 = 12;
 
 /// Appends records that this broker has made to a topic of clients, as of a producer with acks=all.
-pub fn append_own(
+pub(crate) fn append_own(
     core: Rc<Core>,
     partition: Rc<Partition>,
     records: Bytes,

@@ -221,7 +221,7 @@ fn fields_of(file: &str, name: &str) -> Vec<(String, BTreeSet<String>)> {
     let imports =
         text.split("use crate::").skip(1).filter_map(|it| it.split(';').next()?.split_once("::"));
     let imports = Vec::from_iter(imports);
-    let body = text.split(&format!("pub struct {name} {{")).nth(1).expect("the struct");
+    let body = text.split(&format!("struct {name} {{")).nth(1).expect("the struct");
     let lines = body.lines().take_while(|line| *line != "}").filter_map(|it| it.split("//").next());
     let fields = lines.filter_map(|line| line.split_once(':')).map(|(name, kind)| {
         let is_used = |names: &str| {

@@ -278,9 +278,9 @@ const fn selected<T>(found: &([T; APIS.len()], usize)) -> &[T] {
 /// The APIs of broker listeners, ordered by key.
 pub const TABLE: &[ApiRow] = selected(select!(Broker | Both | Forwarded => wire));
 /// The APIs that only controller listeners serve, except those of Raft.
-pub const CONTROLLER_TABLE: &[ApiRow] = selected(select!(Controller => wire));
+pub(crate) const CONTROLLER_TABLE: &[ApiRow] = selected(select!(Controller => wire));
 /// The keys in [`TABLE`] that controller listeners also serve.
-pub const ALSO_BY_CONTROLLERS: &[i16] = selected(select!(Both | Forwarded => wire.key));
+pub(crate) const ALSO_BY_CONTROLLERS: &[i16] = selected(select!(Both | Forwarded => wire.key));
 
 /// The API with this key, if a listener of this kind serves it.
 #[must_use]

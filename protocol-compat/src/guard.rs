@@ -87,7 +87,7 @@ pub fn response_elements(api_key: i16, version: i16, body: &[u8]) -> usize {
 ///
 /// # Errors
 /// As [`check`].
-pub fn check_answer(api_key: i16, version: i16, body: &[u8]) -> Result<(), GuardError> {
+pub(crate) fn check_answer(api_key: i16, version: i16, body: &[u8]) -> Result<(), GuardError> {
     walk(schema::answers(), api_key, version, body, None)?.strictly()
 }
 

@@ -6,7 +6,7 @@
 
 /// Kafka's variant of MurmurHash2 (32 bits, seed `0x9747b28c`), as `org.apache.kafka.common.utils.Utils.murmur2`.
 #[must_use]
-pub fn murmur2(data: &[u8]) -> i32 {
+pub(crate) fn murmur2(data: &[u8]) -> i32 {
     const M: u32 = 0x5bd1_e995;
     let length = u32::try_from(data.len() & 0xffff_ffff).unwrap_or(u32::MAX);
     let mut hash = 0x9747_b28c ^ length;

@@ -75,7 +75,7 @@ impl LogCopy {
 
     /// Keeps the source's log start offset even if compaction has removed the first records.
     /// Consumers positioned there would otherwise get OFFSET_OUT_OF_RANGE.
-    pub fn set_source_start(&mut self, offset: Offset) {
+    pub(crate) fn set_source_start(&mut self, offset: Offset) {
         self.source_start = Some(offset);
     }
 

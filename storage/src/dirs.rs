@@ -159,7 +159,7 @@ impl LogDir {
     ///
     /// # Errors
     /// A directory with other content, an identity that is not understood, or a failing disk.
-    pub fn read_identity(
+    pub(crate) fn read_identity(
         fs: &dyn FileSystem,
         path: &Path,
     ) -> Result<Option<MetaProperties>, DirError> {

@@ -86,7 +86,7 @@ impl Positions {
     }
 
     /// Makes each save keep the positions as an earlier state, too.
-    pub fn keep_states(&mut self) {
+    pub(crate) fn keep_states(&mut self) {
         self.keeps_states = true;
     }
 

@@ -56,7 +56,7 @@ impl Throttles {
 
     /// Whether any list entry or rate was written for a planned move.
     #[must_use]
-    pub fn has_planned_values(&self) -> bool {
+    pub(crate) fn has_planned_values(&self) -> bool {
         let numbers = self.values.values().flat_map(|value| entries(value));
         numbers.filter_map(|entry| entry.split(':').next()).any(is_marked)
     }

@@ -324,7 +324,11 @@ impl Client {
     ///
     /// # Errors
     /// The broker has no such version, or the connection breaks.
-    pub fn send_up_to<R: Request>(&mut self, request: &R, max: i16) -> Result<(), ClientError> {
+    pub(crate) fn send_up_to<R: Request>(
+        &mut self,
+        request: &R,
+        max: i16,
+    ) -> Result<(), ClientError> {
         let version = self.version(R::KEY, R::VERSIONS.min, R::VERSIONS.max.min(max))?;
         if self.must_reauthenticate() {
             self.reauthenticate()?;

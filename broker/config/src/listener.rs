@@ -72,7 +72,7 @@ pub(crate) fn is_loopback(host: &str) -> bool {
 ///
 /// # Errors
 /// What is wrong with an item.
-pub fn parse_map(text: &str) -> Result<BTreeMap<String, SecurityProtocol>, String> {
+pub(crate) fn parse_map(text: &str) -> Result<BTreeMap<String, SecurityProtocol>, String> {
     items(text)
         .map(|item| {
             let (name, protocol) =
@@ -91,7 +91,7 @@ pub fn parse_map(text: &str) -> Result<BTreeMap<String, SecurityProtocol>, Strin
 ///
 /// # Errors
 /// What is wrong with an item.
-pub fn parse_list(
+pub(crate) fn parse_list(
     text: &str,
     map: &BTreeMap<String, SecurityProtocol>,
 ) -> Result<Vec<Listener>, String> {

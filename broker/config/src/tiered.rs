@@ -187,7 +187,7 @@ fn actual_name(settings: &Settings, name: &str) -> String {
 
 /// Whether a name belongs to the storage plugin or to the metadata topic.
 #[must_use]
-pub fn is_plugin_setting(settings: &Settings, name: &str) -> bool {
+pub(crate) fn is_plugin_setting(settings: &Settings, name: &str) -> bool {
     [STORAGE_PREFIX_SETTING, METADATA_PREFIX_SETTING]
         .into_iter()
         .any(|setting| name.starts_with(settings.text(setting)))

@@ -270,7 +270,7 @@ impl SharePartition {
 
     /// How many records are with consumers.
     #[must_use]
-    pub fn acquired_count(&self) -> i64 {
+    pub(crate) fn acquired_count(&self) -> i64 {
         let acquired =
             self.runs.iter().filter(|(_, run)| matches!(run.state, State::Acquired { .. }));
         acquired.map(|(first, run)| run.last - first + 1).sum()

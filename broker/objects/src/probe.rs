@@ -8,7 +8,7 @@ pub use crate::remark::Remark;
 use crate::{Error, ErrorKind, PutMode, Store};
 
 /// What the key of a probe's object starts with, after the store's prefix.
-pub const KEY_PREFIX: &str = "kelda-doctor-";
+pub(crate) const KEY_PREFIX: &str = "kelda-doctor-";
 
 /// What a passed probe observed.
 #[derive(Clone, Debug)]

@@ -41,7 +41,7 @@ fn producer(id: WireId, epoch: i16) -> Producer {
 }
 
 /// Answers AddPartitionsToTxn.
-pub async fn handle(
+pub(crate) async fn handle(
     core: &Rc<Core>,
     version: i16,
     request: AddPartitionsToTxnRequest,
@@ -153,7 +153,10 @@ fn results(
 }
 
 /// Answers AddOffsetsToTxn: the partition that keeps the group's offsets comes into the transaction.
-pub async fn offsets(core: &Rc<Core>, request: AddOffsetsToTxnRequest) -> AddOffsetsToTxnResponse {
+pub(crate) async fn offsets(
+    core: &Rc<Core>,
+    request: AddOffsetsToTxnRequest,
+) -> AddOffsetsToTxnResponse {
     let asked = Asked {
         id: (&**request.transactional_id).into(),
         producer: producer(request.producer_id, request.producer_epoch),

@@ -16,7 +16,7 @@ use crate::core::Core;
 use crate::partition::moves;
 
 /// Answers when the moves are noted; DescribeLogDirs shows how far they are.
-pub async fn handle(
+pub(crate) async fn handle(
     core: &Rc<Core>,
     request: AlterReplicaLogDirsRequest,
 ) -> AlterReplicaLogDirsResponse {

@@ -22,7 +22,7 @@ const TELEMETRY: [i16; 2] = [71, 72];
 
 /// The whole answer of each version, made when it is first asked for. Every client begins by asking, some ask all the time.
 #[derive(Debug, Default)]
-pub struct Answers {
+pub(crate) struct Answers {
     /// Metadata that they tell of.
     offset: i64,
     by_version: Vec<Option<Bytes>>,
@@ -55,7 +55,7 @@ impl Answers {
 ///
 /// # Errors
 /// A body that cannot be read.
-pub fn handle(
+pub(crate) fn handle(
     core: &Core,
     connection: &Connection,
     header: &RequestHeader,
@@ -138,7 +138,11 @@ fn answer(core: &Core, version: i16) -> ApiVersionsResponse {
 
 /// An answer with these APIs, and the features of the cluster.
 #[must_use]
-pub fn describe(image: &MetadataImage, version: i16, keys: Vec<ApiVersion>) -> ApiVersionsResponse {
+pub(crate) fn describe(
+    image: &MetadataImage,
+    version: i16,
+    keys: Vec<ApiVersion>,
+) -> ApiVersionsResponse {
     let answer = ApiVersionsResponse::default().with_api_keys(keys);
     if version < 3 {
         return answer;

@@ -11,7 +11,7 @@ use crate::core::Core;
 use crate::kraft::active::applied;
 
 /// Answers when the quotas bind the clients of this broker.
-pub async fn alter(
+pub(crate) async fn alter(
     core: &Rc<Core>,
     request: AlterClientQuotasRequest,
 ) -> AlterClientQuotasResponse {

@@ -34,7 +34,7 @@ const DEFAULT_CONFIG: i8 = 5;
 
 /// DescribeConfigs v0 to v4.
 #[must_use]
-pub fn describe(
+pub(crate) fn describe(
     config: &BrokerConfig,
     image: &MetadataImage,
     version: i16,
@@ -53,7 +53,7 @@ pub fn describe(
 }
 
 /// AlterConfigs v0 to v2.
-pub async fn alter(
+pub(crate) async fn alter(
     core: &Rc<Core>,
     context: &Context,
     request: AlterConfigsRequest,
@@ -80,7 +80,7 @@ fn altered<'a>(core: &Core, context: &Context, answers: impl Iterator<Item = (i1
 }
 
 /// IncrementalAlterConfigs v0 to v1.
-pub async fn incremental_alter(
+pub(crate) async fn incremental_alter(
     core: &Rc<Core>,
     context: &Context,
     request: IncrementalAlterConfigsRequest,

@@ -30,7 +30,7 @@ pub(super) async fn heartbeat(
 }
 
 /// ConsumerGroupDescribe v0 to v1. KIP-848, KIP-1099 (types of members).
-pub async fn describe(
+pub(crate) async fn describe(
     core: &Rc<Core>,
     context: &Context,
     wire: m::ConsumerGroupDescribeRequest,

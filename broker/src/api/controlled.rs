@@ -15,7 +15,7 @@ use crate::core::Core;
 use crate::kraft::active::applied;
 
 /// DescribeQuorum v0 to v2. KIP-595, KIP-836.
-pub async fn describe_quorum(
+pub(crate) async fn describe_quorum(
     core: &Rc<Core>,
     version: i16,
     request: DescribeQuorumRequest,
@@ -25,14 +25,17 @@ pub async fn describe_quorum(
 }
 
 /// ElectLeaders v0 to v2. KIP-183, KIP-460.
-pub async fn elect_leaders(core: &Rc<Core>, request: ElectLeadersRequest) -> ElectLeadersResponse {
+pub(crate) async fn elect_leaders(
+    core: &Rc<Core>,
+    request: ElectLeadersRequest,
+) -> ElectLeadersResponse {
     let response = core.shared.controller.ask(request).await;
     applied(core).await;
     response
 }
 
 /// AlterPartitionReassignments v0 to v1. KIP-455.
-pub async fn alter_partition_reassignments(
+pub(crate) async fn alter_partition_reassignments(
     core: &Rc<Core>,
     request: AlterPartitionReassignmentsRequest,
 ) -> AlterPartitionReassignmentsResponse {
@@ -42,7 +45,7 @@ pub async fn alter_partition_reassignments(
 }
 
 /// UpdateFeatures v0 to v2. KIP-584.
-pub async fn update_features(
+pub(crate) async fn update_features(
     core: &Rc<Core>,
     version: i16,
     request: UpdateFeaturesRequest,
@@ -60,7 +63,7 @@ pub async fn update_features(
 }
 
 /// UnregisterBroker v0. KIP-500. This broker, should it be meant, registers anew with its next heartbeat.
-pub async fn unregister_broker(
+pub(crate) async fn unregister_broker(
     core: &Rc<Core>,
     request: UnregisterBrokerRequest,
 ) -> UnregisterBrokerResponse {
@@ -70,7 +73,7 @@ pub async fn unregister_broker(
 }
 
 /// UnregisterController v0. KIP-1174.
-pub async fn unregister_controller(
+pub(crate) async fn unregister_controller(
     core: &Rc<Core>,
     request: UnregisterControllerRequest,
 ) -> UnregisterControllerResponse {

@@ -32,7 +32,7 @@ const SPACE_TIMEOUT: Duration = Duration::from_secs(5);
 const HIGH_WATERMARK: i64 = -1;
 
 /// Answers a request.
-pub async fn handle(
+pub(crate) async fn handle(
     core: &Rc<Core>,
     context: &Context,
     request: DeleteRecordsRequest,

@@ -17,7 +17,7 @@ const BROKERS: i8 = 1;
 const CONTROLLERS: i8 = 2;
 
 /// Answers a request.
-pub fn handle(
+pub(crate) fn handle(
     core: &Rc<Core>,
     context: &Context,
     request: &DescribeClusterRequest,

@@ -19,7 +19,7 @@ use crate::runtime::logging;
 const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
 /// Resource type of loggers.
-pub const BROKER_LOGGER: i8 = 8;
+pub(crate) const BROKER_LOGGER: i8 = 8;
 const CLIENT_METRICS: i8 = 16;
 const GROUP: i8 = 32;
 /// Where levels of loggers come from, whoever set them.
@@ -33,7 +33,7 @@ const UNKNOWN_TYPE: &str = "This most likely occurs because of a request being m
 
 /// Answers DescribeConfigs v1 to v4 as Apache Kafka 4.4.0 does; each resource has its own error.
 #[must_use]
-pub fn answer(
+pub(crate) fn answer(
     request: &DescribeConfigsRequest,
     broker: &BrokerConfig,
     configs: &ConfigsImage,

@@ -31,7 +31,7 @@ struct Size {
 }
 
 /// Answers a request.
-pub async fn handle(
+pub(crate) async fn handle(
     core: &Rc<Core>,
     request: DescribeLogDirsRequest,
 ) -> codec::DescribeLogDirsResponse {

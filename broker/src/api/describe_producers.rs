@@ -20,7 +20,7 @@ use crate::partition::Partition;
 use crate::partition::each_partition::{map_partitions, on_partition};
 
 /// Answers a request.
-pub async fn handle(
+pub(crate) async fn handle(
     core: &Rc<Core>,
     request: DescribeProducersRequest,
 ) -> DescribeProducersResponse {

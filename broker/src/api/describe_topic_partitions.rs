@@ -21,7 +21,7 @@ use crate::core::Core;
 use crate::net::context::Context;
 
 /// Answers a request.
-pub fn handle(
+pub(crate) fn handle(
     core: &Rc<Core>,
     context: &Context,
     request: &DescribeTopicPartitionsRequest,

@@ -20,7 +20,7 @@ use crate::coordination::transactions;
 use crate::core::Core;
 
 /// Answers DescribeTransactions.
-pub async fn handle(
+pub(crate) async fn handle(
     core: &Rc<Core>,
     request: DescribeTransactionsRequest,
 ) -> DescribeTransactionsResponse {
@@ -58,7 +58,10 @@ fn described(transaction: &Transaction) -> TransactionState {
 }
 
 /// Answers ListTransactions.
-pub async fn list(core: &Rc<Core>, request: ListTransactionsRequest) -> ListTransactionsResponse {
+pub(crate) async fn list(
+    core: &Rc<Core>,
+    request: ListTransactionsRequest,
+) -> ListTransactionsResponse {
     let failed = |code: ErrorCode| ListTransactionsResponse::default().with_error_code(code.code());
     let mut listed = Vec::new();
     for shard in transactions::ask_all(core, TxnRequest::List).await {

@@ -16,7 +16,11 @@ use crate::core::Core;
 const RAISES_SINCE: i16 = 5;
 
 /// Answers a request.
-pub async fn handle(core: &Rc<Core>, version: i16, request: EndTxnRequest) -> EndTxnResponse {
+pub(crate) async fn handle(
+    core: &Rc<Core>,
+    version: i16,
+    request: EndTxnRequest,
+) -> EndTxnResponse {
     let id: Arc<str> = (&**request.transactional_id).into();
     let end = TxnRequest::End {
         id: Arc::clone(&id),

@@ -44,7 +44,7 @@ const EMPTY_POLL_PAUSE: Duration = Duration::from_millis(200);
 ///
 /// # Errors
 /// A body that is no Fetch request ends the connection.
-pub async fn handle(
+pub(crate) async fn handle(
     core: &Rc<Core>,
     connection: &Rc<Connection>,
     header: &RequestHeader,

@@ -22,7 +22,7 @@ const TRANSACTION: i8 = 1;
 const SHARE: i8 = 2;
 
 /// Answers a request.
-pub async fn handle(
+pub(crate) async fn handle(
     core: &Rc<Core>,
     context: &Context,
     request: FindCoordinatorRequest,

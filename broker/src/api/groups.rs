@@ -58,7 +58,7 @@ macro_rules! expected {
 pub(super) use expected;
 
 /// JoinGroup v0 to v9. KIP-62, KIP-345, KIP-394, KIP-814.
-pub async fn join_group(
+pub(crate) async fn join_group(
     core: &Rc<Core>,
     context: &Context,
     wire: m::JoinGroupRequest,
@@ -84,7 +84,7 @@ pub async fn join_group(
 }
 
 /// SyncGroup v0 to v5. From v5 on a member must say which protocol it means (KIP-559).
-pub async fn sync_group(
+pub(crate) async fn sync_group(
     core: &Rc<Core>,
     context: &Context,
     wire: m::SyncGroupRequest,
@@ -105,7 +105,7 @@ pub async fn sync_group(
 }
 
 /// Heartbeat v0 to v4.
-pub async fn heartbeat(
+pub(crate) async fn heartbeat(
     core: &Rc<Core>,
     context: &Context,
     wire: m::HeartbeatRequest,
@@ -116,7 +116,7 @@ pub async fn heartbeat(
 }
 
 /// LeaveGroup v0 to v5. KIP-345 (several members).
-pub async fn leave_group(
+pub(crate) async fn leave_group(
     core: &Rc<Core>,
     context: &Context,
     wire: m::LeaveGroupRequest,
@@ -127,7 +127,7 @@ pub async fn leave_group(
 }
 
 /// ListGroups v0 to v5. KIP-518 (states), KIP-848 (types).
-pub async fn list_groups(
+pub(crate) async fn list_groups(
     core: &Rc<Core>,
     context: &Context,
     wire: m::ListGroupsRequest,
@@ -167,7 +167,7 @@ pub async fn list_groups(
 }
 
 /// DescribeGroups v0 to v6. KIP-430 (operations), KIP-1043 (error messages).
-pub async fn describe_groups(
+pub(crate) async fn describe_groups(
     core: &Rc<Core>,
     context: &Context,
     wire: m::DescribeGroupsRequest,
@@ -214,7 +214,7 @@ pub async fn describe_groups(
 }
 
 /// DeleteGroups v0 to v3. KIP-229, KIP-1043 (messages).
-pub async fn delete_groups(
+pub(crate) async fn delete_groups(
     core: &Rc<Core>,
     context: &Context,
     wire: m::DeleteGroupsRequest,

@@ -14,7 +14,10 @@ use crate::core::Core;
 use crate::kraft::producer_ids::next_id;
 
 /// Answers a request.
-pub async fn handle(core: &Rc<Core>, request: InitProducerIdRequest) -> InitProducerIdResponse {
+pub(crate) async fn handle(
+    core: &Rc<Core>,
+    request: InitProducerIdRequest,
+) -> InitProducerIdResponse {
     let answer = InitProducerIdResponse::default();
     match begin(core, &request).await {
         Ok(producer) => {

@@ -24,7 +24,7 @@ const TYPES: [i8; 5] = [
 
 /// Answers a request.
 #[must_use]
-pub fn handle(
+pub(crate) fn handle(
     core: &Rc<Core>,
     context: &Context,
     request: &ListConfigResourcesRequest,

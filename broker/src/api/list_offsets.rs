@@ -46,7 +46,7 @@ fn is_known(timestamp: i64, version: i16) -> bool {
 }
 
 /// Answers a request.
-pub async fn handle(
+pub(crate) async fn handle(
     core: &Rc<Core>,
     context: &Context,
     request: ListOffsetsRequest,
@@ -118,7 +118,7 @@ struct AskedBefore {
 
 /// Answers version 0, which knows no timestamps of records: it gives up to `wanted` offsets of each partition at which segments
 /// begin that were last written by a time, the newest first.
-pub async fn handle_before(
+pub(crate) async fn handle_before(
     core: &Rc<Core>,
     request: ListOffsetsRequest,
     wanted: &[i32],

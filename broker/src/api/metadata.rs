@@ -29,7 +29,7 @@ use crate::quota::ClientLimits;
 use crate::runtime::clock::monotonic;
 
 /// Handles a request of a client without quotas.
-pub async fn handle(
+pub(crate) async fn handle(
     core: &Rc<Core>,
     context: &Context,
     request: MetadataRequest,
@@ -110,7 +110,7 @@ pub(super) async fn respond_to(
 
 /// The broker that clients send administrative requests to: any that lives, as under KRaft.
 #[must_use]
-pub fn controller_id(image: &MetadataImage) -> i32 {
+pub(crate) fn controller_id(image: &MetadataImage) -> i32 {
     image.brokers().find(|broker| broker.is_active()).map_or(-1, |broker| broker.id.0)
 }
 
@@ -205,13 +205,13 @@ fn describe(
 
 /// Ids for the wire.
 #[must_use]
-pub fn wire_ids(ids: &[ids::BrokerId]) -> Vec<BrokerId> {
+pub(crate) fn wire_ids(ids: &[ids::BrokerId]) -> Vec<BrokerId> {
     ids.iter().map(|id| BrokerId(id.0)).collect()
 }
 
 /// Replicas on brokers that are not alive.
 #[must_use]
-pub fn offline_replicas(image: &MetadataImage, partition: &PartitionImage) -> Vec<BrokerId> {
+pub(crate) fn offline_replicas(image: &MetadataImage, partition: &PartitionImage) -> Vec<BrokerId> {
     let offline = partition.replicas.iter().filter(|id| is_offline(image, partition, **id));
     offline.map(|id| BrokerId(id.0)).collect()
 }
@@ -227,7 +227,7 @@ pub(super) fn is_offline(
 
 /// The code and leader that clients are told.
 #[must_use]
-pub fn leader_for(
+pub(crate) fn leader_for(
     core: &Core,
     image: &MetadataImage,
     partition: &PartitionImage,
@@ -271,7 +271,7 @@ fn describe_partition(
 
 /// Kafka's rule for topic names.
 #[must_use]
-pub fn is_valid_name(name: &str) -> bool {
+pub(crate) fn is_valid_name(name: &str) -> bool {
     !name.is_empty()
         && name != "."
         && name != ".."

@@ -18,7 +18,7 @@ use crate::core::Core;
 use crate::net::context::Context;
 
 /// Answers a request. Partitions that do not exist are answered here; the shard gets the others.
-pub async fn handle(
+pub(crate) async fn handle(
     core: &Rc<Core>,
     context: &Context,
     wire: OffsetDeleteRequest,

@@ -21,7 +21,7 @@ struct Asked {
 }
 
 /// Answers a request.
-pub async fn handle(
+pub(crate) async fn handle(
     core: &Rc<Core>,
     request: OffsetForLeaderEpochRequest,
 ) -> OffsetForLeaderEpochResponse {

@@ -53,7 +53,7 @@ fn shared(text: &str) -> Arc<str> {
 
 /// TxnOffsetCommit v0 to v6. KIP-98, KIP-447 (members), KIP-890 (the broker adds the partition to the transaction), KIP-1319 (topics
 /// by id).
-pub async fn commit_in_transaction(
+pub(crate) async fn commit_in_transaction(
     core: &Rc<Core>,
     context: &Context,
     wire: o::TxnOffsetCommitRequest,
@@ -144,7 +144,7 @@ fn results(
 }
 
 /// OffsetFetch v0 to v10. KIP-709 (several groups), KIP-447 (stable offsets), KIP-848 (topics by id).
-pub async fn fetch(
+pub(crate) async fn fetch(
     core: &Rc<Core>,
     context: &Context,
     wire: o::OffsetFetchRequest,

@@ -68,7 +68,7 @@ struct RemotePart {
 ///
 /// # Errors
 /// A body that is no Produce request ends the connection, as in Kafka.
-pub fn handle(
+pub(crate) fn handle(
     core: &Rc<Core>,
     connection: &Rc<Connection>,
     header: &RequestHeader,

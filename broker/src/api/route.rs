@@ -76,7 +76,7 @@ fn admit_on(
 ///
 /// # Errors
 /// A malformed or unsupported request closes the connection, as in Kafka.
-pub async fn handle(core: &Rc<Core>, connection: &Rc<Connection>, frame: Bytes) -> Handled {
+pub(crate) async fn handle(core: &Rc<Core>, connection: &Rc<Connection>, frame: Bytes) -> Handled {
     let (header, body) = read_header(frame)?;
     let request = admit_on(connection, header)?;
     if matches!(connection.kind.get(), PeerKind::Unknown | PeerKind::ClaimsBroker)

@@ -48,7 +48,7 @@ const SHARE_FETCH: i16 = 78;
 ///
 /// # Errors
 /// A body that is no ShareFetch request ends the connection.
-pub async fn handle(
+pub(crate) async fn handle(
     core: &Rc<Core>,
     connection: &Rc<Connection>,
     header: &RequestHeader,
@@ -330,7 +330,7 @@ async fn release(core: &Rc<Core>, reader: &Reader, Ended { places, started }: En
 }
 
 /// A connection has ended, and with it the sessions of its consumers.
-pub fn connection_ended(core: &Rc<Core>, connection: u64) {
+pub(crate) fn connection_ended(core: &Rc<Core>, connection: u64) {
     let ended = core.shares.sessions.borrow_mut().connection_ended(connection);
     long_poll::release_watches(core);
     for (reader, Ended { places, started }) in ended {
@@ -388,7 +388,7 @@ fn assemble(
 }
 
 /// Answers a ShareAcknowledge.
-pub async fn acknowledge_only(
+pub(crate) async fn acknowledge_only(
     core: &Rc<Core>,
     connection: &Rc<Connection>,
     modes: ShareModes,

@@ -31,10 +31,10 @@ use crate::runtime::tasks::{self, Task};
 use crate::share::state::{self, delete, initialize, key};
 
 /// Kafka's text for a partition that there is not.
-pub const UNKNOWN_PARTITION: &str = "This server does not host this topic-partition.";
+pub(crate) const UNKNOWN_PARTITION: &str = "This server does not host this topic-partition.";
 
 /// ShareGroupHeartbeat v1. Where it brings partitions that the group has not read, their state is made first.
-pub async fn heartbeat(
+pub(crate) async fn heartbeat(
     core: &Rc<Core>,
     context: &Context,
     wire: m::ShareGroupHeartbeatRequest,
@@ -85,7 +85,7 @@ async fn keep(core: &Rc<Core>, group: &Arc<str>, wanted: Vec<UnkeptTopic>) -> Ke
 }
 
 /// ShareGroupDescribe v1.
-pub async fn describe(
+pub(crate) async fn describe(
     core: &Rc<Core>,
     context: &Context,
     wire: m::ShareGroupDescribeRequest,
@@ -134,7 +134,7 @@ async fn change(
 }
 
 /// DescribeShareGroupOffsets v0 to v1. KIP-1226 (lag).
-pub async fn describe_offsets(
+pub(crate) async fn describe_offsets(
     core: &Rc<Core>,
     context: &Context,
     wire: o::DescribeShareGroupOffsetsRequest,
@@ -226,7 +226,7 @@ async fn offsets_of(
 }
 
 /// AlterShareGroupOffsets v0.
-pub async fn alter_offsets(
+pub(crate) async fn alter_offsets(
     core: &Rc<Core>,
     context: &Context,
     wire: m::AlterShareGroupOffsetsRequest,
@@ -284,7 +284,7 @@ pub async fn alter_offsets(
 }
 
 /// DeleteShareGroupOffsets v0.
-pub async fn delete_offsets(
+pub(crate) async fn delete_offsets(
     core: &Rc<Core>,
     context: &Context,
     wire: m::DeleteShareGroupOffsetsRequest,
@@ -336,7 +336,7 @@ async fn delete_state(
 }
 
 /// A group is to be deleted: what is kept for it, if it is a share group.
-pub async fn kept_of_deleted(
+pub(crate) async fn kept_of_deleted(
     core: &Rc<Core>,
     context: &Context,
     group: &Arc<str>,
@@ -345,7 +345,7 @@ pub async fn kept_of_deleted(
 }
 
 /// It is deleted, and its state goes, too.
-pub async fn group_deleted(core: &Rc<Core>, group: &Arc<str>, kept: &KeptPartitions) {
+pub(crate) async fn group_deleted(core: &Rc<Core>, group: &Arc<str>, kept: &KeptPartitions) {
     let code = delete_state(core, group, kept, |_| true).await;
     if code != ErrorCode::None {
         tracing::warn!(%group, ?code, "failed to delete share group state");

@@ -113,7 +113,7 @@ async fn ask_all<P>(
 }
 
 /// InitializeShareGroupState v0: the state begins anew.
-pub async fn initialize(
+pub(crate) async fn initialize(
     core: &Rc<Core>,
     wire: m::InitializeShareGroupStateRequest,
 ) -> m::InitializeShareGroupStateResponse {
@@ -141,7 +141,7 @@ pub async fn initialize(
 }
 
 /// ReadShareGroupState v0: what a new leader of a partition must know.
-pub async fn read(
+pub(crate) async fn read(
     core: &Rc<Core>,
     wire: m::ReadShareGroupStateRequest,
 ) -> m::ReadShareGroupStateResponse {
@@ -178,7 +178,7 @@ pub async fn read(
 }
 
 /// WriteShareGroupState v0 to v1: what has changed.
-pub async fn write(
+pub(crate) async fn write(
     core: &Rc<Core>,
     context: &Context,
     wire: s::WriteShareGroupStateRequest,
@@ -216,7 +216,7 @@ fn batch(wire: &s::StateBatch) -> Option<StateBatch> {
 }
 
 /// DeleteShareGroupState v0.
-pub async fn delete(
+pub(crate) async fn delete(
     core: &Rc<Core>,
     wire: m::DeleteShareGroupStateRequest,
 ) -> m::DeleteShareGroupStateResponse {
@@ -239,7 +239,7 @@ pub async fn delete(
 }
 
 /// ReadShareGroupStateSummary v0 to v1: where a group is, for whom it does not matter who leads.
-pub async fn summary(
+pub(crate) async fn summary(
     core: &Rc<Core>,
     wire: s::ReadShareGroupStateSummaryRequest,
 ) -> s::ReadShareGroupStateSummaryResponse {

@@ -38,7 +38,7 @@ const ERRORS_TOLD: usize = 3;
 
 /// StreamsGroupHeartbeat v0 to v1. KIP-1071. Makes the topics that the application needs for itself, so that the next heartbeat finds
 /// them.
-pub async fn heartbeat(
+pub(crate) async fn heartbeat(
     core: &Rc<Core>,
     context: &Context,
     wire: StreamsGroupHeartbeatRequest,
@@ -150,7 +150,7 @@ async fn create(
 }
 
 /// StreamsGroupDescribe v0 to v1. KIP-1071.
-pub async fn describe(
+pub(crate) async fn describe(
     core: &Rc<Core>,
     context: &Context,
     wire: StreamsGroupDescribeRequest,
@@ -177,7 +177,7 @@ pub async fn describe(
 /// StreamsGroupTopologyDescriptionUpdate v0. KIP-1331. Members are never asked for descriptions: who sends one all the same is answered as
 /// by an Apache Kafka without a plug-in for them.
 #[must_use]
-pub fn update_description(
+pub(crate) fn update_description(
     _wire: StreamsGroupTopologyDescriptionUpdateRequest,
 ) -> StreamsGroupTopologyDescriptionUpdateResponse {
     let why = "The broker has no streams group topology description plugin configured.";

@@ -29,7 +29,7 @@ fn client<'a>(connection: &Connection, context: &'a Context) -> Client<'a> {
 }
 
 /// GetTelemetrySubscriptions v0.
-pub fn subscriptions(
+pub(crate) fn subscriptions(
     core: &Rc<Core>,
     connection: &Connection,
     context: &Context,
@@ -55,7 +55,7 @@ pub fn subscriptions(
 }
 
 /// PushTelemetry v0.
-pub async fn push(
+pub(crate) async fn push(
     core: &Rc<Core>,
     connection: &Connection,
     context: &Context,

@@ -107,7 +107,7 @@ impl Allowance {
 }
 
 /// CreateTopics v0 to v7. KIP-4, KIP-464 (defaults), KIP-525 (answers with configs).
-pub async fn create(
+pub(crate) async fn create(
     core: &Rc<Core>,
     context: &Context,
     limits: Option<&ClientLimits>,
@@ -141,7 +141,7 @@ pub async fn create(
 }
 
 /// DeleteTopics v0 to v6. KIP-516 (ids).
-pub async fn delete(
+pub(crate) async fn delete(
     core: &Rc<Core>,
     context: &Context,
     limits: Option<&ClientLimits>,
@@ -246,7 +246,7 @@ fn uuid_nil() -> protocol_compat::ids::Uuid {
 }
 
 /// CreatePartitions v0 to v3. KIP-195.
-pub async fn create_partitions(
+pub(crate) async fn create_partitions(
     core: &Rc<Core>,
     context: &Context,
     limits: Option<&ClientLimits>,

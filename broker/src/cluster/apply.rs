@@ -31,7 +31,7 @@ use crate::runtime::placement::CoreId;
 use crate::runtime::tasks;
 
 /// What the controller calls with each change: hands it to all cores.
-pub fn publisher(
+pub(crate) fn publisher(
     mailboxes: Vec<Mailbox>,
 ) -> impl FnMut(Arc<MetadataImage>, Arc<MetadataDelta>) + Send + 'static {
     move |image, delta| {
@@ -47,7 +47,7 @@ pub fn publisher(
 }
 
 /// Applies changes until the core ends.
-pub async fn run(core: Rc<Core>) {
+pub(crate) async fn run(core: Rc<Core>) {
     let mut has_skipped = false;
     loop {
         let next = core.updates.queue.borrow_mut().pop_front();

@@ -16,11 +16,11 @@ const TOLD_FOR: Duration = Duration::from_secs(10);
 
 /// Those that a core knows.
 #[derive(Debug, Default)]
-pub struct Departed(RefCell<BTreeMap<BrokerId, Instant>>);
+pub(crate) struct Departed(RefCell<BTreeMap<BrokerId, Instant>>);
 
 impl Departed {
     /// Brokers may have come or gone.
-    pub fn note(&self, before: &MetadataImage, after: &MetadataImage, now: Instant) {
+    pub(crate) fn note(&self, before: &MetadataImage, after: &MetadataImage, now: Instant) {
         let mut departed = self.0.borrow_mut();
         let is_away = |id| after.broker(id).is_none_or(|it| it.fenced);
         let gone = before.brokers().filter(|broker| !broker.fenced && is_away(broker.id));
@@ -30,7 +30,7 @@ impl Departed {
 
     /// Whether a broker was in service a moment ago.
     #[must_use]
-    pub fn has(&self, id: BrokerId, now: Instant) -> bool {
+    pub(crate) fn has(&self, id: BrokerId, now: Instant) -> bool {
         let departed = self.0.borrow();
         departed.get(&id).is_some_and(|since| now.duration_since(*since) < TOLD_FOR)
     }

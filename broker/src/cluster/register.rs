@@ -34,7 +34,7 @@ const SHUTDOWN_TRIES: u32 = 250;
 ///
 /// # Errors
 /// The controller refuses this broker.
-pub async fn register(shared: &Shared) -> Result<(), String> {
+pub(crate) async fn register(shared: &Shared) -> Result<(), String> {
     while !enter(shared).await? {}
     Ok(())
 }
@@ -234,7 +234,7 @@ async fn heartbeat(shared: &Shared, offset: i64, want_shut_down: bool) -> Broker
 /// Sends heartbeats, on a thread of its own: the watchdog, not the session, decides whether a
 /// busy core is stalled.
 #[derive(Debug)]
-pub struct Heartbeats {
+pub(crate) struct Heartbeats {
     thread: Thread,
 }
 
@@ -243,13 +243,13 @@ impl Heartbeats {
     ///
     /// # Errors
     /// The system gives no thread.
-    pub fn start(shared: Arc<Shared>) -> io::Result<Self> {
+    pub(crate) fn start(shared: Arc<Shared>) -> io::Result<Self> {
         let run = move || keep_alive(shared);
         Ok(Self { thread: EventLoop::new()?.start("heartbeats", run)? })
     }
 
     /// Sends no more.
-    pub fn end(self) {
+    pub(crate) fn end(self) {
         self.thread.stop();
     }
 }
@@ -298,7 +298,7 @@ async fn send_heartbeats(shared: &Shared) {
 }
 
 /// Asks the controller to move leadership away and waits until it agrees.
-pub async fn shut_down(shared: &Shared) {
+pub(crate) async fn shut_down(shared: &Shared) {
     for _ in 0..SHUTDOWN_TRIES {
         let offset = shared.applied_everywhere();
         let answer = heartbeat(shared, offset, true).await;

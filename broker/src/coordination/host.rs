@@ -50,7 +50,7 @@ const LOAD_STEP_BYTES: u32 = 128 << 10;
 const SPARE_ACTIONS_MAX: usize = 64;
 
 /// A kind of coordinator.
-pub trait Kind:
+pub(crate) trait Kind:
     Shard<Request: Clone + Send + 'static, Response: Send + 'static, Job: 'static>
     + Send
     + Sized
@@ -90,7 +90,7 @@ pub trait Kind:
 }
 
 /// The coordinators of one kind, as what happens on their core reaches them.
-pub trait Host {
+pub(crate) trait Host {
     /// Appends what this turn's requests have decided; false when there was nothing to do.
     fn end_turn(&self, core: &Rc<Core>) -> bool;
 
@@ -190,7 +190,7 @@ impl Kind for TxnShard {
 }
 
 /// The coordinators of one kind of one core.
-pub struct Coordinators<S: Kind = GroupShard> {
+pub(crate) struct Coordinators<S: Kind = GroupShard> {
     runtime: RefCell<Runtime<S>>,
     tokens: Cell<u64>,
     waiting: RefCell<HashMap<Token, oneshot::Sender<S::Response>, FixedState>>,
@@ -223,7 +223,7 @@ fn earliest_now(core: &Core) -> Now {
 impl Coordinators {
     /// Group coordinators without shards.
     #[must_use]
-    pub fn new(config: &BrokerConfig) -> Self {
+    pub(crate) fn new(config: &BrokerConfig) -> Self {
         let group = config.group.clone();
         let limits = RuntimeConfig {
             batch_bytes_max: config.message_max_bytes,
@@ -238,13 +238,13 @@ impl Coordinators {
 
     /// The groups of this core, for its metrics.
     #[must_use]
-    pub fn groups(&self) -> Vec<GroupView> {
+    pub(crate) fn groups(&self) -> Vec<GroupView> {
         self.runtime.borrow().shards().flat_map(GroupShard::views).collect()
     }
 
     /// What happened in a group; `None` if nothing is known of it on this core.
     #[must_use]
-    pub fn timeline(&self, group: &str) -> Option<Told> {
+    pub(crate) fn timeline(&self, group: &str) -> Option<Told> {
         self.runtime.borrow().shards().find_map(|shard| shard.timeline(group))
     }
 
@@ -259,7 +259,7 @@ impl Coordinators {
 impl Coordinators<ShareShard> {
     /// Share coordinators without shards.
     #[must_use]
-    pub fn of_shares(config: &BrokerConfig) -> Self {
+    pub(crate) fn of_shares(config: &BrokerConfig) -> Self {
         let share = &config.group.share;
         let limits = RuntimeConfig {
             batch_bytes_max: config.message_max_bytes,
@@ -274,7 +274,7 @@ impl Coordinators<ShareShard> {
 impl Coordinators<TxnShard> {
     /// Transaction coordinators without shards.
     #[must_use]
-    pub fn of_transactions(config: &BrokerConfig) -> Self {
+    pub(crate) fn of_transactions(config: &BrokerConfig) -> Self {
         let limits =
             RuntimeConfig { batch_bytes_max: config.message_max_bytes, ..RuntimeConfig::default() };
         let txn = config.transactions;
@@ -283,7 +283,7 @@ impl Coordinators<TxnShard> {
 
     /// The transactions of this core, for its metrics.
     #[must_use]
-    pub fn view(&self) -> TxnView {
+    pub(crate) fn view(&self) -> TxnView {
         let mut view = TxnView::default();
         self.runtime.borrow().shards().for_each(|shard| view.add(&shard.view()));
         view
@@ -314,7 +314,7 @@ impl<S: Kind> Coordinators<S> {
 
     /// How many milliseconds it took to load each partition of late, for metrics.
     #[must_use]
-    pub fn loads(&self) -> Recent {
+    pub(crate) fn loads(&self) -> Recent {
         *self.loads_ms.borrow()
     }
 
@@ -485,7 +485,7 @@ impl<S: Kind> Host for Coordinators<S> {
 ///
 /// # Errors
 /// The group coordinator's error. The coordinator of the transaction then tries again.
-pub async fn end_transaction(
+pub(crate) async fn end_transaction(
     core: &Rc<Core>,
     partition: PartitionIndex,
     marker: Marker,
@@ -499,7 +499,7 @@ pub async fn end_transaction(
 }
 
 /// Tells the groups of all cores that records were removed from partitions of this one.
-pub fn tell_removed(core: &Core, removed: Vec<Removed>) {
+pub(crate) fn tell_removed(core: &Core, removed: Vec<Removed>) {
     if removed.is_empty() {
         return;
     }
@@ -512,13 +512,13 @@ pub fn tell_removed(core: &Core, removed: Vec<Removed>) {
 }
 
 /// Asks the shard of `__consumer_offsets` that a group belongs to.
-pub async fn ask(core: &Rc<Core>, group: &str, request: GroupRequest) -> GroupResponse {
+pub(crate) async fn ask(core: &Rc<Core>, group: &str, request: GroupRequest) -> GroupResponse {
     submit_to_group(core, group, request, None).await
 }
 
 /// The broker that coordinates a group; `None` while there is none.
 #[must_use]
-pub fn coordinator(image: &MetadataImage, group: &str) -> Option<BrokerId> {
+pub(crate) fn coordinator(image: &MetadataImage, group: &str) -> Option<BrokerId> {
     let topic = image.topics().by_name(OFFSETS_TOPIC)?;
     let count = i32::try_from(topic.partition_count()).ok()?;
     let partition = coordinator_partition(group, count).map(PartitionIndex)?;
@@ -527,7 +527,7 @@ pub fn coordinator(image: &MetadataImage, group: &str) -> Option<BrokerId> {
 
 /// The partition of `__consumer_offsets` that a group belongs to; `None` while there is no such topic.
 #[must_use]
-pub fn shard_of(core: &Core, group: &str) -> Option<PartitionIndex> {
+pub(crate) fn shard_of(core: &Core, group: &str) -> Option<PartitionIndex> {
     let image = core.image();
     let topic = image.topics().by_name(OFFSETS_TOPIC)?;
     let count = i32::try_from(topic.partition_count()).ok()?;
@@ -536,13 +536,13 @@ pub fn shard_of(core: &Core, group: &str) -> Option<PartitionIndex> {
 
 /// The shards that this broker leads: where ListGroups must be asked.
 #[must_use]
-pub fn shards(core: &Core) -> Vec<PartitionIndex> {
+pub(crate) fn shards(core: &Core) -> Vec<PartitionIndex> {
     shards_of(core, OFFSETS_TOPIC)
 }
 
 /// The partitions of a coordinators' topic that this broker leads.
 #[must_use]
-pub fn shards_of(core: &Core, topic: &str) -> Vec<PartitionIndex> {
+pub(crate) fn shards_of(core: &Core, topic: &str) -> Vec<PartitionIndex> {
     let image = core.image();
     let Some(topic) = image.topics().by_name(topic) else { return Vec::new() };
     topic
@@ -553,7 +553,7 @@ pub fn shards_of(core: &Core, topic: &str) -> Vec<PartitionIndex> {
 }
 
 /// Asks one shard.
-pub async fn ask_shard(
+pub(crate) async fn ask_shard(
     core: &Rc<Core>,
     partition: PartitionIndex,
     request: GroupRequest,
@@ -562,7 +562,11 @@ pub async fn ask_shard(
 }
 
 /// Asks the coordinator of a share partition.
-pub async fn ask_share(core: &Rc<Core>, key: &ShareKey, request: ShareRequest) -> ShareResponse {
+pub(crate) async fn ask_share(
+    core: &Rc<Core>,
+    key: &ShareKey,
+    request: ShareRequest,
+) -> ShareResponse {
     let count =
         core.image().topics().by_name(SHARE_STATE_TOPIC).map(|topic| topic.partition_count());
     let partition = key.shard(count.and_then(|count| i32::try_from(count).ok()).unwrap_or(0));
@@ -571,7 +575,7 @@ pub async fn ask_share(core: &Rc<Core>, key: &ShareKey, request: ShareRequest) -
 }
 
 /// Asks one shard of any kind.
-pub async fn ask_in<S: Kind>(
+pub(crate) async fn ask_in<S: Kind>(
     core: &Rc<Core>,
     partition: PartitionIndex,
     request: S::Request,

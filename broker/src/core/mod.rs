@@ -6,12 +6,12 @@
 
 pub(crate) mod alarms;
 pub(crate) mod events;
-pub mod mailbox;
-pub mod reactor;
-pub mod shared;
+pub(crate) mod mailbox;
+pub(crate) mod reactor;
+pub(crate) mod shared;
 mod turn;
 
-pub use self::turn::Turn;
+pub(crate) use self::turn::Turn;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, HashMap};
@@ -74,7 +74,7 @@ const PASSES_MAX: u32 = 256;
 
 /// Everything that one core owns.
 #[derive(Debug)]
-pub struct Core {
+pub(crate) struct Core {
     /// Which one.
     pub id: CoreId,
     /// What all cores share.
@@ -162,7 +162,7 @@ pub struct Core {
 /// The core that should do something has stopped.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("the broker is stopping or overloaded")]
-pub struct Unreachable;
+pub(crate) struct Unreachable;
 
 impl From<Refused> for Unreachable {
     fn from(_: Refused) -> Self {
@@ -173,7 +173,7 @@ impl From<Refused> for Unreachable {
 impl Core {
     /// A core without partitions.
     #[must_use]
-    pub fn new(id: CoreId, shared: Arc<Shared>, engine: Box<dyn Engine>) -> Rc<Self> {
+    pub(crate) fn new(id: CoreId, shared: Arc<Shared>, engine: Box<dyn Engine>) -> Rc<Self> {
         let slots = shared.config.max_incremental_fetch_session_cache_slots;
         Rc::new(Self {
             id,
@@ -285,7 +285,7 @@ impl Core {
     }
 
     /// Tells the coordinators of every kind.
-    pub fn each_coordinator(&self, tell: impl FnMut(&dyn Host)) {
+    pub(crate) fn each_coordinator(&self, tell: impl FnMut(&dyn Host)) {
         let kinds: [&dyn Host; 3] =
             [&self.coordinators, &self.share_coordinators, &self.txn_coordinators];
         kinds.into_iter().for_each(tell);
@@ -293,19 +293,19 @@ impl Core {
 
     /// The settings.
     #[must_use]
-    pub fn config(&self) -> &BrokerConfig {
+    pub(crate) fn config(&self) -> &BrokerConfig {
         &self.shared.config
     }
 
     /// This core's even part of `queued.max.request.bytes`. The limit holds for all cores together.
     #[must_use]
-    pub fn in_flight_max(&self) -> usize {
+    pub(crate) fn in_flight_max(&self) -> usize {
         self.config().queued_max_bytes.div_ceil(self.shared.placement.count())
     }
 
     /// The metadata that this core has applied.
     #[must_use]
-    pub fn image(&self) -> Arc<MetadataImage> {
+    pub(crate) fn image(&self) -> Arc<MetadataImage> {
         Arc::clone(&self.image.borrow())
     }
 
@@ -332,24 +332,24 @@ impl Core {
     }
 
     /// Takes newer metadata.
-    pub fn set_image(&self, image: Arc<MetadataImage>) {
+    pub(crate) fn set_image(&self, image: Arc<MetadataImage>) {
         *self.image.borrow_mut() = image;
     }
 
     /// The monotonic clock, read once a wake-up: a few tens of microseconds old at most under load.
     #[must_use]
-    pub fn now(&self) -> Instant {
+    pub(crate) fn now(&self) -> Instant {
         self.clock.get()
     }
 
     /// The wall clock that the brokers agree on, read together with [`Core::now`].
     #[must_use]
-    pub fn wall_clock(&self) -> Timestamp {
+    pub(crate) fn wall_clock(&self) -> Timestamp {
         self.wall.get()
     }
 
     /// Reads the clocks again.
-    pub fn read_clocks(&self) {
+    pub(crate) fn read_clocks(&self) {
         self.set_clocks(monotonic());
     }
 
@@ -362,20 +362,20 @@ impl Core {
 
     /// A number for a new connection.
     #[must_use]
-    pub fn next_connection_number(&self) -> u64 {
+    pub(crate) fn next_connection_number(&self) -> u64 {
         let number = self.connection_numbers.get() + 1;
         self.connection_numbers.set(number);
         number
     }
 
     /// Counts what passes through a topic, for it and for all.
-    pub fn count(&self, topic: &Topic, flow: Flow, count: u64) {
+    pub(crate) fn count(&self, topic: &Topic, flow: Flow, count: u64) {
         topic.traffic.add(flow, count);
         self.counters.traffic.add(flow, count);
     }
 
     /// Queues a disk operation; the turn starts it.
-    pub fn submit(&self, ticket: Ticket, op: Op) {
+    pub(crate) fn submit(&self, ticket: Ticket, op: Op) {
         self.engine.borrow_mut().submit(ticket, op);
     }
 
@@ -401,7 +401,7 @@ impl Core {
     }
 
     /// One turn: until no partition has work that can be started now, or other tasks are due.
-    pub fn run_turn(self: &Rc<Self>) {
+    pub(crate) fn run_turn(self: &Rc<Self>) {
         let mut completions = self.completions.take();
         let mut is_clock_fresh = true;
         for pass in 1.. {
@@ -449,7 +449,7 @@ impl Core {
     ///
     /// # Errors
     /// The other core is overloaded or has stopped.
-    pub async fn on_core<R: Send + 'static>(
+    pub(crate) async fn on_core<R: Send + 'static>(
         self: &Rc<Self>,
         target: CoreId,
         run: impl FnOnce(&Rc<Core>) -> R + Send + 'static,
@@ -490,7 +490,7 @@ impl Core {
     ///
     /// # Errors
     /// The other core is overloaded or has stopped.
-    pub async fn on_core_async<R, F, Fut>(
+    pub(crate) async fn on_core_async<R, F, Fut>(
         self: &Rc<Self>,
         target: CoreId,
         run: F,
@@ -522,7 +522,7 @@ impl Core {
 /// Bytes of the Produce requests of a core's connections that are held in memory: until their log has them, whether they are
 /// answered by then or not.
 #[derive(Debug, Default)]
-pub struct InFlight {
+pub(crate) struct InFlight {
     bytes: Cell<usize>,
     fewer: Notify,
 }
@@ -530,23 +530,23 @@ pub struct InFlight {
 impl InFlight {
     /// How many there are.
     #[must_use]
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes.get()
     }
 
     /// Counts a request.
-    pub fn add(&self, bytes: usize) {
+    pub(crate) fn add(&self, bytes: usize) {
         self.bytes.set(self.bytes.get() + bytes);
     }
 
     /// Its log has it.
-    pub fn remove(&self, bytes: usize) {
+    pub(crate) fn remove(&self, bytes: usize) {
         self.bytes.set(self.bytes.get().saturating_sub(bytes));
         self.fewer.notify_waiters();
     }
 
     /// Waits until there are fewer than `limit`.
-    pub async fn below(&self, limit: usize) {
+    pub(crate) async fn below(&self, limit: usize) {
         while self.bytes.get() >= limit {
             self.fewer.notified().await;
         }

@@ -33,7 +33,7 @@ const STALLS_LOGGED_EVERY: Duration = Duration::from_secs(10);
 
 /// A running core thread.
 #[derive(Debug)]
-pub struct CoreThread {
+pub(crate) struct CoreThread {
     thread: Thread,
     stop: Option<oneshot::Sender<()>>,
 }
@@ -43,7 +43,7 @@ impl CoreThread {
     ///
     /// # Errors
     /// The operating system gives no thread, or no readiness queue.
-    pub fn start(
+    pub(crate) fn start(
         id: CoreId,
         shared: Arc<Shared>,
         inbox: Inbox,
@@ -69,14 +69,14 @@ impl CoreThread {
     }
 
     /// Asks the core to end; what it owns must be closed before.
-    pub fn stop(&mut self) {
+    pub(crate) fn stop(&mut self) {
         if let Some(stop) = self.stop.take() {
             let _ = stop.send(());
         }
     }
 
     /// Waits for the end of the thread.
-    pub fn join(self) {
+    pub(crate) fn join(self) {
         self.thread.stop();
     }
 }

@@ -49,7 +49,7 @@ use crate::telemetry::Telemetry;
 /// Where a broker is in its life; the numbers are those of Kafka's metric `BrokerState`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 #[repr(u8)]
-pub enum BrokerState {
+pub(crate) enum BrokerState {
     /// Logs are opened; no client is let in.
     Recovery = 2,
     /// It serves.
@@ -62,7 +62,7 @@ pub enum BrokerState {
 
 /// A [`BrokerState`] that all threads read.
 #[derive(Debug)]
-pub struct StateCell(AtomicU8);
+pub(crate) struct StateCell(AtomicU8);
 
 impl Default for StateCell {
     fn default() -> Self {
@@ -73,7 +73,7 @@ impl Default for StateCell {
 impl StateCell {
     /// The state now.
     #[must_use]
-    pub fn get(&self) -> BrokerState {
+    pub(crate) fn get(&self) -> BrokerState {
         match self.0.load(Ordering::Acquire) {
             2 => BrokerState::Recovery,
             3 => BrokerState::Running,
@@ -83,7 +83,7 @@ impl StateCell {
     }
 
     /// Goes on to a later state; an earlier one is not taken.
-    pub fn advance(&self, state: BrokerState) {
+    pub(crate) fn advance(&self, state: BrokerState) {
         self.0.fetch_max(state as u8, Ordering::Release);
     }
 
@@ -96,7 +96,7 @@ impl StateCell {
 
 /// When this broker last heard of the cluster, in milliseconds after the start. What has never been heard is not missed.
 #[derive(Debug)]
-pub struct Contact {
+pub(crate) struct Contact {
     start: Instant,
     controller_ms: AtomicU64,
     brokers_ms: AtomicU64,
@@ -130,19 +130,19 @@ impl Contact {
     }
 
     /// The controller has called the broker in service.
-    pub fn in_service(&self, now: Instant) {
+    pub(crate) fn in_service(&self, now: Instant) {
         self.controller_ms.store(self.ms(now), Ordering::Relaxed);
     }
 
     /// Another broker has: a follower that asks for more, or a leader that answers.
-    pub fn replicated(&self, now: Instant) {
+    pub(crate) fn replicated(&self, now: Instant) {
         self.brokers_ms.store(self.ms(now), Ordering::Relaxed);
     }
 }
 
 /// Shared by the cores of a broker.
 #[derive(Debug)]
-pub struct Shared {
+pub(crate) struct Shared {
     /// The settings.
     pub config: Arc<BrokerConfig>,
     /// Id of the cluster.
@@ -218,7 +218,7 @@ pub struct Shared {
 
 /// What a broker is made of.
 #[derive(Debug)]
-pub struct Parts {
+pub(crate) struct Parts {
     /// See [`Shared::config`].
     pub config: Arc<BrokerConfig>,
     /// See [`Shared::cluster_id`].
@@ -242,7 +242,7 @@ pub struct Parts {
 impl Shared {
     /// Of a broker that begins.
     #[must_use]
-    pub fn new(parts: Parts) -> Self {
+    pub(crate) fn new(parts: Parts) -> Self {
         let security = Security::unloaded(&parts.config);
         Self::with_security(parts, security)
     }
@@ -312,30 +312,30 @@ impl Shared {
 
     /// This broker.
     #[must_use]
-    pub fn node_id(&self) -> BrokerId {
+    pub(crate) fn node_id(&self) -> BrokerId {
         self.config.node_id
     }
 
     /// The mailbox of a core.
     #[must_use]
-    pub fn mailbox(&self, core: CoreId) -> &Mailbox {
+    pub(crate) fn mailbox(&self, core: CoreId) -> &Mailbox {
         &self.mailboxes[core.index()]
     }
 
     /// Whether the broker is about to stop.
     #[must_use]
-    pub fn is_stopping(&self) -> bool {
+    pub(crate) fn is_stopping(&self) -> bool {
         self.state.get() >= BrokerState::PendingShutdown
     }
 
     /// This broker's epoch.
     #[must_use]
-    pub fn broker_epoch(&self) -> i64 {
+    pub(crate) fn broker_epoch(&self) -> i64 {
         self.broker_epoch.load(Ordering::Relaxed)
     }
 
     /// Takes the epoch that the controller gave.
-    pub fn set_broker_epoch(&self, epoch: i64) {
+    pub(crate) fn set_broker_epoch(&self, epoch: i64) {
         self.broker_epoch.store(epoch, Ordering::Relaxed);
         self.registered.notify_waiters();
     }
@@ -350,13 +350,13 @@ impl Shared {
 
     /// Whether the controller has been silent for so long that it may have given to others what this broker has led. Or there is none.
     #[must_use]
-    pub fn is_unheard(&self) -> bool {
+    pub(crate) fn is_unheard(&self) -> bool {
         self.is_silent(&self.contact.controller_ms)
     }
 
     /// Whether no other broker is heard either: others lead by now, as far as this one can tell.
     #[must_use]
-    pub fn is_cut_off(&self) -> bool {
+    pub(crate) fn is_cut_off(&self) -> bool {
         self.is_unheard()
             && (self.is_silent(&self.contact.brokers_ms)
                 || self.progress.stall().is_some()
@@ -401,12 +401,12 @@ impl Shared {
 
     /// The metadata offset that every core has applied.
     #[must_use]
-    pub fn applied_everywhere(&self) -> i64 {
+    pub(crate) fn applied_everywhere(&self) -> i64 {
         self.applied.iter().map(|applied| *applied.borrow()).min().unwrap_or(-1)
     }
 
     /// Waits until all cores have applied the metadata up to an offset.
-    pub async fn wait_applied(&self, offset: i64) {
+    pub(crate) async fn wait_applied(&self, offset: i64) {
         for applied in &self.applied {
             let _ = applied.subscribe().wait_for(|applied| *applied >= offset).await;
         }
@@ -415,7 +415,7 @@ impl Shared {
     /// Takes a log directory offline on all cores; the first call for a directory logs it.
     ///
     /// A lack of descriptors or of space is no fault of the disk: what needed them fails alone, and is tried again.
-    pub fn directory_failed(&self, directory: DirectoryId, error: &DirectoryFailed) {
+    pub(crate) fn directory_failed(&self, directory: DirectoryId, error: &DirectoryFailed) {
         self.work_failed(directory, error, Urgency::Background);
     }
 

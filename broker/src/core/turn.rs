@@ -9,7 +9,7 @@ use crate::net::connection::Connection;
 
 /// What waits for the end of the turn.
 #[derive(Debug, Default)]
-pub struct Turn {
+pub(crate) struct Turn {
     is_wanted: Cell<bool>,
     /// Set only between turns, so that the work that a turn does itself schedules no other.
     waker: RefCell<Option<Waker>>,
@@ -18,7 +18,7 @@ pub struct Turn {
 
 impl Turn {
     /// Asks for a turn after the tasks that are ready now, so that one turn serves them all.
-    pub fn wake(&self) {
+    pub(crate) fn wake(&self) {
         self.is_wanted.set(true);
         if let Some(waker) = self.waker.take() {
             waker.wake();
@@ -26,7 +26,7 @@ impl Turn {
     }
 
     /// Asks for a turn that sends on this connection.
-    pub fn send_on(&self, connection: Rc<Connection>) {
+    pub(crate) fn send_on(&self, connection: Rc<Connection>) {
         self.connections.borrow_mut().push(connection);
         self.wake();
     }

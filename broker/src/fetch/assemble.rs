@@ -14,7 +14,7 @@ use crate::net::leaders::{add_endpoint, current_leader, topic_image};
 
 /// Shortens the slices to their partitions' limits, and all of them together to `max_bytes`, in the
 /// order of the request. Only the first batch of the response may exceed the limits (KIP-74).
-pub fn trim(reads: &mut [Read], limits: impl Iterator<Item = u32>, max_bytes: u32) {
+pub(crate) fn trim(reads: &mut [Read], limits: impl Iterator<Item = u32>, max_bytes: u32) {
     let mut budget = ResponseBudget::new(max_bytes);
     for (read, limit) in reads.iter_mut().zip(limits) {
         let Some(slice) = &mut read.slice else { continue };
@@ -27,7 +27,7 @@ pub fn trim(reads: &mut [Read], limits: impl Iterator<Item = u32>, max_bytes: u3
 }
 
 /// The same for a Fetch answer.
-pub fn name_fetch_leaders(
+pub(crate) fn name_fetch_leaders(
     core: &Rc<Core>,
     peer: &Peer,
     version: i16,

@@ -87,7 +87,7 @@ async fn redirects(core: &Rc<Core>, planned: &[Planned], near: Vec<BrokerId>) ->
 
 /// Answers at once where a replica in the consumer's rack had better be read: those partitions have nothing but its id. `None` where all
 /// are read here.
-pub async fn send_away(
+pub(crate) async fn send_away(
     core: &Rc<Core>,
     peer: &Peer,
     rack: &str,

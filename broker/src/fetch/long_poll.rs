@@ -38,7 +38,7 @@ impl Drop for Watching<'_> {
 
 /// Reads the planned partitions until they have `min_bytes` or an error, `wait` has passed, or
 /// `until` completes.
-pub async fn read_enough(
+pub(crate) async fn read_enough(
     core: &Rc<Core>,
     planned: &[Planned],
     rules: ReadRules,

@@ -20,7 +20,7 @@ use crate::partition::reader::bytes_of;
 use crate::runtime::stats::counters::Flow;
 
 /// The first version of Fetch whose consumers read batches.
-pub const BATCHES_SINCE: i16 = 4;
+pub(crate) const BATCHES_SINCE: i16 = 4;
 /// The first version whose consumers know timestamps: magic 1.
 const TIMESTAMPS_SINCE: i16 = 2;
 /// Most bytes of one answer: they are in memory until they are sent, where batches are in their files.

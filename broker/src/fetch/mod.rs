@@ -7,16 +7,16 @@
 //!   visit.rs, push.rs            what a partition's core does
 //! ```
 
-pub mod assemble;
+pub(crate) mod assemble;
 mod budget;
-pub mod closest;
+pub(crate) mod closest;
 pub(crate) mod gather;
 pub(crate) mod incremental;
-pub mod long_poll;
-pub mod messages;
+pub(crate) mod long_poll;
+pub(crate) mod messages;
 pub(crate) mod offsets;
 pub(crate) mod push;
-pub mod read;
+pub(crate) mod read;
 pub(crate) mod remote_offsets;
-pub mod session;
+pub(crate) mod session;
 mod visit;

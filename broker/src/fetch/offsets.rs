@@ -59,7 +59,7 @@ impl Found {
 ///
 /// # Errors
 /// As ListOffsets answers them.
-pub async fn offset_at(
+pub(crate) async fn offset_at(
     core: &Rc<Core>,
     partition: &Rc<Partition>,
     timestamp: i64,

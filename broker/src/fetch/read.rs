@@ -19,7 +19,7 @@ use crate::runtime::placement::CoreId;
 
 /// How a request reads, the same for all of its partitions.
 #[derive(Clone, Copy, Debug)]
-pub struct ReadRules {
+pub(crate) struct ReadRules {
     /// Only up to the last stable offset.
     pub read_committed: bool,
     /// Most bytes of the whole answer.
@@ -49,7 +49,7 @@ impl ReadRules {
 
 /// What reading one partition gave.
 #[derive(Clone, Debug)]
-pub struct Read {
+pub(crate) struct Read {
     /// The outcome.
     pub error: ErrorCode,
     /// High watermark, -1 on errors.
@@ -76,7 +76,7 @@ pub struct Read {
 impl Read {
     /// An answer with nothing but a code.
     #[must_use]
-    pub fn failed(error: ErrorCode) -> Self {
+    pub(crate) fn failed(error: ErrorCode) -> Self {
         Self {
             error,
             high_watermark: -1,
@@ -93,7 +93,7 @@ impl Read {
 
     /// Where a log stands, without records.
     #[must_use]
-    pub fn nothing_of(log: &Log) -> Self {
+    pub(crate) fn nothing_of(log: &Log) -> Self {
         Self {
             high_watermark: log.high_watermark().0,
             last_stable_offset: log.last_stable_offset().0,
@@ -112,7 +112,7 @@ impl Read {
 
     /// Bytes of records.
     #[must_use]
-    pub fn size_bytes(&self) -> u32 {
+    pub(crate) fn size_bytes(&self) -> u32 {
         match (&self.slice, &self.messages) {
             (Some(slice), _) => slice.len,
             (None, Some(messages)) => u32::try_from(messages.len()).unwrap_or(u32::MAX),
@@ -123,7 +123,7 @@ impl Read {
 
 /// Reads the planned partitions with these numbers into `reads`, each up to its own limit. With
 /// `poll`, each is also watched for its next change.
-pub async fn read(
+pub(crate) async fn read(
     core: &Rc<Core>,
     planned: &[Planned],
     numbers: impl Iterator<Item = u32>,
@@ -147,7 +147,7 @@ pub async fn read(
 
 /// A poll as partitions of this core and of others know it.
 #[derive(Clone, Debug)]
-pub struct PollFor {
+pub(crate) struct PollFor {
     /// On this core.
     pub local: PollRef,
     /// Its number, for other cores.
@@ -155,7 +155,7 @@ pub struct PollFor {
 }
 
 /// Removes the watches of a poll, and ends the poll.
-pub fn unwatch(core: &Rc<Core>, planned: &[Planned], poll: &PollFor) {
+pub(crate) fn unwatch(core: &Rc<Core>, planned: &[Planned], poll: &PollFor) {
     remove_watches(core, planned.iter().map(|it| (&it.topic, it.partition.partition)), poll);
     core.polls.unregister(poll.number);
 }

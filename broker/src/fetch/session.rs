@@ -38,7 +38,7 @@ const INITIAL_BYTES_MAX: usize = 500_000 * SLOT_BYTES;
 
 /// One partition to be read.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Planned {
+pub(crate) struct Planned {
     /// Its topic.
     pub topic: TopicRef,
     /// What is asked of it.
@@ -105,7 +105,7 @@ pub(super) struct Dropped {
 
 /// The part that sessions play in one request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Context {
+pub(crate) enum Context {
     /// None: everything is answered.
     Sessionless,
     /// Everything is answered, and a session begins if there is room.
@@ -119,7 +119,7 @@ pub enum Context {
 
 /// The sessions of one core.
 #[derive(Debug)]
-pub struct Sessions {
+pub(crate) struct Sessions {
     sessions: HashMap<i32, Session>,
     slots: usize,
     /// `max.partitions.per.fetch.session`.
@@ -139,7 +139,7 @@ pub struct Sessions {
 impl Sessions {
     /// No sessions; at most `slots` (`max.incremental.fetch.session.cache.slots`).
     #[must_use]
-    pub fn new(core: CoreId, slots: usize) -> Self {
+    pub(crate) fn new(core: CoreId, slots: usize) -> Self {
         // Ids need no secrecy, only to differ between starts and cores.
         let seed = std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), core);
         Self {
@@ -171,7 +171,7 @@ impl Sessions {
     ///
     /// # Errors
     /// The code of an answer without topics: unknown session, wrong epoch, names mixed with ids.
-    pub fn open(
+    pub(crate) fn open(
         &mut self,
         version: i16,
         request: &FetchRequest,
@@ -233,7 +233,7 @@ impl Sessions {
     }
 
     /// Begins a session after a full request; 0 if its partitions do not fit or must not be kept.
-    pub fn begin(
+    pub(crate) fn begin(
         &mut self,
         version: i16,
         planned: &[Planned],
@@ -328,32 +328,32 @@ impl Sessions {
     }
 
     /// Which of the visited partitions an incremental response lists. The session remembers them.
-    pub fn select(&mut self, id: i32, answers: &[FetchPartitionResponse]) -> Vec<bool> {
+    pub(crate) fn select(&mut self, id: i32, answers: &[FetchPartitionResponse]) -> Vec<bool> {
         let selected = self.get(id).map(|session| session.partitions.select(answers));
         selected.unwrap_or_else(|| vec![true; answers.len()])
     }
 
     /// None.
     #[must_use]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.sessions.is_empty()
     }
 
     /// Sessions that are kept.
     #[must_use]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.sessions.len()
     }
 
     /// Partitions in all of them.
     #[must_use]
-    pub fn partition_count(&self) -> usize {
+    pub(crate) fn partition_count(&self) -> usize {
         self.sessions.values().map(|session| session.partitions.len()).sum()
     }
 
     /// Sessions that had to make room for others.
     #[must_use]
-    pub fn evicted(&self) -> u64 {
+    pub(crate) fn evicted(&self) -> u64 {
         self.evicted
     }
 

@@ -9,7 +9,7 @@ pub(crate) mod rejoin;
 pub(crate) mod replicas;
 pub(crate) mod report;
 pub(crate) mod stall;
-pub mod suspects;
+pub(crate) mod suspects;
 pub(crate) mod tasks;
 pub(crate) mod watchdog;
 

@@ -27,7 +27,7 @@ const SUSPECTED_FOR: Duration = Duration::from_secs(2);
 
 /// Those of a broker: each with the epoch of the run that is meant, and since when.
 #[derive(Debug, Default)]
-pub struct Suspects {
+pub(crate) struct Suspects {
     any: AtomicBool,
     list: Mutex<BTreeMap<BrokerId, (i64, Instant)>>,
     /// Those that have not been heard since. Unlike the list, this does not expire.
@@ -43,7 +43,7 @@ impl Suspects {
     }
 
     /// A connection to a broker broke, or was refused.
-    pub fn add(&self, image: &MetadataImage, id: BrokerId) {
+    pub(crate) fn add(&self, image: &MetadataImage, id: BrokerId) {
         if let Some(broker) = image.broker(id) {
             self.change(|list| {
                 list.insert(id, (broker.epoch.0, Instant::now()));
@@ -64,7 +64,7 @@ impl Suspects {
     }
 
     /// It is there.
-    pub fn remove(&self, id: BrokerId) {
+    pub(crate) fn remove(&self, id: BrokerId) {
         if self.has_unheard.load(Ordering::Relaxed) {
             self.change_unheard(|unheard| _ = unheard.remove(&id));
         }
@@ -88,7 +88,7 @@ impl Suspects {
 }
 
 /// Waits until others lead what suspects have led, of the topics that are `asked` for.
-pub async fn replaced(core: &Rc<Core>, asked: impl Fn(&str) -> bool) {
+pub(crate) async fn replaced(core: &Rc<Core>, asked: impl Fn(&str) -> bool) {
     let suspects = &core.shared.suspects;
     if !core.config().is_alone {
         sleep(MOMENT).await;

@@ -29,7 +29,7 @@ pub(super) const BRIEF_PATIENCE: Duration = Duration::from_secs(3);
 const LAST_RESPONSE_WITHIN: Duration = Duration::from_secs(1);
 
 /// A request that may go over the network.
-pub trait Forwarded:
+pub(crate) trait Forwarded:
     ControllerRequest<Response: Decodable + Encodable + Codes> + Decodable + Encodable
 {
 }
@@ -41,7 +41,10 @@ impl<Q> Forwarded for Q where
 
 /// A request that may be sent to another node's controller. Unlike a [`Forwarded`] request, it may
 /// hold more than its wire form.
-pub trait Sendable: ControllerRequest<Response: Decodable + Encodable + Codes> + Encodable {}
+pub(crate) trait Sendable:
+    ControllerRequest<Response: Decodable + Encodable + Codes> + Encodable
+{
+}
 
 impl<Q> Sendable for Q where
     Q: ControllerRequest<Response: Decodable + Encodable + Codes> + Encodable
@@ -57,7 +60,7 @@ pub(crate) fn is_refused(answer: &impl Codes) -> bool {
 
 /// Finds and asks the active controller.
 #[derive(Clone, Debug)]
-pub struct ActiveController {
+pub(crate) struct ActiveController {
     node: BrokerId,
     own: ControllerHandle,
     /// Without them there is no other.
@@ -67,7 +70,7 @@ pub struct ActiveController {
 impl ActiveController {
     /// Asks by this node's own part of the quorum, or over the network.
     #[must_use]
-    pub fn new(node: BrokerId, own: ControllerHandle, links: Option<Links>) -> Self {
+    pub(crate) fn new(node: BrokerId, own: ControllerHandle, links: Option<Links>) -> Self {
         Self { node, own, links }
     }
 
@@ -84,13 +87,13 @@ impl ActiveController {
 
     /// This node's part of the quorum.
     #[must_use]
-    pub fn own(&self) -> &ControllerHandle {
+    pub(crate) fn own(&self) -> &ControllerHandle {
         &self.own
     }
 
     /// The newest metadata that this node knows.
     #[must_use]
-    pub fn image(&self) -> Arc<MetadataImage> {
+    pub(crate) fn image(&self) -> Arc<MetadataImage> {
         self.own.image()
     }
 
@@ -101,7 +104,7 @@ impl ActiveController {
 
     /// What this node has said to others of the quorum.
     #[must_use]
-    pub fn said(&self) -> Said {
+    pub(crate) fn said(&self) -> Said {
         self.links.as_ref().map(Links::said).unwrap_or_default()
     }
 
@@ -118,28 +121,28 @@ impl ActiveController {
 
     /// Whether this node's controller is the active one.
     #[must_use]
-    pub fn is_here(&self) -> bool {
+    pub(crate) fn is_here(&self) -> bool {
         self.leadership().borrow().leader == Some(self.node)
     }
 
     /// Who leads the quorum.
     #[must_use]
-    pub fn leadership(&self) -> watch::Receiver<Leadership> {
+    pub(crate) fn leadership(&self) -> watch::Receiver<Leadership> {
         self.own.leadership()
     }
 
     /// Asks, and where there is no leader waits for one.
-    pub async fn ask<Q: Sendable>(&self, request: Q) -> Q::Response {
+    pub(crate) async fn ask<Q: Sendable>(&self, request: Q) -> Q::Response {
         self.ask_as(request, Asked::default()).await
     }
 
     /// As [`Self::ask`], for a client.
-    pub async fn ask_as<Q: Sendable>(&self, request: Q, asked: Asked) -> Q::Response {
+    pub(crate) async fn ask_as<Q: Sendable>(&self, request: Q, asked: Asked) -> Q::Response {
         self.ask_within(request, asked, PATIENCE).await
     }
 
     /// As [`Self::ask_as`], but answers NOT_CONTROLLER where there is no leader for so long.
-    pub async fn ask_within<Q: Sendable>(
+    pub(crate) async fn ask_within<Q: Sendable>(
         &self,
         request: Q,
         asked: Asked,
@@ -202,7 +205,7 @@ impl ActiveController {
     }
 
     /// The offset of metadata that has all that was decided until now.
-    pub async fn decided(&self) -> i64 {
+    pub(crate) async fn decided(&self) -> i64 {
         if self.links.is_none() || self.is_here() {
             return self.image().offset().0;
         }
@@ -224,7 +227,7 @@ async fn replaced(leadership: &mut watch::Receiver<Leadership>, leader: BrokerId
 const COMES_WITHIN: Duration = Duration::from_secs(1);
 
 /// Waits until the cores have applied all that the controller has decided.
-pub async fn applied(core: &Core) {
+pub(crate) async fn applied(core: &Core) {
     catch_up(core).await;
 }
 

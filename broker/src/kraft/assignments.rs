@@ -123,7 +123,7 @@ async fn send(shared: &Shared, batch: &[(Key, DirectoryId)]) -> AssignReplicasTo
 }
 
 /// Tells the controller in which directory a partition is; whether it agrees.
-pub async fn assign(
+pub(crate) async fn assign(
     core: &Rc<Core>,
     topic: TopicId,
     index: PartitionIndex,

@@ -17,7 +17,7 @@ use crate::net::context::Context;
 use crate::runtime::audit::Sender;
 
 /// Creates topics with the broker's defaults, or those that are the brokers' own with theirs; for a client, or without one.
-pub async fn create(
+pub(crate) async fn create(
     core: &Rc<Core>,
     context: Option<&Context>,
     names: impl Iterator<Item = &TopicName>,
@@ -132,7 +132,7 @@ async fn create_as(
 }
 
 /// Creates a topic of the brokers' own, unless it is there.
-pub async fn create_own(core: &Rc<Core>, name: &'static str) {
+pub(crate) async fn create_own(core: &Rc<Core>, name: &'static str) {
     if core.image().topics().by_name(name).is_none() {
         create(core, None, std::iter::once(&TopicName(text(name)))).await;
     }
@@ -231,4 +231,4 @@ pub(crate) async fn create_schemas_topic(core: Rc<Core>) -> Result<(), ErrorCode
 }
 
 /// A topic takes letters only with this set to true.
-pub const ENABLED: &str = "errors.deadletterqueue.group.enable";
+pub(crate) const ENABLED: &str = "errors.deadletterqueue.group.enable";

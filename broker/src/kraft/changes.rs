@@ -15,7 +15,7 @@ use crate::runtime::audit::{self, Change, Sender};
 const CHARS_MAX: usize = 200;
 
 /// A topic was created: for a client, or by the broker for itself.
-pub fn created(core: &Core, context: Option<&Context>, topic: &CreatableTopicResult) {
+pub(crate) fn created(core: &Core, context: Option<&Context>, topic: &CreatableTopicResult) {
     let partitions = usize::try_from(topic.num_partitions).ok();
     tell(core, context, "topic created", &topic.name, partitions, Some(topic.topic_id), None);
 }
@@ -50,13 +50,13 @@ fn item(topic: &str, partitions: i32, replication_factor: i16) -> Value {
 }
 
 /// A topic was deleted.
-pub fn deleted(core: &Core, context: &Context, topic: &DeletableTopicResult) {
+pub(crate) fn deleted(core: &Core, context: &Context, topic: &DeletableTopicResult) {
     let name = topic.name.as_ref().map_or("", |name| name.as_str());
     tell(core, Some(context), "topic deleted", name, None, Some(topic.topic_id), None);
 }
 
 /// A topic has other configs or more partitions.
-pub fn altered(core: &Core, context: &Context, topic: &str) {
+pub(crate) fn altered(core: &Core, context: &Context, topic: &str) {
     let image = core.image();
     let own = |configs: &ConfigMap| {
         let each = configs.iter().map(|(name, value)| format!("{name}={value}"));

@@ -5,7 +5,7 @@ use protocol_compat::codec;
 use protocol_compat::codec::offsets as o;
 
 /// A response with error codes.
-pub trait Codes {
+pub(crate) trait Codes {
     /// Visits each code, NONE included, as Kafka counts them for the metric `ErrorsPerSec`.
     fn codes(&self, visit: &mut dyn FnMut(i16));
 

@@ -3,12 +3,12 @@
 //!
 //! A Raft message that cannot be sent at once is dropped. Raft retries it.
 
-pub mod active;
+pub(crate) mod active;
 pub(crate) mod assignments;
 pub(crate) mod auto_create;
 mod balancer;
-pub mod changes;
-pub mod codes;
+pub(crate) mod changes;
+pub(crate) mod codes;
 pub(crate) mod envelope;
 pub(crate) mod failure_detector;
 pub(crate) mod histories;
@@ -45,7 +45,7 @@ use crate::runtime::tasks::{self, Task};
 use crate::security::Security;
 use crate::security::dialer::Dialer;
 
-pub use active::ActiveController;
+pub(crate) use active::ActiveController;
 
 /// How long a node of the quorum may be silent: `controller.quorum.request.timeout.ms`.
 const QUORUM_PATIENCE: Duration = Duration::from_secs(2);
@@ -81,7 +81,7 @@ type Book = Arc<Mutex<BTreeMap<BrokerId, Address>>>;
 
 /// The connections of this node to the others.
 #[derive(Clone, Debug)]
-pub struct Links {
+pub(crate) struct Links {
     shared: Arc<Shared>,
 }
 
@@ -117,7 +117,7 @@ struct Shared {
 
 /// What this node has said to others of the quorum, and they have answered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Said {
+pub(crate) struct Said {
     /// Requests of this node.
     pub requests: u64,
     /// Their bytes.
@@ -173,7 +173,7 @@ impl Roads {
 
 /// The thread of the connections; they end with it.
 #[derive(Debug)]
-pub struct LinksThread {
+pub(crate) struct LinksThread {
     thread: Thread,
 }
 
@@ -248,7 +248,7 @@ impl Links {
     }
 
     /// Says who is to hear what comes.
-    pub fn attach(&self, controller: ControllerHandle) {
+    pub(crate) fn attach(&self, controller: ControllerHandle) {
         // The first one stays.
         let is_first = self.shared.controller.set(controller.clone()).is_ok();
         if is_first && self.shared.config.roles.controller {
@@ -553,7 +553,7 @@ impl Peers for Links {
 
 impl LinksThread {
     /// Ends all connections.
-    pub fn stop(self) {
+    pub(crate) fn stop(self) {
         self.thread.stop();
     }
 }

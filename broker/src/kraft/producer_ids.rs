@@ -12,7 +12,7 @@ use crate::core::Core;
 
 /// Ids that the controller gave to this core and that no producer has yet.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct ProducerIdBlock {
+pub(crate) struct ProducerIdBlock {
     next: i64,
     end: i64,
 }
@@ -31,7 +31,7 @@ impl ProducerIdBlock {
 ///
 /// # Errors
 /// The controller gives none now.
-pub async fn next_id(core: &Rc<Core>) -> Result<ProducerId, ErrorCode> {
+pub(crate) async fn next_id(core: &Rc<Core>) -> Result<ProducerId, ErrorCode> {
     loop {
         // A broker that ran through a restore of the controllers holds a retired block.
         let first = controller::history::restore_producer_id(&core.image());

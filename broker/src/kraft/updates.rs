@@ -9,7 +9,7 @@ use tokio::sync::{Mutex, MutexGuard, Notify};
 
 /// Changes that a core has not applied yet.
 #[derive(Debug, Default)]
-pub struct Updates {
+pub(crate) struct Updates {
     pub(crate) queue: RefCell<VecDeque<(Arc<MetadataImage>, Arc<MetadataDelta>)>>,
     pub(crate) notify: Notify,
     /// Held while a change is applied, and while a partition changes its place.
@@ -18,7 +18,7 @@ pub struct Updates {
 
 impl Updates {
     /// No change is applied until the guard goes.
-    pub async fn hold(&self) -> MutexGuard<'_, ()> {
+    pub(crate) async fn hold(&self) -> MutexGuard<'_, ()> {
         self.busy.lock().await
     }
 }

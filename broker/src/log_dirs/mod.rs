@@ -10,7 +10,7 @@ pub(crate) mod journals;
 pub(crate) mod maintenance;
 pub(crate) mod replicas;
 pub(crate) mod set_aside;
-pub mod space;
+pub(crate) mod space;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -42,7 +42,7 @@ const METADATA_TOPIC: &str = "__cluster_metadata";
 
 /// The log directories, in the order of `log.dirs`.
 #[derive(Debug)]
-pub struct Directories {
+pub(crate) struct Directories {
     list: Vec<Directory>,
     pub(crate) volumes: Volumes,
     /// Those that could not be read when the broker started: offline until it is restarted.
@@ -62,7 +62,7 @@ pub struct Directories {
 
 /// A log directory.
 #[derive(Debug)]
-pub struct Directory {
+pub(crate) struct Directory {
     pub(crate) log_dir: LogDir,
     pub(crate) volume: Arc<Volume>,
     /// Made by the core that starts first.
@@ -80,7 +80,7 @@ pub struct Directory {
 
 /// What is known of a partition that is to be opened.
 #[derive(Clone, Debug)]
-pub struct OpenLog {
+pub(crate) struct OpenLog {
     /// Name of its topic.
     pub topic: Arc<str>,
     /// Id of its topic.
@@ -97,7 +97,7 @@ pub struct OpenLog {
 
 /// A log could not be opened.
 #[derive(Debug, thiserror::Error)]
-pub enum OpenError {
+pub(crate) enum OpenError {
     /// The directory that the metadata names is not one of ours, or is offline.
     #[error("log directory {0} is missing or offline")]
     NoDirectory(DirectoryId),
@@ -117,7 +117,7 @@ pub enum OpenError {
 impl OpenError {
     /// The directory that failed, where one did.
     #[must_use]
-    pub fn failed_directory(&self) -> Option<(DirectoryId, &DirectoryFailed)> {
+    pub(crate) fn failed_directory(&self) -> Option<(DirectoryId, &DirectoryFailed)> {
         match self {
             Self::Log { directory, error: LogError::Directory(failure) } => {
                 Some((*directory, failure))
@@ -130,25 +130,25 @@ impl OpenError {
 impl Directory {
     /// Its id.
     #[must_use]
-    pub fn id(&self) -> DirectoryId {
+    pub(crate) fn id(&self) -> DirectoryId {
         self.log_dir.id()
     }
 
     /// Where it is.
     #[must_use]
-    pub fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         self.log_dir.path()
     }
 
     /// What is left in it.
     #[must_use]
-    pub fn space(&self) -> &Arc<Space> {
+    pub(crate) fn space(&self) -> &Arc<Space> {
         &self.volume.space
     }
 
     /// Whether its disk failed.
     #[must_use]
-    pub fn is_offline(&self) -> bool {
+    pub(crate) fn is_offline(&self) -> bool {
         self.log_dir.failure().is_some()
     }
 
@@ -167,7 +167,10 @@ impl Directories {
     /// # Errors
     /// One is in use by another process, or none can be read. Or a disk is so full that its ballast
     /// does not suffice, and the call can be repeated.
-    pub fn open(fs: &Arc<dyn FileSystem>, identity: &NodeIdentity) -> Result<Self, DirError> {
+    pub(crate) fn open(
+        fs: &Arc<dyn FileSystem>,
+        identity: &NodeIdentity,
+    ) -> Result<Self, DirError> {
         let mut list = Vec::with_capacity(identity.directories.len());
         let mut found = Vec::new();
         let mut unreadable = identity.unreadable.clone();
@@ -240,24 +243,24 @@ impl Directories {
     }
 
     /// All directories.
-    pub fn all(&self) -> impl Iterator<Item = &Directory> {
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Directory> {
         self.list.iter()
     }
 
     /// Log directories that could not be read when the broker started.
     #[must_use]
-    pub fn unreadable(&self) -> &[PathBuf] {
+    pub(crate) fn unreadable(&self) -> &[PathBuf] {
         &self.unreadable
     }
 
     /// Looks how much space there is. Blocks for a moment.
-    pub fn refresh_space(&self, mark: Option<u64>) {
+    pub(crate) fn refresh_space(&self, mark: Option<u64>) {
         self.volumes.refresh(mark);
     }
 
     /// What is left in a directory.
     #[must_use]
-    pub fn space(&self, id: DirectoryId) -> Arc<Space> {
+    pub(crate) fn space(&self, id: DirectoryId) -> Arc<Space> {
         self.get(id).map(|directory| Arc::clone(directory.space())).unwrap_or_default()
     }
 
@@ -267,7 +270,7 @@ impl Directories {
 
     /// The broker epoch of the last clean stop, if all directories agree on one.
     #[must_use]
-    pub fn previous_broker_epoch(&self) -> Option<i64> {
+    pub(crate) fn previous_broker_epoch(&self) -> Option<i64> {
         let mut epochs =
             self.list.iter().map(|directory| directory.log_dir.previous_broker_epoch());
         let first = epochs.next().flatten()?;
@@ -286,21 +289,21 @@ impl Directories {
     }
 
     /// Notes that a disk failed; whether this was news.
-    pub fn fail(&self, id: DirectoryId, failure: &DirectoryFailed) -> bool {
+    pub(crate) fn fail(&self, id: DirectoryId, failure: &DirectoryFailed) -> bool {
         let is_news = self.get(id).is_some_and(|directory| directory.log_dir.fail(failure));
         self.failed.notify_one();
         is_news
     }
 
     /// Waits until every directory has failed. For one caller.
-    pub async fn all_failed(&self) {
+    pub(crate) async fn all_failed(&self) {
         while self.list.iter().any(|directory| !directory.is_offline()) {
             self.failed.notified().await;
         }
     }
 
     /// Lets the next start verify all of a directory whose disk failed.
-    pub fn distrust(&self, id: DirectoryId) {
+    pub(crate) fn distrust(&self, id: DirectoryId) {
         if let Some(Err(error)) = self.get(id).map(|directory| directory.log_dir.distrust()) {
             tracing::debug!(directory = %id, %error, "failed to mark the log directory for full recovery");
         }
@@ -310,7 +313,10 @@ impl Directories {
     ///
     /// # Errors
     /// Its directory is offline or not ours, or the log cannot be read.
-    pub fn open_partition(&self, request: &OpenLog) -> Result<(DirectoryId, Log), OpenError> {
+    pub(crate) fn open_partition(
+        &self,
+        request: &OpenLog,
+    ) -> Result<(DirectoryId, Log), OpenError> {
         self.open_log(request, false)
     }
 
@@ -422,7 +428,7 @@ impl Directories {
     ///
     /// # Errors
     /// A failing disk.
-    pub fn mark_deleted(
+    pub(crate) fn mark_deleted(
         &self,
         id: DirectoryId,
         partitions: &[TopicPartition],
@@ -442,7 +448,7 @@ impl Directories {
 
     /// Where partitions of a topic are that are not open.
     #[must_use]
-    pub fn find(
+    pub(crate) fn find(
         &self,
         topic_id: TopicId,
         partitions: Vec<TopicPartition>,
@@ -453,7 +459,12 @@ impl Directories {
     }
 
     /// Removes what was marked deleted in a directory; what resists, and what is left when the broker stops, is for the next start.
-    pub fn remove(&self, id: DirectoryId, marked: &[PathBuf], is_stopping: impl Fn() -> bool) {
+    pub(crate) fn remove(
+        &self,
+        id: DirectoryId,
+        marked: &[PathBuf],
+        is_stopping: impl Fn() -> bool,
+    ) {
         let Some(directory) = self.get(id) else { return };
         for path in marked {
             if is_stopping() {
@@ -470,7 +481,7 @@ impl Directories {
     ///
     /// # Errors
     /// The directory is offline, or fails.
-    pub fn begin_copy(
+    pub(crate) fn begin_copy(
         &self,
         id: DirectoryId,
         partition: &TopicPartition,
@@ -491,7 +502,7 @@ impl Directories {
     ///
     /// # Errors
     /// A failing disk.
-    pub fn finish_copy(
+    pub(crate) fn finish_copy(
         &self,
         id: DirectoryId,
         partition: &TopicPartition,
@@ -509,7 +520,7 @@ impl Directories {
     }
 
     /// Notes that a partition that will be opened again was closed.
-    pub fn closed(&self, id: DirectoryId) {
+    pub(crate) fn closed(&self, id: DirectoryId) {
         if let Some(directory) = self.get(id) {
             let less = |count: usize| count.checked_sub(1);
             let _ = directory.partitions.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less);
@@ -517,7 +528,7 @@ impl Directories {
     }
 
     /// Removes a copy that did not get whole.
-    pub fn drop_copy(&self, id: DirectoryId, copy: LogCopy) {
+    pub(crate) fn drop_copy(&self, id: DirectoryId, copy: LogCopy) {
         let path = copy.path();
         drop(copy);
         self.remove(id, &[path], || false);
@@ -525,14 +536,17 @@ impl Directories {
 
     /// Where the last process was moving partitions to.
     #[must_use]
-    pub fn unfinished_moves(&self) -> Vec<(DirectoryId, TopicId, PartitionIndex)> {
+    pub(crate) fn unfinished_moves(&self) -> Vec<(DirectoryId, TopicId, PartitionIndex)> {
         let copies = self.found.iter().filter(|(_, it)| it.kind == PartitionDirKind::Future);
         copies.filter_map(|(id, it)| Some((*id, it.topic_id?, it.partition.partition))).collect()
     }
 
     /// Marks copies deleted that a crash left behind when a partition had just moved, or was about to: the metadata names the
     /// other directory, and the partition is there. Before any log is opened.
-    pub fn set_copies_aside(&mut self, assigned: impl Fn(&FoundPartition) -> Option<DirectoryId>) {
+    pub(crate) fn set_copies_aside(
+        &mut self,
+        assigned: impl Fn(&FoundPartition) -> Option<DirectoryId>,
+    ) {
         let is_current = |found: &FoundPartition| found.kind == PartitionDirKind::Current;
         let is_at = |id: DirectoryId, partition: &TopicPartition| {
             let mut all = self.found.iter();
@@ -564,7 +578,7 @@ impl Directories {
     }
 
     /// Removes what deletions and moves of the last process left.
-    pub fn remove_leftovers(&self, is_stopping: impl Fn() -> bool) {
+    pub(crate) fn remove_leftovers(&self, is_stopping: impl Fn() -> bool) {
         let is_deleted = |found: &&(_, FoundPartition)| {
             matches!(found.1.kind, PartitionDirKind::Deleted | PartitionDirKind::Future)
         };
@@ -575,7 +589,7 @@ impl Directories {
 
     /// Renames partitions that the metadata does not know. Before any log is opened: a new topic may have the name of one that
     /// was deleted when the last process ended, and must neither get its records nor lose its own place.
-    pub fn set_strays_aside(&mut self, is_known: impl Fn(&FoundPartition) -> bool) {
+    pub(crate) fn set_strays_aside(&mut self, is_known: impl Fn(&FoundPartition) -> bool) {
         self.set_found_aside(Reason::UnknownTopic, is_known);
     }
 
@@ -606,12 +620,12 @@ impl Directories {
     }
 
     /// Whether a directory is none of this node's any more: all that it is to have can be read, and this one is not among them.
-    pub fn is_gone(&self, id: DirectoryId) -> bool {
+    pub(crate) fn is_gone(&self, id: DirectoryId) -> bool {
         self.unreadable.is_empty() && self.get(id).is_none()
     }
 
     /// Says where partitions of this node cannot be found: `assigned` has the directory of each, as the metadata knows it.
-    pub fn tell_missing(&self, assigned: impl Iterator<Item = DirectoryId>) {
+    pub(crate) fn tell_missing(&self, assigned: impl Iterator<Item = DirectoryId>) {
         let mut missing: BTreeMap<DirectoryId, usize> = BTreeMap::new();
         let assigned = assigned.filter(|id| is_directory(*id) && *id != DIRECTORY_WITHDRAWN);
         for id in assigned.filter(|id| self.get(*id).is_none()) {
@@ -629,7 +643,7 @@ impl Directories {
     ///
     /// # Errors
     /// A failing disk.
-    pub fn close_log(
+    pub(crate) fn close_log(
         &self,
         id: DirectoryId,
         topic: &Arc<str>,
@@ -649,7 +663,7 @@ impl Directories {
     }
 
     /// The clean stop, once all logs are closed.
-    pub fn close(&self, broker_epoch: i64) {
+    pub(crate) fn close(&self, broker_epoch: i64) {
         self.close_all(broker_epoch);
     }
 
@@ -665,7 +679,7 @@ impl Directories {
     }
 
     /// Notes that all partitions are open.
-    pub fn recovered(&self) {
+    pub(crate) fn recovered(&self) {
         for directory in self.list.iter().filter(|directory| !directory.is_offline()) {
             directory.log_dir.recovered();
         }
@@ -682,7 +696,7 @@ impl Directories {
 }
 
 /// Removes files of partitions that count no more, of which some logs are still to be dropped.
-pub async fn discard(
+pub(crate) async fn discard(
     core: &Core,
     directory: DirectoryId,
     partitions: Vec<(TopicPartition, Option<Log>)>,

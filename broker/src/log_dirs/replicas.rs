@@ -363,7 +363,7 @@ fn is_reassigned(image: &MetadataImage, node: BrokerId, found: &FoundPartition) 
 
 /// Whether a partition that was found in a log directory belongs there.
 #[must_use]
-pub fn is_known(image: &MetadataImage, node: BrokerId, found: &FoundPartition) -> bool {
+pub(crate) fn is_known(image: &MetadataImage, node: BrokerId, found: &FoundPartition) -> bool {
     let topic = image.topics().by_name(&found.partition.topic);
     topic.filter(|topic| found.topic_id.is_none_or(|id| id == topic.id())).is_some_and(|topic| {
         let partition = topic.partition(found.partition.partition);
@@ -373,7 +373,7 @@ pub fn is_known(image: &MetadataImage, node: BrokerId, found: &FoundPartition) -
 
 /// The directory of a partition that was found, as the metadata knows it.
 #[must_use]
-pub fn directory_of(
+pub(crate) fn directory_of(
     image: &MetadataImage,
     node: BrokerId,
     found: &FoundPartition,
@@ -384,7 +384,7 @@ pub fn directory_of(
 }
 
 /// The directory of each partition that only this node has whole.
-pub fn assigned(image: &MetadataImage, node: BrokerId) -> impl Iterator<Item = DirectoryId> {
+pub(crate) fn assigned(image: &MetadataImage, node: BrokerId) -> impl Iterator<Item = DirectoryId> {
     let partitions = image.topics().iter().flat_map(|topic| topic.partitions());
     let is_only_here = move |partition: &PartitionImage| partition.isr.iter().all(|id| *id == node);
     let partitions = partitions.filter(move |(_, partition)| is_only_here(partition));

@@ -72,7 +72,7 @@ impl Urgency {
 
 /// What is left in one file system. All cores share it, and an append takes no lock.
 #[derive(Debug)]
-pub struct Space {
+pub(crate) struct Space {
     /// The free bytes at the last reading, less those that were taken since.
     free: AtomicI64,
     /// What each [`Need`] must leave of them, as the books have it.
@@ -156,7 +156,7 @@ fn signed(bytes: u64) -> i64 {
 impl Space {
     /// Takes room for a producer's append; false when the mark would be passed.
     #[must_use]
-    pub fn take(&self, bytes: usize) -> bool {
+    pub(crate) fn take(&self, bytes: usize) -> bool {
         self.take_for(Need::Data, bytes as u64)
     }
 
@@ -268,7 +268,7 @@ impl Space {
 /// The state of the file system.
 impl Space {
     /// Takes a look's result; `Some` when the directory is low from now on (true), or no longer (false).
-    pub fn refresh(&self, space: DiskSpace, mark: Option<u64>) -> Option<bool> {
+    pub(crate) fn refresh(&self, space: DiskSpace, mark: Option<u64>) -> Option<bool> {
         let was_low = self.is_low();
         self.update(Reading { bytes: space, files: None }, mark, 0);
         Some(self.is_low()).filter(|is_low| *is_low != was_low)
@@ -319,7 +319,7 @@ impl Space {
 
     /// Bytes that the file system had free at the last look.
     #[must_use]
-    pub fn usable_bytes(&self) -> u64 {
+    pub(crate) fn usable_bytes(&self) -> u64 {
         self.usable.load(Ordering::Relaxed)
     }
 
@@ -345,7 +345,7 @@ impl Space {
 
     /// Whether producers are refused.
     #[must_use]
-    pub fn is_low(&self) -> bool {
+    pub(crate) fn is_low(&self) -> bool {
         self.is_low.load(Ordering::Relaxed)
     }
 

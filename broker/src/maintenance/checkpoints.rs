@@ -14,7 +14,7 @@ use crate::partition::steps::start_in_steps;
 use crate::runtime::stats::counters::Flow;
 
 /// Advances the recovery points in the background and writes the checkpoint files. Runs on the first core.
-pub async fn checkpoint_regularly(core: Rc<Core>) {
+pub(crate) async fn checkpoint_regularly(core: Rc<Core>) {
     crate::log_dirs::maintenance::start(&core);
     let config = core.config();
     let every = config

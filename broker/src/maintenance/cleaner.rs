@@ -47,7 +47,7 @@ const DEDUPE_BUFFER_DEFAULT: usize = 128 << 20;
 
 /// `log.cleaner.*`; all but the first may change while the broker runs.
 #[derive(Clone, PartialEq, Debug)]
-pub struct CleanerConfig {
+pub(crate) struct CleanerConfig {
     /// `log.cleaner.enable`.
     pub enable: bool,
     /// `log.cleaner.threads`: logs that are cleaned at a time.
@@ -67,7 +67,7 @@ pub struct CleanerConfig {
 impl CleanerConfig {
     /// What the settings say.
     #[must_use]
-    pub fn of(settings: &Settings) -> Self {
+    pub(crate) fn of(settings: &Settings) -> Self {
         let size = |name| usize::try_from(settings.int(name)).unwrap_or(0);
         let number = |name| kelda_config::valid::double(settings.text(name)).unwrap_or(f64::MAX);
         let threads = size("log.cleaner.threads").min(size(DEDUPE_BUFFER) / MAP_BYTES_MIN).max(1);
@@ -105,7 +105,7 @@ impl CleanerConfig {
 
 /// What the cleaner tells of itself, as Kafka's metrics have it.
 #[derive(Clone, Debug, Default)]
-pub struct CleanerView {
+pub(crate) struct CleanerView {
     /// Part of the map's memory that the last cleaning used.
     pub buffer_utilization: f64,
     /// Bytes that it wrote for each that it read.
@@ -124,7 +124,7 @@ pub struct CleanerView {
 
 /// What all threads of the cleaner share.
 #[derive(Debug)]
-pub struct Cleaner {
+pub(crate) struct Cleaner {
     config: watch::Sender<Arc<CleanerConfig>>,
     /// A lock for numbers that change every few seconds.
     view: Mutex<CleanerView>,
@@ -194,7 +194,7 @@ impl Pace for Budget {
 impl Cleaner {
     /// A cleaner that has done nothing yet.
     #[must_use]
-    pub fn new(settings: &Settings) -> Self {
+    pub(crate) fn new(settings: &Settings) -> Self {
         Self {
             config: watch::Sender::new(Arc::new(CleanerConfig::of(settings))),
             view: Mutex::default(),
@@ -203,7 +203,7 @@ impl Cleaner {
     }
 
     /// Takes new settings.
-    pub fn configure(&self, settings: &Settings) {
+    pub(crate) fn configure(&self, settings: &Settings) {
         let new = Arc::new(CleanerConfig::of(settings));
         self.config.send_if_modified(|config| {
             let is_new = *config != new;
@@ -214,7 +214,7 @@ impl Cleaner {
 
     /// What it tells of itself.
     #[must_use]
-    pub fn view(&self) -> CleanerView {
+    pub(crate) fn view(&self) -> CleanerView {
         lock(&self.view).clone()
     }
 
@@ -344,7 +344,7 @@ impl Survey {
 }
 
 /// Cleans what is dirty until the broker stops. Runs on the first core.
-pub async fn run(core: Rc<Core>) {
+pub(crate) async fn run(core: Rc<Core>) {
     let mut changes = core.shared.cleaner.config.subscribe();
     let (mut running, mut schedule) = (JoinSet::new(), Schedule::default());
     while !core.shared.is_stopping() {

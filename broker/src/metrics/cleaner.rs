@@ -7,7 +7,7 @@ use crate::runtime::clock::monotonic;
 use crate::runtime::tasks::Task;
 
 /// Writes all of them.
-pub fn write(text: &mut Text, shared: &Shared) {
+pub(crate) fn write(text: &mut Text, shared: &Shared) {
     let view = shared.cleaner.view();
     let percent = |part: f64| (part * 100.0) as i64;
     let name = |suffix: &str| format!("kafka_log_logcleaner_{suffix}");

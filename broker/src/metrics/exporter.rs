@@ -14,7 +14,13 @@ use crate::core::shared::Shared;
 use crate::fetch::remote_offsets::Position;
 
 /// Writes all of them.
-pub fn write(text: &mut Text, shared: &Shared, scrape: &Scrape, rows: &[Row<'_>], lags: &Lags) {
+pub(crate) fn write(
+    text: &mut Text,
+    shared: &Shared,
+    scrape: &Scrape,
+    rows: &[Row<'_>],
+    lags: &Lags,
+) {
     let mut groups = GroupLags::new(usize::MAX);
     lags.0.iter().for_each(|group| groups.add(group));
     write_measured(text, shared, scrape, rows, &groups);
@@ -82,7 +88,7 @@ fn partitions(text: &mut Text, shared: &Shared, rows: &[Row<'_>]) {
 
 /// How far one group is behind in one partition.
 #[derive(Clone, PartialEq, Debug)]
-pub struct Lag {
+pub(crate) struct Lag {
     /// The topic.
     pub topic: Arc<str>,
     /// The partition.
@@ -110,11 +116,11 @@ impl Lag {
 
 /// What groups are behind, by group in order of their names.
 #[derive(Clone, PartialEq, Debug, Default)]
-pub struct Lags(pub Vec<GroupLag>);
+pub(crate) struct Lags(pub Vec<GroupLag>);
 
 /// How far one group is behind.
 #[derive(Clone, PartialEq, Debug)]
-pub struct GroupLag {
+pub(crate) struct GroupLag {
     /// The group.
     pub group: Arc<str>,
     /// Its members.
@@ -126,7 +132,7 @@ pub struct GroupLag {
 impl Lags {
     /// The lags in records, without their ages.
     #[must_use]
-    pub fn of(scrape: &Scrape) -> Self {
+    pub(crate) fn of(scrape: &Scrape) -> Self {
         let ends = scrape.view.high_watermarks();
         let groups = scrape.view.groups.iter().map(|group| {
             let mut lags = GroupLag::unmeasured(group, &group.offsets);

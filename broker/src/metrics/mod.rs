@@ -10,18 +10,18 @@
 //!   own.rs        kelda_*
 //! ```
 
-pub mod cleaner;
-pub mod exporter;
+pub(crate) mod cleaner;
+pub(crate) mod exporter;
 mod group_lags;
 pub(crate) mod history;
-pub mod jmx;
-pub mod lag;
+pub(crate) mod jmx;
+pub(crate) mod lag;
 mod mirrors;
-pub mod own;
+pub(crate) mod own;
 pub(crate) mod peers;
 pub(crate) mod security;
 mod tiered;
-pub mod view;
+pub(crate) mod view;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -35,8 +35,8 @@ use crate::remote_log::stats::Stats;
 use crate::runtime::clock::monotonic;
 use crate::runtime::tasks::Task;
 
-pub use crate::runtime::stats::counters::{Counters, Flow, Traffic};
-pub use crate::runtime::stats::registry::Metrics;
+pub(crate) use crate::runtime::stats::counters::{Counters, Flow, Traffic};
+pub(crate) use crate::runtime::stats::registry::Metrics;
 
 /// How long a scrape waits for a core that does not run at all.
 const BLOCKED_AFTER: Duration = Duration::from_millis(1_500);
@@ -45,7 +45,7 @@ const BLOCKED_AFTER: Duration = Duration::from_millis(1_500);
 const PARTITION_BYTES: usize = size_of::<view::PartitionView>() + 200;
 
 /// The whole page, in memory. The admin listener streams a [`Snapshot`] instead.
-pub async fn page(shared: &Arc<Shared>, meters: &mut Meters) -> Vec<u8> {
+pub(crate) async fn page(shared: &Arc<Shared>, meters: &mut Meters) -> Vec<u8> {
     let snapshot = Snapshot::take(shared).await;
     let (dialects, now) = (shared.config.metrics_dialects, snapshot.began);
     let mut text = Text::default();

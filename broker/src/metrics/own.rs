@@ -125,7 +125,7 @@ fn single_rack_isr_count(shared: &Shared) -> usize {
 }
 
 /// Writes what the cores tell.
-pub fn write(text: &mut Text, shared: &Shared, scrape: &Scrape) {
+pub(crate) fn write(text: &mut Text, shared: &Shared, scrape: &Scrape) {
     let view = &scrape.view;
     let directories = shared.directories.all().map(|directory| {
         let path = directory.path().display().to_string();

@@ -37,7 +37,7 @@ pub(super) const GROUP_ENTRIES: usize = 8;
 
 /// The replicas of a partition, as its leader tells of them.
 #[derive(Clone, Copy, Debug)]
-pub struct LedView {
+pub(crate) struct LedView {
     /// How many there are, without those that are being added.
     pub replicas: usize,
     /// Of them in sync.
@@ -53,14 +53,14 @@ pub struct LedView {
 impl LedView {
     /// Whether one is not in sync.
     #[must_use]
-    pub fn is_under_replicated(self) -> bool {
+    pub(crate) fn is_under_replicated(self) -> bool {
         self.in_sync < self.replicas
     }
 }
 
 /// A partition that has a replica here.
 #[derive(Clone, Debug)]
-pub struct PartitionView {
+pub(crate) struct PartitionView {
     /// Its topic.
     pub topic: Arc<str>,
     /// Its index.
@@ -173,7 +173,7 @@ pub(super) async fn groups_of(
 
 /// The connections of one core by one listener.
 #[derive(Clone, PartialEq, Debug, Default)]
-pub struct ListenerView {
+pub(crate) struct ListenerView {
     /// How many there are, by the program at the other side as far as it said what it is.
     pub open: BTreeMap<Option<Arc<Software>>, usize>,
     /// How many were accepted a second.
@@ -184,7 +184,7 @@ pub struct ListenerView {
 
 /// What one core tells, or all of them together.
 #[derive(Debug, Default)]
-pub struct View {
+pub(crate) struct View {
     /// All topics.
     pub traffic: TrafficView,
     /// Topics that something has passed through.
@@ -228,7 +228,7 @@ pub struct View {
 impl View {
     /// What a core owns, in one step. Runs on that core.
     #[must_use]
-    pub fn of(core: &Rc<Core>) -> Self {
+    pub(crate) fn of(core: &Rc<Core>) -> Self {
         Self {
             partitions: PartitionView::of(core, core.partitions.all()).collect(),
             groups: core.coordinators.groups(),
@@ -307,7 +307,7 @@ impl View {
 
     /// Each partition with its labels, which many families share.
     #[must_use]
-    pub fn rows(&self) -> Vec<Row<'_>> {
+    pub(crate) fn rows(&self) -> Vec<Row<'_>> {
         self.rows_within(usize::MAX)
     }
 
@@ -360,11 +360,11 @@ impl View {
 }
 
 /// A partition with its labels.
-pub type Row<'a> = (Labels, &'a PartitionView);
+pub(crate) type Row<'a> = (Labels, &'a PartitionView);
 
 /// All of the broker at one moment.
 #[derive(Debug)]
-pub struct Scrape {
+pub(crate) struct Scrape {
     /// What the cores own.
     pub view: View,
     /// What the cluster is.
@@ -372,7 +372,7 @@ pub struct Scrape {
 }
 
 /// Asks every core. A core that has stopped tells nothing.
-pub async fn scrape(shared: &Shared) -> Scrape {
+pub(crate) async fn scrape(shared: &Shared) -> Scrape {
     let cores = Vec::from_iter(shared.placement.cores().map(|id| (id, ())));
     let parts = ask_cores(shared, cores, |core, ()| async move { View::of(&core) }).await;
     let mut view = View::default();

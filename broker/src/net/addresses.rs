@@ -16,7 +16,7 @@ const MECHANISMS: &str = "sasl.enabled.mechanisms";
 
 /// Where a broker can be reached.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Address {
+pub(crate) struct Address {
     /// Host name or address.
     pub host: Arc<str>,
     /// Port.
@@ -26,7 +26,10 @@ pub struct Address {
 /// Where other brokers reach one: at its inter-broker listener. If that listener is a plaintext one
 /// that was chosen by default, a broker without it is reached at its first plaintext listener.
 #[must_use]
-pub fn between_brokers(config: &BrokerConfig, broker: &BrokerRegistration) -> Option<Address> {
+pub(crate) fn between_brokers(
+    config: &BrokerConfig,
+    broker: &BrokerRegistration,
+) -> Option<Address> {
     let own = config.advertised_listeners.iter().find(|it| is_inter_broker(config, &it.name));
     let name = config.inter_broker_listener.as_ref().or_else(|| own.map(|own| &own.name));
     let is_default = config.inter_broker_listener.is_none()
@@ -41,7 +44,7 @@ pub fn between_brokers(config: &BrokerConfig, broker: &BrokerRegistration) -> Op
 
 /// The address of a broker for a client, on the listener that the client came by; `None` where the broker has no such listener.
 #[must_use]
-pub fn of_broker(core: &Core, broker: &BrokerRegistration, peer: &Peer) -> Option<Address> {
+pub(crate) fn of_broker(core: &Core, broker: &BrokerRegistration, peer: &Peer) -> Option<Address> {
     let endpoint = broker.endpoint(&peer.listener);
     if is_own_choice(core, broker) {
         let reached = peer.local.ip().to_string();

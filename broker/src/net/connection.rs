@@ -53,7 +53,7 @@ const PAUSE: Duration = Duration::from_millis(1);
 
 /// Why a connection ends.
 #[derive(Debug, thiserror::Error)]
-pub enum CloseReason {
+pub(crate) enum CloseReason {
     /// The peer closed it.
     #[error("the peer closed the connection")]
     Eof,
@@ -77,7 +77,7 @@ pub enum CloseReason {
 impl CloseReason {
     /// As a metric's label has it.
     #[must_use]
-    pub fn name(&self) -> &'static str {
+    pub(crate) fn name(&self) -> &'static str {
         match self {
             Self::Eof => "eof",
             Self::Io(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {
@@ -105,7 +105,7 @@ fn frame_length(length: i32) -> String {
 
 /// What is known of the peer.
 #[derive(Clone, Debug)]
-pub struct Peer {
+pub(crate) struct Peer {
     /// Where it connects from.
     pub address: SocketAddr,
     /// The same as Kafka tells it: a slash, and the address without its port.
@@ -149,7 +149,7 @@ struct Sending {
 
 /// A connection; owned by the core that serves it.
 #[derive(Debug)]
-pub struct Connection {
+pub(crate) struct Connection {
     /// Unique on this core.
     pub number: u64,
     /// The other side.
@@ -209,7 +209,7 @@ impl Drop for Served {
 
 impl Connection {
     /// Starts serving a socket on this core.
-    pub fn start(core: &Rc<Core>, stream: TcpStream, peer: Peer, mut admitted: Admitted) {
+    pub(crate) fn start(core: &Rc<Core>, stream: TcpStream, peer: Peer, mut admitted: Admitted) {
         let number = core.next_connection_number();
         // The listener may have been removed since it accepted the connection.
         let Some(listener) = core.shared.security.listener(&peer.listener) else { return };
@@ -543,12 +543,12 @@ impl Connection {
 
     /// Takes the place of the next answer.
     #[must_use]
-    pub fn reserve(&self) -> PlaceId {
+    pub(crate) fn reserve(&self) -> PlaceId {
         self.sending.borrow_mut().replies.reserve()
     }
 
     /// Returns when the peer has sent more than what is being handled, or is gone.
-    pub async fn has_sent_more(&self) {
+    pub(crate) async fn has_sent_more(&self) {
         if !self.has_more.get() {
             self.writer.peer_is_readable().await;
         }
@@ -556,12 +556,12 @@ impl Connection {
 
     /// The place that the next answer would take.
     #[must_use]
-    pub fn next_place(&self) -> PlaceId {
+    pub(crate) fn next_place(&self) -> PlaceId {
         self.sending.borrow().replies.next_place()
     }
 
     /// Takes the next place for a Produce request.
-    pub fn reserve_produce(&self, pending: Rc<PendingProduce>) {
+    pub(crate) fn reserve_produce(&self, pending: Rc<PendingProduce>) {
         let mut sending = self.sending.borrow_mut();
         sending.window.add(pending.size_bytes, pending.began);
         sending.replies.reserve_produce(pending);
@@ -574,7 +574,7 @@ impl Connection {
 
     /// How long the peer took from the Produce request before to this one. Nothing where it had more to send as soon as that was answered.
     #[must_use]
-    pub fn pace(&self, now: Instant) -> Duration {
+    pub(crate) fn pace(&self, now: Instant) -> Duration {
         let (before, answered) = (self.produced.replace(Some(now)), self.answered.get());
         match before.zip(answered) {
             Some((before, answered)) if now.saturating_duration_since(answered) >= PAUSE => {
@@ -585,23 +585,23 @@ impl Connection {
     }
 
     /// A Produce request is answered, while this broker hands over.
-    pub fn answered(&self) {
+    pub(crate) fn answered(&self) {
         self.answered.set(Some(monotonic()));
     }
 
     /// Whether the peer waits for no other answer than the next.
     #[must_use]
-    pub fn waits_for_one(&self) -> bool {
+    pub(crate) fn waits_for_one(&self) -> bool {
         !self.has_more.get() && self.sending.borrow().replies.len() <= 1
     }
 
     /// Asks the connection's task to end before the next request.
-    pub fn close(&self) {
+    pub(crate) fn close(&self) {
         self.end.notify_one();
     }
 
     /// Ends the connection also where its task waits: for records, for a group, for a peer that does not read.
-    pub fn abort(&self) {
+    pub(crate) fn abort(&self) {
         if let Some(task) = &*self.task.borrow() {
             task.abort();
         }
@@ -609,24 +609,24 @@ impl Connection {
 
     /// When the peer last sent something or took something of an answer.
     #[must_use]
-    pub fn last_active(&self) -> Instant {
+    pub(crate) fn last_active(&self) -> Instant {
         self.last_active.get()
     }
 
     /// The program at the other side, once it has said what it is.
     #[must_use]
-    pub fn software(&self) -> Option<Arc<Software>> {
+    pub(crate) fn software(&self) -> Option<Arc<Software>> {
         self.software.borrow().clone()
     }
 
     /// The other side has said what it is.
-    pub fn set_software(&self, software: Option<Arc<Software>>) {
+    pub(crate) fn set_software(&self, software: Option<Arc<Software>>) {
         *self.software.borrow_mut() = software;
     }
 
     /// The limits of a client id; `None` while no client has any.
     #[must_use]
-    pub fn limits(&self, core: &Core, client_id: Option<&str>) -> Option<Rc<ClientLimits>> {
+    pub(crate) fn limits(&self, core: &Core, client_id: Option<&str>) -> Option<Rc<ClientLimits>> {
         let quotas = &core.shared.quotas;
         let generation = quotas.generation()?;
         let client = client_id.unwrap_or_default();
@@ -638,7 +638,7 @@ impl Connection {
     }
 
     /// Lets the client wait, as it was told to, before another request is handled (KIP-219).
-    pub fn mute(&self, now: Instant, wait: Duration) {
+    pub(crate) fn mute(&self, now: Instant, wait: Duration) {
         if wait > Duration::ZERO {
             let until = now.checked_add(wait);
             self.muted_until.set(self.muted_until.get().max(until));
@@ -647,7 +647,7 @@ impl Connection {
 
     /// Produce requests past their time-out.
     #[must_use]
-    pub fn overdue_produces(&self, now: Instant) -> Vec<Rc<PendingProduce>> {
+    pub(crate) fn overdue_produces(&self, now: Instant) -> Vec<Rc<PendingProduce>> {
         let sending = self.sending.borrow();
         sending
             .replies

@@ -81,7 +81,7 @@ impl RequestContext<'_> {
 
 /// What the handlers of cold APIs know of a request besides its body.
 #[derive(Clone, Debug)]
-pub struct Context {
+pub(crate) struct Context {
     /// Version of the request.
     pub version: i16,
     /// Who asks, by its own account; empty for null.
@@ -91,13 +91,13 @@ pub struct Context {
 }
 
 /// Key of Produce.
-pub const PRODUCE: i16 = 0;
+pub(crate) const PRODUCE: i16 = 0;
 
 /// Key of Fetch.
-pub const FETCH: i16 = 1;
+pub(crate) const FETCH: i16 = 1;
 
 /// Whether a frame is a Produce request: its first field is the API's key.
 #[must_use]
-pub fn is_produce(frame: &[u8]) -> bool {
+pub(crate) fn is_produce(frame: &[u8]) -> bool {
     frame.starts_with(&PRODUCE.to_be_bytes())
 }

@@ -57,7 +57,7 @@ pub(crate) fn add_endpoint(
 }
 
 /// Adds the current leaders of partitions that are led elsewhere to a Produce answer (KIP-951), also where records were brought there.
-pub fn name_leaders(
+pub(crate) fn name_leaders(
     core: &Rc<Core>,
     peer: &Peer,
     version: i16,

@@ -37,7 +37,7 @@ pub(crate) fn room_for_connections(placement: Placement) -> usize {
 
 /// How many, and how many a second; `None` is no limit.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct Limit {
+pub(crate) struct Limit {
     /// `max.connections`.
     pub open: Option<usize>,
     /// `max.connection.creation.rate`.
@@ -46,7 +46,7 @@ pub struct Limit {
 
 /// What the settings allow.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct LimitConfig {
+pub(crate) struct LimitConfig {
     /// All listeners together.
     pub broker: Limit,
     /// By listener, in lower case, as the prefix of their configs has it.
@@ -61,7 +61,7 @@ impl LimitConfig {
     /// Reads the settings. `room` is what the system allows. Blocks where a host name is to be resolved; one that
     /// cannot be is left out, with a warning.
     #[must_use]
-    pub fn of(settings: &Settings, room: usize) -> Self {
+    pub(crate) fn of(settings: &Settings, room: usize) -> Self {
         let read = |prefix: &str| Limit {
             open: limit(settings, &format!("{prefix}{OPEN}")),
             per_second: limit(settings, &format!("{prefix}{RATE}"))
@@ -106,7 +106,7 @@ fn limit(settings: &Settings, name: &str) -> Option<usize> {
 
 /// Whether a connection is let in.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Admission {
+pub(crate) enum Admission {
     /// It is, and counts from now on.
     Admitted,
     /// Once another has ended, or the limits have changed.
@@ -126,7 +126,7 @@ struct Listener {
 
 /// The rules, and what is open.
 #[derive(Default, Debug)]
-pub struct Admissions {
+pub(crate) struct Admissions {
     config: LimitConfig,
     all: Listener,
     listeners: BTreeMap<String, Listener>,
@@ -160,7 +160,7 @@ impl Listener {
 
 impl Admissions {
     /// Lets a connection in and counts it, or says why not.
-    pub fn admit(&mut self, now: Instant, listener: &str, ip: IpAddr) -> Admission {
+    pub(crate) fn admit(&mut self, now: Instant, listener: &str, ip: IpAddr) -> Admission {
         let name = listener.to_ascii_lowercase();
         let limit = self.config.listeners.get(&name).copied().unwrap_or_default();
         let broker = if self.protected.as_ref() == Some(&name) {
@@ -197,7 +197,7 @@ impl Admissions {
     }
 
     /// A connection that was let in has ended.
-    pub fn release(&mut self, listener: &str, ip: IpAddr) {
+    pub(crate) fn release(&mut self, listener: &str, ip: IpAddr) {
         self.all.open = self.all.open.saturating_sub(1);
         if let Some(own) = self.listeners.get_mut(&listener.to_ascii_lowercase()) {
             own.open = own.open.saturating_sub(1);
@@ -213,14 +213,14 @@ impl Admissions {
 
 /// [`Admissions`] for all cores. Touched once for each connection, not on the data path.
 #[derive(Default, Debug)]
-pub struct ConnectionLimits {
+pub(crate) struct ConnectionLimits {
     admissions: Mutex<Admissions>,
     changed: Notify,
 }
 
 impl ConnectionLimits {
     /// Sets what is allowed; connections that are open stay.
-    pub fn configure(&self, config: LimitConfig) {
+    pub(crate) fn configure(&self, config: LimitConfig) {
         self.lock().config = config;
         self.changed.notify_waiters();
     }
@@ -234,30 +234,30 @@ impl ConnectionLimits {
 
     /// As [`Admissions::admit`].
     #[must_use]
-    pub fn admit(&self, now: Instant, listener: &str, ip: IpAddr) -> Admission {
+    pub(crate) fn admit(&self, now: Instant, listener: &str, ip: IpAddr) -> Admission {
         self.lock().admit(now, listener, ip)
     }
 
     /// As [`Admissions::release`].
-    pub fn release(&self, listener: &str, ip: IpAddr) {
+    pub(crate) fn release(&self, listener: &str, ip: IpAddr) {
         self.lock().release(listener, ip);
         self.changed.notify_waiters();
     }
 
     /// The next end of a connection, or change of the limits, from now on.
-    pub fn changed(&self) -> Notified<'_> {
+    pub(crate) fn changed(&self) -> Notified<'_> {
         self.changed.notified()
     }
 
     /// Connections that are open.
     #[must_use]
-    pub fn open(&self) -> usize {
+    pub(crate) fn open(&self) -> usize {
         self.lock().all.open
     }
 
     /// The limits now.
     #[must_use]
-    pub fn config(&self) -> LimitConfig {
+    pub(crate) fn config(&self) -> LimitConfig {
         self.lock().config.clone()
     }
 
@@ -268,7 +268,7 @@ impl ConnectionLimits {
 
 /// Of one connection that was let in: ends with it.
 #[derive(Debug)]
-pub struct Admitted {
+pub(crate) struct Admitted {
     limits: Arc<ConnectionLimits>,
     listener: Arc<str>,
     ip: IpAddr,
@@ -287,7 +287,7 @@ struct Provisional {
 impl Admitted {
     /// For a connection that [`ConnectionLimits::admit`] let in.
     #[must_use]
-    pub fn new(limits: &Arc<ConnectionLimits>, listener: &Arc<str>, ip: IpAddr) -> Self {
+    pub(crate) fn new(limits: &Arc<ConnectionLimits>, listener: &Arc<str>, ip: IpAddr) -> Self {
         Self { limits: Arc::clone(limits), listener: Arc::clone(listener), ip, provisional: None }
     }
 
@@ -351,7 +351,7 @@ impl Admitted {
 
     /// The listener that it came by.
     #[must_use]
-    pub fn listener(&self) -> &Arc<str> {
+    pub(crate) fn listener(&self) -> &Arc<str> {
         &self.listener
     }
 }

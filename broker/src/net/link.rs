@@ -49,10 +49,10 @@ pub(crate) fn explicit_timeout(config: &BrokerConfig, name: &str) -> Option<Dura
 }
 
 /// Hears the body of an answer, or that none will come: the connection is broken, was refused, or is silent.
-pub type Then = Box<dyn FnOnce(Option<Bytes>) + Send>;
+pub(crate) type Then = Box<dyn FnOnce(Option<Bytes>) + Send>;
 
 /// A request on its way, of a version with compact fields.
-pub struct Call {
+pub(crate) struct Call {
     /// Key of its API.
     pub key: i16,
     /// Its version.
@@ -70,7 +70,7 @@ impl std::fmt::Debug for Call {
 }
 
 /// Where a node is reached, as far as that is known now.
-pub type Address = Box<dyn Fn() -> Option<String> + Send>;
+pub(crate) type Address = Box<dyn Fn() -> Option<String> + Send>;
 
 /// The node and its current address, if that is known.
 pub(crate) type Locate = Box<dyn Fn() -> Option<Destination> + Send>;
@@ -141,7 +141,7 @@ impl Advertised {
 
 /// Sends to one node.
 #[derive(Clone, Debug)]
-pub struct Link {
+pub(crate) struct Link {
     waiting: mpsc::Sender<Job>,
     advertised: Arc<Advertised>,
 }
@@ -150,7 +150,7 @@ impl Link {
     /// A plaintext link whose connections live on the runtime that this is called on. `patience` is for a connection, and for the next
     /// answer while something is asked.
     #[must_use]
-    pub fn start(address: Address, patience: Duration) -> Self {
+    pub(crate) fn start(address: Address, patience: Duration) -> Self {
         let locate = Box::new(move || Destination::parse(&address()?));
         Self::start_with(Arc::new(Dialer::plaintext()), locate, patience)
     }
@@ -183,7 +183,7 @@ impl Link {
 
     /// Sends a request that is already encoded. It fails if the peer lacks its version, or if too
     /// many requests wait.
-    pub fn send(&self, Call { key, version, body, then }: Call) {
+    pub(crate) fn send(&self, Call { key, version, body, then }: Call) {
         self.send_encoded(key, version, body, Box::new(move |result| then(result.ok())));
     }
 
@@ -233,7 +233,11 @@ impl Link {
 
     /// Sends a request in the newest flexible version, up to the given one, that the peer supports.
     /// Returns `None` if there is no such version or no response.
-    pub async fn ask<Q: Encodable, R: Decodable>(&self, api: (i16, i16), request: &Q) -> Option<R> {
+    pub(crate) async fn ask<Q: Encodable, R: Decodable>(
+        &self,
+        api: (i16, i16),
+        request: &Q,
+    ) -> Option<R> {
         self.call(api, request).await.ok()
     }
 
@@ -422,11 +426,11 @@ impl Task {
 }
 
 /// What brokers call themselves where they ask others.
-pub const CLIENT_ID: &str = crate::security::dialer::NODE_CLIENT_ID;
+pub(crate) const CLIENT_ID: &str = crate::security::dialer::NODE_CLIENT_ID;
 
 /// The header of a request to another broker, version 2: without tagged fields.
 #[must_use]
-pub fn request_header(key: i16, version: i16, correlation_id: i32) -> Bytes {
+pub(crate) fn request_header(key: i16, version: i16, correlation_id: i32) -> Bytes {
     header_of(CLIENT_ID, key, version, correlation_id)
 }
 
@@ -446,7 +450,7 @@ pub(crate) fn header_of(client_id: &str, key: i16, version: i16, correlation_id:
 ///
 /// # Errors
 /// There is no such header.
-pub fn open_answer(mut answer: Bytes) -> io::Result<(i32, Bytes)> {
+pub(crate) fn open_answer(mut answer: Bytes) -> io::Result<(i32, Bytes)> {
     let invalid = |what: &str| io::Error::new(io::ErrorKind::InvalidData, what.to_owned());
     if answer.len() < 5 {
         return Err(invalid("response has no header"));
@@ -460,7 +464,7 @@ pub fn open_answer(mut answer: Bytes) -> io::Result<(i32, Bytes)> {
 
 /// Size, header, body.
 #[must_use]
-pub fn frame(header: &[u8], body: &[u8]) -> Bytes {
+pub(crate) fn frame(header: &[u8], body: &[u8]) -> Bytes {
     let size = header.len() + body.len();
     let mut out = BytesMut::with_capacity(4 + size);
     out.put_u32(u32::try_from(size).unwrap_or(u32::MAX));
@@ -473,7 +477,7 @@ pub fn frame(header: &[u8], body: &[u8]) -> Bytes {
 ///
 /// # Errors
 /// The connection ended, or the frame is too large.
-pub async fn read_frame(input: &mut (impl AsyncRead + Unpin)) -> io::Result<Bytes> {
+pub(crate) async fn read_frame(input: &mut (impl AsyncRead + Unpin)) -> io::Result<Bytes> {
     let size = usize::try_from(input.read_u32().await?).unwrap_or(usize::MAX);
     if size > FRAME_BYTES_MAX {
         return Err(io::Error::new(

@@ -112,7 +112,7 @@ pub(crate) async fn reconcile(core: &Rc<Core>) {
 }
 
 /// Accepts on a listener until it is told to end.
-pub async fn accept(core: Rc<Core>, listener: BoundListener, name: Arc<str>) {
+pub(crate) async fn accept(core: Rc<Core>, listener: BoundListener, name: Arc<str>) {
     let listener = match TcpListener::from_std(listener) {
         Ok(listener) => listener,
         Err(error) => {

@@ -21,7 +21,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The links of a core.
 #[derive(Debug, Default)]
-pub struct Nodes(RefCell<HashMap<BrokerId, Arc<PeerClient>>>);
+pub(crate) struct Nodes(RefCell<HashMap<BrokerId, Arc<PeerClient>>>);
 
 pub(crate) fn peer(core: &Core, to: BrokerId) -> Arc<PeerClient> {
     let new = || {
@@ -63,7 +63,7 @@ pub(crate) async fn ask_apart<Q: Encodable, R: Decodable>(
 
 /// Sends a request to another broker; `api` is the key and the newest version to negotiate.
 /// Returns `None` if there is no response.
-pub async fn ask<Q: Encodable, R: Decodable>(
+pub(crate) async fn ask<Q: Encodable, R: Decodable>(
     core: &Rc<Core>,
     to: BrokerId,
     api: (i16, i16),

@@ -27,7 +27,7 @@ const SENT_WITHIN: Duration = Duration::from_millis(2);
 
 /// Why a partition's records were not taken.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct ProduceError {
+pub(crate) struct ProduceError {
     /// The code of the partition.
     pub code: ErrorCode,
     /// What is wrong, in words.
@@ -55,7 +55,7 @@ impl From<BatchError> for ProduceError {
 impl ProduceError {
     /// The answer to a refused append.
     #[must_use]
-    pub fn from_append(error: &AppendError) -> Self {
+    pub(crate) fn from_append(error: &AppendError) -> Self {
         Self {
             code: error.code(),
             message: Some(Cow::Owned(error.to_string())),
@@ -70,7 +70,7 @@ impl ProduceError {
 
 /// A Produce request whose partitions have not all told their outcome.
 #[derive(Debug)]
-pub struct PendingProduce {
+pub(crate) struct PendingProduce {
     pub(crate) connection: Rc<Connection>,
     pub(crate) place: PlaceId,
     pub(crate) version: i16,
@@ -179,7 +179,7 @@ impl PendingProduce {
     }
 
     /// Answers with what is known; the rest keeps REQUEST_TIMED_OUT, with which it began.
-    pub fn time_out(self: &Rc<Self>, core: &Rc<Core>) {
+    pub(crate) fn time_out(self: &Rc<Self>, core: &Rc<Core>) {
         if !self.is_answered.get() {
             core.abandon_requests([Rc::downgrade(self)]);
         }

@@ -8,7 +8,7 @@ use crate::runtime::out_queue::OutQueue;
 
 /// Names the place of one answer.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct PlaceId(u64);
+pub(crate) struct PlaceId(u64);
 
 #[derive(Debug)]
 enum Slot {
@@ -22,7 +22,7 @@ enum Slot {
 
 /// The places that are taken and not yet sent.
 #[derive(Debug, Default)]
-pub struct Replies {
+pub(crate) struct Replies {
     first: u64,
     slots: VecDeque<Slot>,
     /// The memory of the responses that wait for earlier ones.
@@ -31,37 +31,37 @@ pub struct Replies {
 
 impl Replies {
     /// Takes the next place.
-    pub fn reserve(&mut self) -> PlaceId {
+    pub(crate) fn reserve(&mut self) -> PlaceId {
         self.slots.push_back(Slot::Waiting);
         PlaceId(self.first + self.slots.len() as u64 - 1)
     }
 
     /// Takes the next place for a Produce request, so that [`Replies::pending_produces`] finds it.
-    pub fn reserve_produce(&mut self, pending: Rc<PendingProduce>) {
+    pub(crate) fn reserve_produce(&mut self, pending: Rc<PendingProduce>) {
         self.slots.push_back(Slot::Produce(pending));
     }
 
     /// The place that the next `reserve` gives.
     #[must_use]
-    pub fn next_place(&self) -> PlaceId {
+    pub(crate) fn next_place(&self) -> PlaceId {
         PlaceId(self.first + self.slots.len() as u64)
     }
 
     /// None.
     #[must_use]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.slots.is_empty()
     }
 
     /// Places taken.
     #[must_use]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.slots.len()
     }
 
     /// Fills a place by `write`, which appends the answer to the queue it is given (nothing for no answer).
     /// What can leave is then at the end of `out`.
-    pub fn complete(
+    pub(crate) fn complete(
         &mut self,
         place: PlaceId,
         out: &mut OutQueue,
@@ -93,7 +93,7 @@ impl Replies {
     }
 
     /// Produce requests that still wait.
-    pub fn pending_produces(&self) -> impl Iterator<Item = &Rc<PendingProduce>> {
+    pub(crate) fn pending_produces(&self) -> impl Iterator<Item = &Rc<PendingProduce>> {
         self.slots.iter().filter_map(|slot| match slot {
             Slot::Produce(pending) => Some(pending),
             Slot::Waiting | Slot::Ready(_) => None,
@@ -101,7 +101,7 @@ impl Replies {
     }
 
     /// Drops everything: the connection is gone.
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.first += self.slots.len() as u64;
         self.slots.clear();
         self.ready_bytes = 0;

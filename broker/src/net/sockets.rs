@@ -12,7 +12,7 @@ type Sockets = BTreeMap<(u16, u64), Arc<OwnedWriteHalf>>;
 
 /// The open client sockets of a broker. A core takes the lock only when a connection opens or ends.
 #[derive(Debug, Default)]
-pub struct OpenSockets(Mutex<Sockets>);
+pub(crate) struct OpenSockets(Mutex<Sockets>);
 
 impl OpenSockets {
     fn lock(&self) -> MutexGuard<'_, Sockets> {
@@ -29,7 +29,7 @@ impl OpenSockets {
 
     /// Shuts down every open connection. Peers see the end of the stream at once; each core
     /// releases its connections when it next runs.
-    pub fn shut_down_all(&self) {
+    pub(crate) fn shut_down_all(&self) {
         let sockets = std::mem::take(&mut *self.lock());
         for socket in sockets.values() {
             host::shut_down(OwnedWriteHalf::as_ref(socket));

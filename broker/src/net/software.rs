@@ -11,7 +11,7 @@ const NAME_BYTES_MAX: usize = 100;
 
 /// A program by its own account.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Software {
+pub(crate) struct Software {
     /// Such as `apache-kafka-java`.
     pub name: Box<str>,
     /// Such as `4.4.0`.
@@ -20,12 +20,12 @@ pub struct Software {
 
 /// The programs of a core's clients, each kept once. They choose their names, so there are bounds.
 #[derive(Debug, Default)]
-pub struct Programs(RefCell<BTreeSet<Arc<Software>>>);
+pub(crate) struct Programs(RefCell<BTreeSet<Arc<Software>>>);
 
 impl Programs {
     /// The program of this name; `None` for one that is too long, or one too many.
     #[must_use]
-    pub fn named(&self, name: &str, version: &str) -> Option<Arc<Software>> {
+    pub(crate) fn named(&self, name: &str, version: &str) -> Option<Arc<Software>> {
         if name.len().max(version.len()) > NAME_BYTES_MAX {
             return None;
         }

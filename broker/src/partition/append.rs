@@ -20,7 +20,7 @@ use crate::runtime::stats::counters::Flow;
 use crate::runtime::tasks::{self, Task};
 
 /// Whoever waits for records before theirs is told to ask elsewhere.
-pub fn refuse_queue(core: &Rc<Core>, partition: &Partition, code: ErrorCode) {
+pub(crate) fn refuse_queue(core: &Rc<Core>, partition: &Partition, code: ErrorCode) {
     let waiting = partition.queue.borrow_mut().refuse();
     for append in waiting {
         expect_retry(core, partition, &append.incoming, code);
@@ -38,7 +38,7 @@ fn expect_retry(core: &Core, partition: &Partition, incoming: &Incoming, code: E
 /// Appends records and sees to it that `target` hears of the outcome once `acks` allows.
 ///
 /// Appends of one partition stay in order also where one must be looked into or recompressed first.
-pub fn append(
+pub(crate) fn append(
     core: &Rc<Core>,
     partition: &Rc<Partition>,
     incoming: Incoming,
@@ -142,7 +142,7 @@ fn append_now(
 ///
 /// # Errors
 /// The bytes do not begin with the header of a batch: a defect of ours.
-pub fn trusted_batch(bytes: Bytes) -> Result<CheckedBatch, BatchError> {
+pub(crate) fn trusted_batch(bytes: Bytes) -> Result<CheckedBatch, BatchError> {
     let header = BatchHeader::parse(&bytes)?;
     Ok(CheckedBatch { bytes, header, unfinished: None })
 }

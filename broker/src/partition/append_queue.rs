@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 /// Those that wait, in their order.
 #[derive(Debug)]
-pub struct AppendQueue<T> {
+pub(crate) struct AppendQueue<T> {
     waiting: VecDeque<T>,
     /// The first is being finished.
     is_busy: bool,
@@ -14,7 +14,7 @@ pub struct AppendQueue<T> {
 
 /// The right to end what was begun for the first.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Turn(u64);
+pub(crate) struct Turn(u64);
 
 impl<T> Default for AppendQueue<T> {
     fn default() -> Self {
@@ -25,12 +25,12 @@ impl<T> Default for AppendQueue<T> {
 impl<T> AppendQueue<T> {
     /// Nobody waits.
     #[must_use]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }
 
     /// Waits behind all others.
-    pub fn push(&mut self, append: T) {
+    pub(crate) fn push(&mut self, append: T) {
         self.waiting.push_back(append);
     }
 
@@ -41,23 +41,23 @@ impl<T> AppendQueue<T> {
 
     /// The first, where nothing is done for it yet.
     #[must_use]
-    pub fn first(&self) -> Option<&T> {
+    pub(crate) fn first(&self) -> Option<&T> {
         self.waiting.front().filter(|_| !self.is_busy)
     }
 
     /// Takes the first, where nothing is done for it.
-    pub fn take_first(&mut self) -> Option<T> {
+    pub(crate) fn take_first(&mut self) -> Option<T> {
         if self.is_busy { None } else { self.waiting.pop_front() }
     }
 
     /// The first is being finished: all wait until [`Self::finished`].
-    pub fn begin(&mut self) -> Turn {
+    pub(crate) fn begin(&mut self) -> Turn {
         self.is_busy = true;
         Turn(self.refused)
     }
 
     /// Takes the first, which is finished; `None` where it was refused meanwhile.
-    pub fn finished(&mut self, turn: Turn) -> Option<T> {
+    pub(crate) fn finished(&mut self, turn: Turn) -> Option<T> {
         if turn != Turn(self.refused) {
             return None;
         }
@@ -66,7 +66,7 @@ impl<T> AppendQueue<T> {
     }
 
     /// Takes all: what was begun for the first is for nobody.
-    pub fn refuse(&mut self) -> VecDeque<T> {
+    pub(crate) fn refuse(&mut self) -> VecDeque<T> {
         self.refused += 1;
         self.is_busy = false;
         std::mem::take(&mut self.waiting)

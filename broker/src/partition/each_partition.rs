@@ -12,14 +12,14 @@ use crate::core::Core;
 use crate::runtime::concurrent;
 
 /// What runs on the owner.
-pub type OnPartition<A, R> =
+pub(crate) type OnPartition<A, R> =
     fn(Rc<Core>, Rc<Partition>, A) -> Pin<Box<dyn Future<Output = Result<R, ErrorCode>>>>;
 
 /// Runs `run` on one partition, wherever it lives.
 ///
 /// # Errors
 /// What `run` gives, or why the partition is not led here.
-pub async fn on_partition<A: Send + 'static, R: Send + 'static>(
+pub(crate) async fn on_partition<A: Send + 'static, R: Send + 'static>(
     core: &Rc<Core>,
     topic: &str,
     index: PartitionIndex,
@@ -33,7 +33,7 @@ pub async fn on_partition<A: Send + 'static, R: Send + 'static>(
 ///
 /// # Errors
 /// As [`on_partition`].
-pub async fn on_partition_in<A: Send + 'static, R: Send + 'static>(
+pub(crate) async fn on_partition_in<A: Send + 'static, R: Send + 'static>(
     core: &Rc<Core>,
     topic: &str,
     (index, believed): (PartitionIndex, Option<LeaderEpoch>),
@@ -100,13 +100,16 @@ pub(crate) async fn map_partitions<T, P, R>(
 ///
 /// # Errors
 /// FENCED_LEADER_EPOCH for an older one, UNKNOWN_LEADER_EPOCH for one that we have not heard of.
-pub fn check_epoch(partition: &Partition, believed: Option<LeaderEpoch>) -> Result<(), ErrorCode> {
+pub(crate) fn check_epoch(
+    partition: &Partition,
+    believed: Option<LeaderEpoch>,
+) -> Result<(), ErrorCode> {
     partition.replica.borrow().check_epoch(believed)
 }
 
 /// Why a partition is not served here. A follower that knows another epoch than the client says so first: the client has older
 /// metadata, or newer.
-pub fn refusal(place: &Place, believed: Option<LeaderEpoch>) -> ErrorCode {
+pub(crate) fn refusal(place: &Place, believed: Option<LeaderEpoch>) -> ErrorCode {
     let checked = place.here().map_or(Ok(()), |partition| check_epoch(partition, believed));
     checked.err().unwrap_or_else(|| place_error(place))
 }

@@ -237,7 +237,7 @@ fn start_job(core: &Core, partition: &Partition, job: LogJob) {
 
 impl Partitions {
     /// Takes the end of a disk operation.
-    pub fn io_done(&self, core: &Rc<Core>, completion: Completion) {
+    pub(crate) fn io_done(&self, core: &Rc<Core>, completion: Completion) {
         let slot = u32::try_from(completion.ticket.0 >> KIND_BITS).ok();
         let Some(partition) = slot.and_then(|slot| self.in_slot(slot)) else {
             tracing::error!(

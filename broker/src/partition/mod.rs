@@ -6,22 +6,22 @@
 pub(crate) mod abandoned;
 mod active;
 mod append;
-pub mod append_queue;
+pub(crate) mod append_queue;
 pub(crate) mod conditional;
 mod disk_reads;
-pub mod each_partition;
+pub(crate) mod each_partition;
 mod first_sequences;
 mod io_budget;
 pub(crate) mod journals;
 pub(crate) mod laggards;
 mod log_io;
 pub(crate) mod mirrored;
-pub mod moves;
+pub(crate) mod moves;
 pub(crate) mod offline;
 pub(crate) mod origin;
 pub(crate) mod outcome;
 pub(crate) mod own_syncs;
-pub mod place;
+pub(crate) mod place;
 pub(crate) mod prefetch;
 pub(crate) mod pressure;
 pub(crate) mod read_error;
@@ -35,7 +35,7 @@ mod schema_ids;
 pub(crate) mod scrubber;
 pub(crate) mod steps;
 mod sync_queue;
-pub mod topic;
+pub(crate) mod topic;
 mod write_pacing;
 mod write_rounds;
 
@@ -60,7 +60,7 @@ use storage::checkpointer::LogPositions;
 use storage::log::{Appended, CleaningOutcome, DirectoryFailed, Log};
 use storage::mutation::Safeguard;
 
-pub use self::append::{append, refuse_queue, trusted_batch};
+pub(crate) use self::append::{append, refuse_queue, trusted_batch};
 use self::append_queue::AppendQueue;
 use self::log_io::Visit;
 use self::moves::Move;
@@ -81,11 +81,11 @@ use crate::runtime::device::Turn;
 use crate::runtime::stats::counters::TrafficView;
 use crate::runtime::tasks::{self, Task};
 
-pub use self::topic::{Place, Topic};
+pub(crate) use self::topic::{Place, Topic};
 
 /// Records on their way into a log.
 #[derive(Clone, Debug)]
-pub enum Incoming {
+pub(crate) enum Incoming {
     /// A batch, perhaps unfinished.
     Batch(CheckedBatch),
     /// Messages of the formats before batches, to be made one.
@@ -100,7 +100,7 @@ pub enum Incoming {
 impl Incoming {
     /// Bytes as they were sent.
     #[must_use]
-    pub fn size_bytes(&self) -> usize {
+    pub(crate) fn size_bytes(&self) -> usize {
         match self {
             Self::Batch(batch) => batch.bytes.len(),
             Self::Messages { records, .. } => records.len(),
@@ -151,7 +151,7 @@ struct QueuedAppend {
 
 /// A partition whose log is open on this core.
 #[derive(Debug)]
-pub struct Partition {
+pub(crate) struct Partition {
     /// Its topic.
     pub topic: Rc<Topic>,
     /// Its index.
@@ -231,7 +231,7 @@ impl Partition {
 
     /// `min.insync.replicas`, but no more than there are replicas.
     #[must_use]
-    pub fn min_isr(&self) -> usize {
+    pub(crate) fn min_isr(&self) -> usize {
         self.topic.config().min_insync_replicas.min(self.replica_count.get())
     }
 
@@ -278,19 +278,19 @@ impl Partition {
     }
 
     /// Whether producers wait for records that they have sent it.
-    pub fn is_waited_for(&self) -> bool {
+    pub(crate) fn is_waited_for(&self) -> bool {
         !self.queue.borrow().is_empty() || self.replica.borrow().is_waited_for()
     }
 
     /// Records that were removed since the last call.
-    pub fn removed(&self) -> Option<Removed> {
+    pub(crate) fn removed(&self) -> Option<Removed> {
         let start = self.replica.borrow().log().log_start_offset();
         let from = self.told_start.replace(start);
         (from < start).then(|| self.removal(from, start, false))
     }
 
     /// All records that are left: they go with their topic.
-    pub fn all_removed(&self) -> Removed {
+    pub(crate) fn all_removed(&self) -> Removed {
         let replica = self.replica.borrow();
         self.removal(self.told_start.get(), replica.log().high_watermark(), true)
     }
@@ -307,7 +307,7 @@ impl Partition {
     }
 
     /// Waits until all that it has counts, and gives whether it may be asked for more: it may be closed, or its directory fail.
-    pub async fn settled(&self) -> bool {
+    pub(crate) async fn settled(&self) -> bool {
         self.settled_or(|_| false).await
     }
 
@@ -337,7 +337,7 @@ impl Partition {
     ///
     /// # Errors
     /// `OFFSET_NOT_AVAILABLE` where it still does not, or the directory failed.
-    pub async fn high_watermark_known(&self) -> Result<(), ErrorCode> {
+    pub(crate) async fn high_watermark_known(&self) -> Result<(), ErrorCode> {
         if let Some(result) = self.knows_high_watermark() {
             return result;
         }
@@ -370,7 +370,7 @@ impl Partition {
     }
 
     /// Waits for the end of the cleaning that goes on; how it ended, unless the partition went offline first.
-    pub async fn cleaned(&self) -> Option<CleaningOutcome> {
+    pub(crate) async fn cleaned(&self) -> Option<CleaningOutcome> {
         loop {
             let stepped = self.stepped.notified();
             {
@@ -397,14 +397,14 @@ impl Partition {
 
     /// As Kafka prints it.
     #[must_use]
-    pub fn name(&self) -> String {
+    pub(crate) fn name(&self) -> String {
         format!("{}-{}", self.topic.name, self.index)
     }
 }
 
 /// All topics, and the partitions that live here.
 #[derive(Debug, Default)]
-pub struct Partitions {
+pub(crate) struct Partitions {
     /// Of the conditional appends to `_schemas`.
     turns: Cell<kelda_schema::Turns>,
     by_name: RefCell<HashMap<Arc<str>, Rc<Topic>, RandomState>>,
@@ -431,19 +431,19 @@ pub struct Partitions {
 impl Partitions {
     /// The topic of this name.
     #[must_use]
-    pub fn topic_by_name(&self, name: &str) -> Option<Rc<Topic>> {
+    pub(crate) fn topic_by_name(&self, name: &str) -> Option<Rc<Topic>> {
         self.by_name.borrow().get(name).map(Rc::clone)
     }
 
     /// The topic with this id.
     #[must_use]
-    pub fn topic_by_id(&self, id: TopicId) -> Option<Rc<Topic>> {
+    pub(crate) fn topic_by_id(&self, id: TopicId) -> Option<Rc<Topic>> {
         self.by_id.borrow().get(&id).map(Rc::clone)
     }
 
     /// The topic that a request means.
     #[must_use]
-    pub fn topic(&self, meant: &TopicRef) -> Option<Rc<Topic>> {
+    pub(crate) fn topic(&self, meant: &TopicRef) -> Option<Rc<Topic>> {
         match meant {
             TopicRef::Name(name) => self.topic_by_name(name),
             TopicRef::Id(id) => self.topic_by_id(*id),
@@ -451,13 +451,13 @@ impl Partitions {
     }
 
     /// Adds a topic.
-    pub fn add_topic(&self, topic: Rc<Topic>) {
+    pub(crate) fn add_topic(&self, topic: Rc<Topic>) {
         self.by_name.borrow_mut().insert(Arc::clone(&topic.name), Rc::clone(&topic));
         self.by_id.borrow_mut().insert(topic.id, topic);
     }
 
     /// Takes a topic away; its partitions are still to be closed.
-    pub fn remove_topic(&self, id: TopicId) -> Option<Rc<Topic>> {
+    pub(crate) fn remove_topic(&self, id: TopicId) -> Option<Rc<Topic>> {
         let topic = self.by_id.borrow_mut().remove(&id)?;
         let mut by_name = self.by_name.borrow_mut();
         if by_name.get(&topic.name).is_some_and(|named| named.id == id) {
@@ -469,7 +469,7 @@ impl Partitions {
 
     /// What passed through each topic on this core, of those that anything did.
     #[must_use]
-    pub fn traffic(&self) -> BTreeMap<Arc<str>, TrafficView> {
+    pub(crate) fn traffic(&self) -> BTreeMap<Arc<str>, TrafficView> {
         let topics = self.by_name.borrow();
         let views = topics.values().map(|topic| (Arc::clone(&topic.name), topic.traffic.view()));
         views.filter(|(_, view)| view.iter().any(|count| *count > 0)).collect()
@@ -477,19 +477,19 @@ impl Partitions {
 
     /// Partitions of this core whose log directory failed, or could not be opened.
     #[must_use]
-    pub fn offline_count(&self) -> usize {
+    pub(crate) fn offline_count(&self) -> usize {
         let topics = self.by_name.borrow();
         topics.values().map(|topic| topic.offline_count()).sum()
     }
 
     /// All partitions that live here.
     #[must_use]
-    pub fn all(&self) -> Vec<Rc<Partition>> {
+    pub(crate) fn all(&self) -> Vec<Rc<Partition>> {
         self.slots.borrow().iter().flatten().map(Rc::clone).collect()
     }
 
     /// Puts an open log in its place, as that of a follower.
-    pub fn put(
+    pub(crate) fn put(
         &self,
         topic: &Rc<Topic>,
         index: PartitionIndex,
@@ -558,7 +558,7 @@ impl Partitions {
     }
 
     /// Notes that a partition's log may have work for the shell.
-    pub fn mark_dirty(&self, core: &Core, partition: &Rc<Partition>) {
+    pub(crate) fn mark_dirty(&self, core: &Core, partition: &Rc<Partition>) {
         self.activate(partition);
         self.poll_log(core, partition);
     }
@@ -572,7 +572,7 @@ impl Partitions {
     }
 
     /// Starts the work of all dirty partitions; false when there was none.
-    pub fn start_all(&self, core: &Rc<Core>) -> bool {
+    pub(crate) fn start_all(&self, core: &Rc<Core>) -> bool {
         for slot in self.write_rounds.borrow_mut().begin_pass() {
             if let Some(Some(partition)) = self.slots.borrow().get(slot as usize) {
                 self.poll_log(core, partition);
@@ -638,7 +638,7 @@ impl Partitions {
     }
 
     /// Takes every partition in a failed directory offline.
-    pub fn directory_failed(&self, core: &Rc<Core>, directory: DirectoryId) {
+    pub(crate) fn directory_failed(&self, core: &Rc<Core>, directory: DirectoryId) {
         let Some(error) = core.shared.directories.failure(directory) else { return };
         for partition in self.all() {
             if partition.directory == directory {
@@ -650,7 +650,7 @@ impl Partitions {
 
     /// Stops serving a partition, lets its log finish its work, and gives the log.
     /// `None` when its directory failed: there is nothing to finish.
-    pub async fn close(
+    pub(crate) async fn close(
         &self,
         core: &Rc<Core>,
         partition: Rc<Partition>,
@@ -733,7 +733,7 @@ pub(crate) fn fail(core: &Rc<Core>, partition: &Rc<Partition>, error: &Directory
 }
 
 /// Moves positions on and tells everyone who waited for them.
-pub fn progress(core: &Rc<Core>, partition: &Rc<Partition>) {
+pub(crate) fn progress(core: &Rc<Core>, partition: &Rc<Partition>) {
     let mut released = core.take_released();
     let mut replica = partition.replica.borrow_mut();
     let has_followers = replica.isr().is_some_and(Isr::has_followers);
@@ -761,7 +761,7 @@ pub fn progress(core: &Rc<Core>, partition: &Rc<Partition>) {
 }
 
 /// Tells the outcomes.
-pub fn deliver(core: &Rc<Core>, mut released: Vec<Released<(AppendTarget, Appended)>>) {
+pub(crate) fn deliver(core: &Rc<Core>, mut released: Vec<Released<(AppendTarget, Appended)>>) {
     deliver_from(core, &mut released);
 }
 

@@ -37,7 +37,7 @@ const CONTROLLER_POLL: Duration = Duration::from_millis(200);
 
 /// A move that is wanted or under way.
 #[derive(Debug)]
-pub struct Move {
+pub(crate) struct Move {
     /// Where to.
     pub to: DirectoryId,
     /// The first offset that the copy does not have.
@@ -62,7 +62,7 @@ impl Partition {
 
 /// The moves of a core wait for each other.
 #[derive(Debug)]
-pub struct Moves(Semaphore);
+pub(crate) struct Moves(Semaphore);
 
 impl Default for Moves {
     fn default() -> Self {
@@ -91,7 +91,7 @@ enum Ended {
 }
 
 /// Sees to it that a partition of this core gets into a directory. The answer says that it was heard, not that it is done.
-pub fn start(
+pub(crate) fn start(
     core: &Rc<Core>,
     topic: &str,
     index: PartitionIndex,
@@ -394,7 +394,7 @@ async fn shutting_down(core: &Core) {
 }
 
 /// Begins again what the last process did not finish. Once all partitions are open.
-pub async fn resume(core: &Rc<Core>) {
+pub(crate) async fn resume(core: &Rc<Core>) {
     for (to, topic_id, index) in core.shared.directories.unfinished_moves() {
         let owner = core.owner_of(topic_id, index);
         let resumed = core.on_core(owner, move |core| {

@@ -19,7 +19,7 @@ use crate::runtime::stats::counters::Flow;
 
 /// Whom the outcome of an append is told.
 #[derive(Debug)]
-pub enum AppendTarget {
+pub(crate) enum AppendTarget {
     /// A request on this core.
     Local {
         /// The request.
@@ -42,14 +42,14 @@ pub enum AppendTarget {
 
 impl AppendTarget {
     /// This broker itself, and the outcome that it waits for.
-    pub fn own() -> (Self, impl Future<Output = Result<Appended, ErrorCode>>) {
+    pub(crate) fn own() -> (Self, impl Future<Output = Result<Appended, ErrorCode>>) {
         let (sender, outcome) = oneshot::channel();
         let outcome = async { outcome.await.unwrap_or(Err(ErrorCode::NotLeaderOrFollower)) };
         (Self::Own(sender), outcome)
     }
 
     /// Tells the outcome.
-    pub fn finish(self, core: &Rc<Core>, result: Result<Appended, ProduceError>) {
+    pub(crate) fn finish(self, core: &Rc<Core>, result: Result<Appended, ProduceError>) {
         self.deliver(core, result, None);
     }
 
@@ -88,7 +88,7 @@ impl AppendTarget {
 
 /// What an owner tells about a part of another core's request.
 #[derive(Debug)]
-pub struct Outcome {
+pub(crate) struct Outcome {
     request: u64,
     at: u32,
     /// `None` if the records are only written so far.
@@ -99,7 +99,7 @@ pub struct Outcome {
 
 /// Requests of this core that wait for other cores, and what this core has to tell others.
 #[derive(Debug, Default)]
-pub struct RemoteProduces {
+pub(crate) struct RemoteProduces {
     next: Cell<u64>,
     waiting: RefCell<HashMap<u64, (Rc<PendingProduce>, u32), FixedState>>,
     outcomes: RefCell<Vec<(CoreId, Vec<Outcome>)>>,
@@ -151,7 +151,7 @@ impl RemoteProduces {
     }
 
     /// Sends what this turn has to tell, one message for each core.
-    pub fn flush(&self, core: &Rc<Core>) {
+    pub(crate) fn flush(&self, core: &Rc<Core>) {
         let mut outcomes = self.outcomes.borrow_mut();
         for (to, list) in outcomes.iter_mut() {
             if !list.is_empty() {
@@ -225,7 +225,7 @@ pub(crate) fn reject(
 
 /// Tells that records were not taken, and counts it as Kafka does: what a client could not know before is no failure of its
 /// request.
-pub fn refuse(core: &Rc<Core>, topic: &Topic, target: AppendTarget, error: ProduceError) {
+pub(crate) fn refuse(core: &Rc<Core>, topic: &Topic, target: AppendTarget, error: ProduceError) {
     count_error(core, topic, error.code);
     target.finish(core, Err(error));
 }
@@ -272,7 +272,7 @@ fn count_error(core: &Core, topic: &Topic, code: ErrorCode) -> bool {
 
 /// The code for a partition that is not led on this core.
 #[must_use]
-pub fn place_error(place: &Place) -> ErrorCode {
+pub(crate) fn place_error(place: &Place) -> ErrorCode {
     match place {
         Place::Absent => ErrorCode::UnknownTopicOrPartition,
         Place::Offline => ErrorCode::KafkaStorageError,

@@ -39,7 +39,7 @@ impl Core {
 }
 
 /// Sees to it that a partition is here what the metadata says.
-pub fn place(
+pub(crate) fn place(
     core: &Rc<Core>,
     topic: &Rc<Topic>,
     index: PartitionIndex,
@@ -347,7 +347,7 @@ pub(crate) async fn release(
 }
 
 /// Opens a partition that was closed to change its directory.
-pub async fn open_in(
+pub(crate) async fn open_in(
     core: &Rc<Core>,
     topic: &Rc<Topic>,
     index: PartitionIndex,
@@ -458,7 +458,7 @@ pub(super) fn opened(
 }
 
 /// Opens an offline replica again after a backoff, once it is repaired if it was damaged.
-pub fn open_later(
+pub(crate) fn open_later(
     core: &Rc<Core>,
     topic: &Rc<Topic>,
     index: PartitionIndex,

@@ -24,7 +24,7 @@ use crate::runtime::stats::counters::Traffic;
 
 /// Where a partition is, seen from one core.
 #[derive(Clone, Debug)]
-pub enum Place {
+pub(crate) enum Place {
     /// There is no such partition.
     Absent,
     /// No replica of it is here, or its log is closed.
@@ -44,7 +44,7 @@ pub enum Place {
 impl Place {
     /// The partition, where its log is open on this core.
     #[must_use]
-    pub fn here(&self) -> Option<&Rc<Partition>> {
+    pub(crate) fn here(&self) -> Option<&Rc<Partition>> {
         match self {
             Self::Online(partition) | Self::Following(partition) => Some(partition),
             Self::Absent | Self::NotLeader | Self::Remote(_) | Self::Opening | Self::Offline => {
@@ -56,7 +56,7 @@ impl Place {
 
 /// A topic, seen from one core.
 #[derive(Debug)]
-pub struct Topic {
+pub(crate) struct Topic {
     /// Its name.
     pub name: Arc<str>,
     /// Its id.
@@ -82,7 +82,7 @@ pub struct Topic {
 impl Topic {
     /// A topic whose partitions are not placed yet.
     #[must_use]
-    pub fn new(name: Arc<str>, id: TopicId, config: Rc<TopicConfig>) -> Self {
+    pub(crate) fn new(name: Arc<str>, id: TopicId, config: Rc<TopicConfig>) -> Self {
         Self {
             rules: system_topics::rules(&name),
             name,
@@ -135,7 +135,7 @@ impl Topic {
 
     /// Its settings now.
     #[must_use]
-    pub fn config(&self) -> Rc<TopicConfig> {
+    pub(crate) fn config(&self) -> Rc<TopicConfig> {
         Rc::clone(&self.config.borrow())
     }
 
@@ -173,7 +173,7 @@ impl Topic {
     }
 
     /// Takes new settings.
-    pub fn set_config(&self, config: Rc<TopicConfig>) {
+    pub(crate) fn set_config(&self, config: Rc<TopicConfig>) {
         *self.config.borrow_mut() = config;
     }
 
@@ -186,7 +186,7 @@ impl Topic {
 
     /// Where a partition is.
     #[must_use]
-    pub fn place(&self, index: PartitionIndex) -> Place {
+    pub(crate) fn place(&self, index: PartitionIndex) -> Place {
         usize::try_from(index.0)
             .ok()
             .and_then(|at| self.places.borrow().get(at).cloned())
@@ -194,7 +194,7 @@ impl Topic {
     }
 
     /// Places a partition. Indexes come from the metadata image, where they are dense.
-    pub fn set_place(&self, index: PartitionIndex, place: Place) {
+    pub(crate) fn set_place(&self, index: PartitionIndex, place: Place) {
         let Ok(at) = usize::try_from(index.0) else { return };
         let mut places = self.places.borrow_mut();
         if places.len() <= at {
@@ -205,7 +205,7 @@ impl Topic {
 
     /// Partitions led on this core.
     #[must_use]
-    pub fn online(&self) -> Vec<Rc<Partition>> {
+    pub(crate) fn online(&self) -> Vec<Rc<Partition>> {
         let places = self.places.borrow();
         places
             .iter()
@@ -223,14 +223,14 @@ impl Topic {
 
     /// Partitions here whose log directory failed, or could not be opened.
     #[must_use]
-    pub fn offline_count(&self) -> usize {
+    pub(crate) fn offline_count(&self) -> usize {
         let places = self.places.borrow();
         places.iter().filter(|place| matches!(place, Place::Offline)).count()
     }
 
     /// Partitions whose logs are open on this core, led or not.
     #[must_use]
-    pub fn here(&self) -> Vec<Rc<Partition>> {
+    pub(crate) fn here(&self) -> Vec<Rc<Partition>> {
         self.places.borrow().iter().filter_map(|place| place.here().map(Rc::clone)).collect()
     }
 }

@@ -6,7 +6,7 @@ use super::time_to_fill;
 
 /// What may be used now, and how fast it grows.
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub struct Bucket {
+pub(crate) struct Bucket {
     /// What it grows by in a second.
     rate: f64,
     /// What it holds at most: so much of the rate as was left unused.
@@ -19,7 +19,7 @@ pub struct Bucket {
 impl Bucket {
     /// Begins with what `first` brings.
     #[must_use]
-    pub fn new(rate: f64, window: Duration, first: Duration, now: Instant) -> Self {
+    pub(crate) fn new(rate: f64, window: Duration, first: Duration, now: Instant) -> Self {
         Self { rate, window, level: rate * first.min(window).as_secs_f64(), at: now }
     }
 
@@ -31,7 +31,7 @@ impl Bucket {
     }
 
     /// Grows at another rate from now on.
-    pub fn set_rate(&mut self, rate: f64, now: Instant) {
+    pub(crate) fn set_rate(&mut self, rate: f64, now: Instant) {
         self.grow(now);
         self.rate = rate;
         self.grow(now);
@@ -39,23 +39,23 @@ impl Bucket {
 
     /// The rate.
     #[must_use]
-    pub fn rate(&self) -> f64 {
+    pub(crate) fn rate(&self) -> f64 {
         self.rate
     }
 
     /// What is left.
-    pub fn level(&mut self, now: Instant) -> f64 {
+    pub(crate) fn level(&mut self, now: Instant) -> f64 {
         self.grow(now);
         self.level
     }
 
     /// How long until it is not overdrawn.
-    pub fn wait(&mut self, now: Instant) -> Duration {
+    pub(crate) fn wait(&mut self, now: Instant) -> Duration {
         time_to_fill(self.level(now), self.rate)
     }
 
     /// Uses some, whether it is there or not, and says how long to wait for it.
-    pub fn charge(&mut self, now: Instant, amount: f64) -> Duration {
+    pub(crate) fn charge(&mut self, now: Instant, amount: f64) -> Duration {
         self.grow(now);
         self.level -= amount;
         self.wait(now)
@@ -70,7 +70,7 @@ impl Bucket {
     ///
     /// # Errors
     /// How long until it is.
-    pub fn take(&mut self, now: Instant, amount: f64) -> Result<(), Duration> {
+    pub(crate) fn take(&mut self, now: Instant, amount: f64) -> Result<(), Duration> {
         let wait = self.charge(now, amount);
         if wait > Duration::ZERO {
             self.level += amount;
@@ -80,7 +80,7 @@ impl Bucket {
     }
 
     /// Whether nothing of it is in use.
-    pub fn is_full(&mut self, now: Instant) -> bool {
+    pub(crate) fn is_full(&mut self, now: Instant) -> bool {
         self.level(now) >= self.rate * self.window.as_secs_f64()
     }
 }

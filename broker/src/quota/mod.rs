@@ -10,12 +10,12 @@
 //! Who goes over a limit is answered at once, told how long to wait, and not read from meanwhile. A broker without quotas
 //! reads one number for each request.
 
-pub mod bucket;
+pub(crate) mod bucket;
 pub(crate) mod limit;
-pub mod replication;
+pub(crate) mod replication;
 pub(crate) mod resizable;
-pub mod rules;
-pub mod window;
+pub(crate) mod rules;
+pub(crate) mod window;
 
 use std::cell::Cell;
 use std::collections::HashMap;
@@ -51,7 +51,7 @@ fn time_to_fill(level: f64, rate: f64) -> Duration {
 
 /// What is limited.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub enum Kind {
+pub(crate) enum Kind {
     /// Bytes of Produce requests.
     Produce,
     /// Bytes of Fetch responses.
@@ -65,7 +65,7 @@ pub enum Kind {
 impl Kind {
     /// Kafka's name of the quota.
     #[must_use]
-    pub fn key(self) -> &'static str {
+    pub(crate) fn key(self) -> &'static str {
         match self {
             Self::Produce => "producer_byte_rate",
             Self::Fetch => "consumer_byte_rate",
@@ -134,7 +134,7 @@ impl Allowance {
 
 /// One allowance, shared by the connections that it binds.
 #[derive(Debug)]
-pub struct Limit {
+pub(crate) struct Limit {
     state: Mutex<State>,
 }
 
@@ -156,7 +156,7 @@ impl Limit {
     }
 
     /// Uses some of it, and says how long the client is to wait.
-    pub fn charge(&self, now: Instant, amount: f64) -> Duration {
+    pub(crate) fn charge(&self, now: Instant, amount: f64) -> Duration {
         let mut state = self.lock();
         let wait = state.allowance.charge(now, amount);
         state.used.record(now, amount);
@@ -165,7 +165,7 @@ impl Limit {
     }
 
     /// Uses some of it only if nothing is overdrawn.
-    pub fn charge_in_time(&self, now: Instant, amount: f64) -> bool {
+    pub(crate) fn charge_in_time(&self, now: Instant, amount: f64) -> bool {
         let is_in_time = self.wait(now) == Duration::ZERO;
         if is_in_time {
             self.charge(now, amount);
@@ -197,12 +197,12 @@ impl Limit {
     }
 
     /// How long until it is not overdrawn.
-    pub fn wait(&self, now: Instant) -> Duration {
+    pub(crate) fn wait(&self, now: Instant) -> Duration {
         self.lock().allowance.wait(now)
     }
 
     /// How much one answer may have: what is left, but at least a second's worth, so that a consumer gets on.
-    pub fn for_one_answer(&self, now: Instant) -> f64 {
+    pub(crate) fn for_one_answer(&self, now: Instant) -> f64 {
         let mut state = self.lock();
         let rate = state.allowance.rate();
         state.allowance.level(now).max(rate)
@@ -211,7 +211,7 @@ impl Limit {
 
 /// The limits of one client id on one connection.
 #[derive(Debug)]
-pub struct ClientLimits {
+pub(crate) struct ClientLimits {
     generation: u64,
     client: String,
     produce: Option<Arc<Limit>>,
@@ -228,7 +228,7 @@ pub struct ClientLimits {
 impl ClientLimits {
     /// Whether they are still those of this client.
     #[must_use]
-    pub fn are_of(&self, generation: u64, client: &str) -> bool {
+    pub(crate) fn are_of(&self, generation: u64, client: &str) -> bool {
         self.generation == generation && self.client == client
     }
 
@@ -238,7 +238,7 @@ impl ClientLimits {
     }
 
     /// Counts a Produce request; how long the client is to wait.
-    pub fn produced(&self, now: Instant, size_bytes: usize) -> Duration {
+    pub(crate) fn produced(&self, now: Instant, size_bytes: usize) -> Duration {
         self.produce.as_ref().map_or(Duration::ZERO, |limit| limit.charge(now, size_bytes as f64))
     }
 
@@ -249,13 +249,13 @@ impl ClientLimits {
     }
 
     /// Counts an answer to Fetch; how long the client is to wait.
-    pub fn fetched(&self, now: Instant, size_bytes: u64) -> Duration {
+    pub(crate) fn fetched(&self, now: Instant, size_bytes: u64) -> Duration {
         self.fetch.as_ref().map_or(Duration::ZERO, |limit| limit.charge(now, size_bytes as f64))
     }
 
     /// Most bytes of an answer to Fetch.
     #[must_use]
-    pub fn fetch_max_bytes(&self, now: Instant) -> u32 {
+    pub(crate) fn fetch_max_bytes(&self, now: Instant) -> u32 {
         // The conversion saturates.
         self.fetch.as_ref().map_or(u32::MAX, |limit| limit.for_one_answer(now) as u32)
     }
@@ -267,22 +267,22 @@ impl ClientLimits {
 
     /// The limit of changes of partitions.
     #[must_use]
-    pub fn mutation(&self) -> Option<&Arc<Limit>> {
+    pub(crate) fn mutation(&self) -> Option<&Arc<Limit>> {
         self.mutation.as_ref()
     }
 
     /// A request begins.
-    pub fn begin(&self) {
+    pub(crate) fn begin(&self) {
         self.spent.set(Duration::ZERO);
     }
 
     /// The core works at the request from now on.
-    pub fn resume(&self, now: Instant) {
+    pub(crate) fn resume(&self, now: Instant) {
         self.resumed.set(Some(now));
     }
 
     /// The core stops working at it, as it waits or ends.
-    pub fn pause(&self, now: Instant) {
+    pub(crate) fn pause(&self, now: Instant) {
         self.spent.set(self.so_far(now));
         self.resumed.set(None);
     }
@@ -294,12 +294,12 @@ impl ClientLimits {
 
     /// Whether the time of requests is limited.
     #[must_use]
-    pub fn are_timed(&self) -> bool {
+    pub(crate) fn are_timed(&self) -> bool {
         self.request.is_some()
     }
 
     /// Counts the time of the request that is about to be answered; how long the client is to wait.
-    pub fn worked(&self, now: Instant) -> Duration {
+    pub(crate) fn worked(&self, now: Instant) -> Duration {
         let Some(limit) = &self.request else { return Duration::ZERO };
         limit.charge(now, self.so_far(now).as_secs_f64()).min(self.request_wait_max)
     }
@@ -307,7 +307,7 @@ impl ClientLimits {
 
 /// A wait as answers have it.
 #[must_use]
-pub fn millis(wait: Duration) -> i32 {
+pub(crate) fn millis(wait: Duration) -> i32 {
     (wait.as_secs_f64() * 1e3).round() as i32
 }
 
@@ -398,7 +398,7 @@ impl Addresses {
 
 /// The limits of all clients.
 #[derive(Debug)]
-pub struct Quotas {
+pub(crate) struct Quotas {
     /// Changes with the quotas; 0 while no client has any.
     generation: AtomicU64,
     windows: Windows,
@@ -418,7 +418,7 @@ struct Table {
 impl Quotas {
     /// None, with the windows of the settings.
     #[must_use]
-    pub fn new(settings: &Settings) -> Self {
+    pub(crate) fn new(settings: &Settings) -> Self {
         Self {
             generation: AtomicU64::new(0),
             windows: Windows::of(settings),
@@ -431,7 +431,7 @@ impl Quotas {
     }
 
     /// Takes the quotas of the cluster. Blocks where host names are resolved.
-    pub fn configure(&self, quotas: &ClientQuotasImage) {
+    pub(crate) fn configure(&self, quotas: &ClientQuotasImage) {
         let mut addresses = Addresses::read(quotas);
         let binds_clients = quotas.iter().any(|(entity, _)| !entity.contains_key("ip"));
         let mut table = self.lock();
@@ -451,13 +451,13 @@ impl Quotas {
 
     /// What the quotas are known by; `None` while no client has any.
     #[must_use]
-    pub fn generation(&self) -> Option<u64> {
+    pub(crate) fn generation(&self) -> Option<u64> {
         Some(self.generation.load(Ordering::Acquire)).filter(|generation| *generation != 0)
     }
 
     /// The limits of a client id of the anonymous user.
     #[must_use]
-    pub fn of(&self, client: &str, now: Instant) -> ClientLimits {
+    pub(crate) fn of(&self, client: &str, now: Instant) -> ClientLimits {
         self.of_user(ANONYMOUS, client, now)
     }
 
@@ -511,14 +511,14 @@ impl Quotas {
 
     /// A connection from this address wants in. If it may not, how long it is held before it is closed.
     #[must_use]
-    pub fn connection(&self, ip: IpAddr, now: Instant) -> Option<Duration> {
+    pub(crate) fn connection(&self, ip: IpAddr, now: Instant) -> Option<Duration> {
         let wait = self.lock().addresses.take(ip, self.windows.addresses(), now);
         (wait > Duration::ZERO).then(|| wait.min(self.windows.clients.step))
     }
 
     /// What each limit has seen.
     #[must_use]
-    pub fn view(&self, now: Instant) -> Vec<LimitView> {
+    pub(crate) fn view(&self, now: Instant) -> Vec<LimitView> {
         let table = self.lock();
         let views = table.limits.iter().map(|((kind, sharers), limit)| {
             let state = limit.lock();
@@ -538,7 +538,7 @@ impl Quotas {
 
 /// A limit in metrics.
 #[derive(Clone, PartialEq, Debug)]
-pub struct LimitView {
+pub(crate) struct LimitView {
     /// What is limited.
     pub kind: Kind,
     /// Whom it binds.

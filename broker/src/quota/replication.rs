@@ -16,7 +16,7 @@ use super::resizable::Rate;
 
 /// What this broker's throttled replicas may send, or get.
 #[derive(Debug)]
-pub struct Throttle {
+pub(crate) struct Throttle {
     /// The cores have it together.
     bucket: Mutex<Bucket>,
     /// As in Kafka, traffic counts for no longer than all samples of the quota window.
@@ -42,7 +42,7 @@ impl Throttle {
     }
 
     /// How long records of `own`, the replica on this broker, are held back.
-    pub fn wait(
+    pub(crate) fn wait(
         &self,
         throttled: &Throttled,
         own: Replica,
@@ -56,12 +56,12 @@ impl Throttle {
     }
 
     /// Whether more was used than there is.
-    pub fn is_used_up(&self, now: Instant) -> bool {
+    pub(crate) fn is_used_up(&self, now: Instant) -> bool {
         !self.lock().wait(now).is_zero()
     }
 
     /// Counts records that `own`, the replica on this broker, has sent or got.
-    pub fn count(&self, throttled: &Throttled, own: Replica, size_bytes: u64, now: Instant) {
+    pub(crate) fn count(&self, throttled: &Throttled, own: Replica, size_bytes: u64, now: Instant) {
         if size_bytes > 0 && throttled.has(own) {
             self.change(|bucket| bucket.charge(now, size_bytes as f64));
         }
@@ -79,7 +79,7 @@ fn rate(settings: &Settings, name: &str) -> f64 {
 
 /// The throttles of a broker.
 #[derive(Debug)]
-pub struct Throttles {
+pub(crate) struct Throttles {
     /// Of what followers fetch from it.
     pub leader: Throttle,
     /// Of what it fetches as a follower.
@@ -91,7 +91,7 @@ pub struct Throttles {
 impl Throttles {
     /// As the settings have it.
     #[must_use]
-    pub fn new(settings: &Settings, now: Instant) -> Self {
+    pub(crate) fn new(settings: &Settings, now: Instant) -> Self {
         let seconds = u64::try_from(settings.int("replication.quota.window.size.seconds"));
         let window = Duration::from_secs(seconds.unwrap_or(1));
         let samples = u32::try_from(settings.int("replication.quota.window.num")).unwrap_or(1);
@@ -103,7 +103,7 @@ impl Throttles {
     }
 
     /// Takes other rates.
-    pub fn configure(&self, settings: &Settings, now: Instant) {
+    pub(crate) fn configure(&self, settings: &Settings, now: Instant) {
         self.leader.change(|bucket| bucket.set_rate(rate(settings, LEADER_RATE), now));
         self.follower.change(|bucket| bucket.set_rate(rate(settings, FOLLOWER_RATE), now));
         self.moves.set(u64::try_from(settings.int(MOVE_RATE)).ok());

@@ -6,7 +6,7 @@ use controller::image::security::QuotaEntity;
 
 /// Who has an allowance together: all connections of a user, of a client id, or of both.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct Sharers {
+pub(crate) struct Sharers {
     /// The user; `None` is anyone.
     pub user: Option<Arc<str>>,
     /// The client id; `None` is any.
@@ -36,7 +36,7 @@ const ORDER: [(Part, Part); 8] = [
 
 /// The quota of a client and who shares it, where `quota_of` knows those of entities.
 #[must_use]
-pub fn find(
+pub(crate) fn find(
     quota_of: impl Fn(&QuotaEntity) -> Option<f64>,
     user: &str,
     client: &str,

@@ -13,7 +13,7 @@ use super::time_to_fill;
 
 /// How samples are taken: `quota.window.size.seconds` and `quota.window.num`.
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub struct Steps {
+pub(crate) struct Steps {
     /// How long a sample is.
     pub step: Duration,
     /// How many count.
@@ -29,7 +29,7 @@ struct Sample {
 
 /// The use of what may be used at some rate.
 #[derive(Clone, PartialEq, Debug)]
-pub struct Window {
+pub(crate) struct Window {
     rate: f64,
     steps: Steps,
     /// Oldest first.
@@ -42,7 +42,7 @@ pub struct Window {
 impl Window {
     /// Nothing is used yet.
     #[must_use]
-    pub fn new(rate: f64, steps: Steps) -> Self {
+    pub(crate) fn new(rate: f64, steps: Steps) -> Self {
         Self { rate, steps, samples: VecDeque::new(), debt: None }
     }
 
@@ -63,12 +63,12 @@ impl Window {
 
     /// The rate.
     #[must_use]
-    pub fn rate(&self) -> f64 {
+    pub(crate) fn rate(&self) -> f64 {
         self.rate
     }
 
     /// Allows another rate from now on, also for what was used.
-    pub fn set_rate(&mut self, rate: f64) {
+    pub(crate) fn set_rate(&mut self, rate: f64) {
         self.rate = rate;
     }
 
@@ -94,7 +94,7 @@ impl Window {
     }
 
     /// What is left; less than nothing after more was used than may be.
-    pub fn level(&mut self, now: Instant) -> f64 {
+    pub(crate) fn level(&mut self, now: Instant) -> f64 {
         self.forget(now);
         let used: f64 = self.samples.iter().map(|sample| sample.sum).sum();
         let (level, debt) = (self.rate * self.age(now).as_secs_f64() - used, self.debt(now));
@@ -102,12 +102,12 @@ impl Window {
     }
 
     /// How long until it is not overdrawn.
-    pub fn wait(&mut self, now: Instant) -> Duration {
+    pub(crate) fn wait(&mut self, now: Instant) -> Duration {
         time_to_fill(self.level(now), self.rate)
     }
 
     /// Uses some, whether it is there or not, and says how long to wait for it.
-    pub fn charge(&mut self, now: Instant, amount: f64) -> Duration {
+    pub(crate) fn charge(&mut self, now: Instant, amount: f64) -> Duration {
         let running = self.samples.back_mut();
         let is_running =
             |sample: &&mut Sample| now.saturating_duration_since(sample.began) < self.steps.step;
@@ -131,7 +131,7 @@ impl Window {
     }
 
     /// Whether nothing of it is in use.
-    pub fn is_full(&mut self, now: Instant) -> bool {
+    pub(crate) fn is_full(&mut self, now: Instant) -> bool {
         self.forget(now);
         self.samples.is_empty() && self.debt(now) == 0.0
     }

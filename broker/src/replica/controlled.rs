@@ -22,7 +22,12 @@ const RECOVERED: i8 = 0;
 /// lost. The only replica goes on with what it leads while it is fenced: requests that fall in between are still answered, as by a
 /// leader that has not heard yet.
 #[must_use]
-pub fn leads(me: BrokerId, is_registered: bool, has_led: bool, image: &PartitionImage) -> bool {
+pub(crate) fn leads(
+    me: BrokerId,
+    is_registered: bool,
+    has_led: bool,
+    image: &PartitionImage,
+) -> bool {
     match image.leader {
         Some(leader) => leader == me && is_registered,
         None => image.replicas == [me] && has_led,
@@ -31,7 +36,7 @@ pub fn leads(me: BrokerId, is_registered: bool, has_led: bool, image: &Partition
 
 /// Whether a run of a broker is in service.
 #[must_use]
-pub fn is_active(image: &MetadataImage, id: BrokerId, epoch: Option<BrokerEpoch>) -> bool {
+pub(crate) fn is_active(image: &MetadataImage, id: BrokerId, epoch: Option<BrokerEpoch>) -> bool {
     image.broker(id).is_some_and(|broker| {
         broker.is_active() && epoch.is_none_or(|epoch| epoch.0 == broker.epoch.0)
     })
@@ -61,7 +66,7 @@ pub(crate) fn record_fetch<T>(
 
 /// What the controller is told of a partition by its leader, which is given with its run.
 #[must_use]
-pub fn proposal(
+pub(crate) fn proposal(
     own: (BrokerId, BrokerEpoch),
     index: PartitionIndex,
     leader_epoch: LeaderEpoch,
@@ -81,7 +86,7 @@ pub fn proposal(
 
 /// What the controller's answer, or none, means for a proposal.
 #[must_use]
-pub fn outcome(answer: Option<&Answer>, replicas: &[BrokerId]) -> Outcome {
+pub(crate) fn outcome(answer: Option<&Answer>, replicas: &[BrokerId]) -> Outcome {
     match answer.map(|answer| (answer, ErrorCode::from_code(answer.error_code))) {
         Some((answer, Some(ErrorCode::None))) => Outcome::Taken(Assignment {
             replicas: replicas.to_vec(),

@@ -25,7 +25,7 @@ const CATCHING_UP: Duration = Duration::from_secs(10);
 
 /// What the controller says of a partition's replicas.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Assignment {
+pub(crate) struct Assignment {
     /// All replicas.
     pub replicas: Vec<BrokerId>,
     /// Those in sync.
@@ -69,7 +69,7 @@ enum Proposal {
 
 /// How a proposal ended.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Outcome {
+pub(crate) enum Outcome {
     /// The partition is so now.
     Taken(Assignment),
     /// It was refused, and nothing has changed.
@@ -80,7 +80,7 @@ pub enum Outcome {
 
 /// What the leader tells the controller: replicas with the runs that are meant.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct NewIsr {
+pub(crate) struct NewIsr {
     /// The replicas in sync.
     pub members: Vec<(BrokerId, Option<BrokerEpoch>)>,
     /// What the leader knows of the partition.
@@ -89,7 +89,7 @@ pub struct NewIsr {
 
 /// Where the leader's log stands.
 #[derive(Clone, Copy, Debug)]
-pub struct Ends {
+pub(crate) struct Ends {
     /// What all replicas in sync have.
     pub high_watermark: Offset,
     /// Where the leader began.
@@ -100,7 +100,7 @@ pub struct Ends {
 
 /// The machine of one partition.
 #[derive(Clone, Debug)]
-pub struct Isr {
+pub(crate) struct Isr {
     me: BrokerId,
     members: Vec<BrokerId>,
     partition_epoch: i32,
@@ -120,7 +120,7 @@ pub struct Isr {
 impl Isr {
     /// The leader begins. Whoever counts as in sync has until now to be heard of.
     #[must_use]
-    pub fn new(me: BrokerId, assignment: Assignment, now: Instant) -> Self {
+    pub(crate) fn new(me: BrokerId, assignment: Assignment, now: Instant) -> Self {
         let mut isr = Self {
             me,
             members: Vec::new(),
@@ -151,7 +151,7 @@ impl Isr {
     }
 
     /// Takes what the controller has decided, unless it is older than what is known.
-    pub fn update(&mut self, assignment: Assignment) {
+    pub(crate) fn update(&mut self, assignment: Assignment) {
         let Assignment { replicas, isr, partition_epoch } = assignment;
         if partition_epoch <= self.partition_epoch {
             return;
@@ -198,25 +198,25 @@ impl Isr {
 
     /// Replicas in sync, as far as the controller has said.
     #[must_use]
-    pub fn members(&self) -> &[BrokerId] {
+    pub(crate) fn members(&self) -> &[BrokerId] {
         &self.members
     }
 
     /// Whether there are other replicas.
     #[must_use]
-    pub fn has_followers(&self) -> bool {
+    pub(crate) fn has_followers(&self) -> bool {
         !self.followers.is_empty()
     }
 
     /// Whether this is another replica.
     #[must_use]
-    pub fn has_follower(&self, id: BrokerId) -> bool {
+    pub(crate) fn has_follower(&self, id: BrokerId) -> bool {
         self.followers.iter().any(|follower| follower.id == id)
     }
 
     /// Whether all other members have fetched since then. A replica without any has lost them, or never had one.
     #[must_use]
-    pub fn is_followed_since(&self, then: Instant) -> bool {
+    pub(crate) fn is_followed_since(&self, then: Instant) -> bool {
         self.silent_since(then).next().is_none()
     }
 
@@ -265,19 +265,19 @@ impl Isr {
     }
 
     /// Time passes.
-    pub fn tick(&mut self, now: Instant) {
+    pub(crate) fn tick(&mut self, now: Instant) {
         self.now = self.now.max(now);
     }
 
     /// Takes from the metadata which runs of brokers are in service.
-    pub fn judge(&mut self, is_active: impl Fn(BrokerId, Option<BrokerEpoch>) -> bool) {
+    pub(crate) fn judge(&mut self, is_active: impl Fn(BrokerId, Option<BrokerEpoch>) -> bool) {
         for follower in &mut self.followers {
             follower.is_active = is_active(follower.id, follower.epoch);
         }
     }
 
     /// A follower asks for what is at `end` and behind; false where it is no replica, or a run that another has followed.
-    pub fn fetched(
+    pub(crate) fn fetched(
         &mut self,
         id: BrokerId,
         epoch: Option<BrokerEpoch>,
@@ -317,7 +317,7 @@ impl Isr {
 
     /// The lowest log start offset of the followers that are live or may be in the ISR.
     #[must_use]
-    pub fn lowest_start(&self, is_live: impl Fn(BrokerId) -> bool) -> Option<Offset> {
+    pub(crate) fn lowest_start(&self, is_live: impl Fn(BrokerId) -> bool) -> Option<Offset> {
         let counts = |follower: &&Follower| self.may_count(follower.id) || is_live(follower.id);
         self.followers.iter().filter(counts).map(|follower| follower.start).min()
     }
@@ -327,14 +327,18 @@ impl Isr {
     }
 
     /// A follower has said where its log begins.
-    pub fn begins(&mut self, id: BrokerId, start: Offset) {
+    pub(crate) fn begins(&mut self, id: BrokerId, start: Offset) {
         if let Some(follower) = self.followers.iter_mut().find(|follower| follower.id == id) {
             follower.start = start;
         }
     }
 
     /// The replica in sync, of those that `may`, that can be read from `offset` on and has most (KIP-392).
-    pub fn best_to_read(&self, offset: Offset, may: impl Fn(BrokerId) -> bool) -> Option<BrokerId> {
+    pub(crate) fn best_to_read(
+        &self,
+        offset: Offset,
+        may: impl Fn(BrokerId) -> bool,
+    ) -> Option<BrokerId> {
         let has = |it: &&Follower| it.start <= offset && it.end.is_some_and(|end| end >= offset);
         let in_sync = self.followers.iter().filter(|it| self.members.contains(&it.id));
         let found = in_sync.filter(has).filter(|it| may(it.id));
@@ -410,7 +414,7 @@ impl Isr {
 
     /// What all replicas have that may count, where the leader has all before `own`.
     #[must_use]
-    pub fn high_watermark(&self, own: Offset) -> Offset {
+    pub(crate) fn high_watermark(&self, own: Offset) -> Offset {
         let others = self.followers.iter();
         let waited_for = others.filter(|it| self.may_count(it.id) || self.is_joining(it));
         waited_for.fold(own, |least, follower| least.min(follower.end.unwrap_or(Offset(0))))
@@ -479,12 +483,12 @@ impl Isr {
 
     /// Whether [`Self::propose`] may have something to say.
     #[must_use]
-    pub fn wants_change(&self, ends: Ends, lag_max: Duration) -> bool {
+    pub(crate) fn wants_change(&self, ends: Ends, lag_max: Duration) -> bool {
         self.changed(ends, lag_max).is_some()
     }
 
     /// Says who is in sync, if that has changed; the outcome is told to [`Self::settle`].
-    pub fn propose(&mut self, ends: Ends, lag_max: Duration) -> Option<NewIsr> {
+    pub(crate) fn propose(&mut self, ends: Ends, lag_max: Duration) -> Option<NewIsr> {
         let members = self.changed(ends, lag_max)?;
         let epoch = |id: BrokerId| {
             self.followers.iter().find(|follower| follower.id == id).and_then(|it| it.epoch)
@@ -499,7 +503,7 @@ impl Isr {
     }
 
     /// How the proposal under way ended.
-    pub fn settle(&mut self, outcome: Outcome, now: Instant) {
+    pub(crate) fn settle(&mut self, outcome: Outcome, now: Instant) {
         self.tick(now);
         match outcome {
             Outcome::Taken(assignment) => {

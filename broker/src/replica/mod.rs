@@ -4,17 +4,17 @@
 //! sure is `durable` under durability `fsync`, `written` under `page-cache`: so much of it counts for the high watermark, its own or,
 //! by its fetches, its leader's ([`isr`]).
 
-pub mod controlled;
+pub(crate) mod controlled;
 mod copies;
 pub(crate) mod divergence;
 pub(crate) mod eligibility;
-pub mod isr;
+pub(crate) mod isr;
 pub(crate) mod laggard;
 #[cfg(test)]
 mod sim;
 #[cfg(test)]
 pub(crate) mod testkit;
-pub mod waiters;
+pub(crate) mod waiters;
 mod watches;
 
 use std::ops::Range;
@@ -39,7 +39,7 @@ use crate::replica::waiters::{AppendWaiters, Watchers};
 
 /// What an append waits for before it is answered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Acks {
+pub(crate) enum Acks {
     /// Nothing that is told: `acks=0`. Its bytes are held until they are written, as those of [`Acks::Leader`].
     None,
     /// Written by the leader: `acks=1`.
@@ -50,7 +50,7 @@ pub enum Acks {
 
 /// A waiter that was released, and how.
 #[derive(Debug)]
-pub struct Released<T> {
+pub(crate) struct Released<T> {
     /// Whom to tell.
     pub waiter: T,
     /// The append's outcome.
@@ -83,7 +83,7 @@ pub(crate) struct Leadership {
 
 /// A replica of one partition. `T` is whom an append's outcome is told.
 #[derive(Debug)]
-pub struct Replica<T> {
+pub(crate) struct Replica<T> {
     log: Log,
     leader_epoch: LeaderEpoch,
     role: Role,
@@ -110,7 +110,7 @@ pub struct Replica<T> {
 impl<T> Replica<T> {
     /// A replica that nobody has told whom to follow.
     #[must_use]
-    pub fn new(log: Log) -> Self {
+    pub(crate) fn new(log: Log) -> Self {
         let mut replica = Self {
             announced: None,
             leader_epoch: LeaderEpoch(-1),
@@ -139,12 +139,12 @@ impl<T> Replica<T> {
 
     /// Whether its log is whole: what a replica is about to drop is not to be followed, and where it begins to lead is not known yet.
     #[must_use]
-    pub fn may_lead(&self) -> bool {
+    pub(crate) fn may_lead(&self) -> bool {
         self.leads() || !self.log.is_cutting()
     }
 
     /// Leads from now on, or in a later epoch; whether that is news. See [`Self::may_lead`].
-    pub fn lead(
+    pub(crate) fn lead(
         &mut self,
         epoch: LeaderEpoch,
         me: BrokerId,
@@ -191,7 +191,7 @@ impl<T> Replica<T> {
     }
 
     /// Follows from now on, or in a later epoch. Whoever waits for an append asks the next leader.
-    pub fn follow(&mut self, epoch: LeaderEpoch, released: &mut Vec<Released<T>>) {
+    pub(crate) fn follow(&mut self, epoch: LeaderEpoch, released: &mut Vec<Released<T>>) {
         let (has_led, is_later) = (self.leads(), epoch > self.leader_epoch);
         self.leader_epoch = self.leader_epoch.max(epoch);
         // After an unclean election, the offsets that an earlier leader reported mean other records.
@@ -221,37 +221,37 @@ impl<T> Replica<T> {
 
     /// Whether it is the leader.
     #[must_use]
-    pub fn leads(&self) -> bool {
+    pub(crate) fn leads(&self) -> bool {
         matches!(self.role, Role::Leader { .. })
     }
 
     /// The log.
     #[must_use]
-    pub fn log(&self) -> &Log {
+    pub(crate) fn log(&self) -> &Log {
         &self.log
     }
 
     /// The log, for its shell.
-    pub fn log_mut(&mut self) -> &mut Log {
+    pub(crate) fn log_mut(&mut self) -> &mut Log {
         &mut self.log
     }
 
     /// Gives the log back: the replica is closed or moves.
     #[must_use]
-    pub fn into_log(self) -> Log {
+    pub(crate) fn into_log(self) -> Log {
         self.log
     }
 
     /// The epoch it leads in.
     #[must_use]
-    pub fn leader_epoch(&self) -> LeaderEpoch {
+    pub(crate) fn leader_epoch(&self) -> LeaderEpoch {
         self.leader_epoch
     }
 
     /// Whether the high watermark takes in all that earlier leaders may have committed. Until the replicas in sync have what was found
     /// it lags; to tell it then would take acknowledged records back (KIP-207).
     #[must_use]
-    pub fn knows_high_watermark(&self) -> bool {
+    pub(crate) fn knows_high_watermark(&self) -> bool {
         match self.role {
             Role::Leader { lead_from, .. } => self.log.high_watermark() >= lead_from,
             Role::Follower { .. } => true,
@@ -260,12 +260,12 @@ impl<T> Replica<T> {
 
     /// Whether its directory failed.
     #[must_use]
-    pub fn is_offline(&self) -> bool {
+    pub(crate) fn is_offline(&self) -> bool {
         self.offline
     }
 
     /// Takes new settings, which may move the high watermark.
-    pub fn set_config(&mut self, config: LogConfig, released: &mut Vec<Released<T>>) {
+    pub(crate) fn set_config(&mut self, config: LogConfig, released: &mut Vec<Released<T>>) {
         self.set_log_config(config);
         self.progress(released);
     }
@@ -287,7 +287,7 @@ impl<T> Replica<T> {
     ///
     /// # Errors
     /// The batch was not appended; the waiter is given back.
-    pub fn append(
+    pub(crate) fn append(
         &mut self,
         batch: CheckedBatch,
         acks: Acks,
@@ -312,7 +312,7 @@ impl<T> Replica<T> {
     ///
     /// # Errors
     /// The batch was not appended.
-    pub fn append_own(
+    pub(crate) fn append_own(
         &mut self,
         batch: CheckedBatch,
         now: Timestamp,
@@ -336,7 +336,7 @@ impl<T> Replica<T> {
     }
 
     /// Waits for a position, as [`Replica::append`] said.
-    pub fn wait(&mut self, wait: WaitFor, waiter: T) {
+    pub(crate) fn wait(&mut self, wait: WaitFor, waiter: T) {
         match wait {
             WaitFor::Written(end) => self.waiting_written.push(end, waiter),
             WaitFor::Committed(end) => self.waiting_committed.push(end, waiter),
@@ -345,7 +345,7 @@ impl<T> Replica<T> {
 
     /// Whether records are not committed yet, or their producers not answered.
     #[must_use]
-    pub fn is_waited_for(&self) -> bool {
+    pub(crate) fn is_waited_for(&self) -> bool {
         !self.waiting_written.is_empty()
             || !self.waiting_committed.is_empty()
             || self.log.high_watermark() < self.log.staged()
@@ -353,7 +353,7 @@ impl<T> Replica<T> {
 
     /// It has all before this for sure.
     #[must_use]
-    pub fn own_end(&self) -> Offset {
+    pub(crate) fn own_end(&self) -> Offset {
         match self.log.config().durability {
             Durability::Fsync => self.log.durable(),
             Durability::PageCache => self.log.crash_safe(),
@@ -383,7 +383,7 @@ impl<T> Replica<T> {
 
     /// After the log moved: moves the high watermark, releases who waited for it, wakes long polls.
     /// Returns whether the high watermark moved.
-    pub fn progress(&mut self, released: &mut Vec<Released<T>>) -> bool {
+    pub(crate) fn progress(&mut self, released: &mut Vec<Released<T>>) -> bool {
         let moved = self.advance_high_watermark();
         let written = self.waiting_written.passed(self.log.crash_safe());
         let waiters = written.chain(self.waiting_committed.passed(self.log.high_watermark()));
@@ -403,14 +403,14 @@ impl<T> Replica<T> {
     }
 
     /// Nothing can be committed: whoever waits for it is told to ask elsewhere.
-    pub fn give_up_commits(&mut self, released: &mut Vec<Released<T>>) {
+    pub(crate) fn give_up_commits(&mut self, released: &mut Vec<Released<T>>) {
         let (mut waiters, result) = (Vec::new(), Err(ErrorCode::NotLeaderOrFollower));
         self.waiting_committed.drain(&mut waiters);
         released.extend(waiters.into_iter().map(|waiter| Released { waiter, result }));
     }
 
     /// The directory failed: everyone who waits is told, nothing more is taken.
-    pub fn fail(&mut self, code: ErrorCode, released: &mut Vec<Released<T>>) {
+    pub(crate) fn fail(&mut self, code: ErrorCode, released: &mut Vec<Released<T>>) {
         self.offline = true;
         self.release_all(code, released);
     }
@@ -431,12 +431,12 @@ impl<T> Replica<T> {
     }
 
     /// Long polls over this partition.
-    pub fn watchers(&mut self) -> &mut Watchers {
+    pub(crate) fn watchers(&mut self) -> &mut Watchers {
         &mut self.watchers
     }
 
     /// Long polls of its followers.
-    pub fn follower_watchers(&mut self) -> &mut Watchers {
+    pub(crate) fn follower_watchers(&mut self) -> &mut Watchers {
         &mut self.followers
     }
 }
@@ -444,7 +444,7 @@ impl<T> Replica<T> {
 /// The leader and its followers.
 impl<T> Replica<T> {
     /// Sets how many must be in sync: `min.insync.replicas`, but no more than there are replicas.
-    pub fn set_min_isr(&mut self, min_isr: usize) {
+    pub(crate) fn set_min_isr(&mut self, min_isr: usize) {
         self.min_isr = min_isr;
     }
 
@@ -470,7 +470,7 @@ impl<T> Replica<T> {
     ///
     /// # Errors
     /// FENCED_LEADER_EPOCH for an older one, UNKNOWN_LEADER_EPOCH for one that this replica has not heard of.
-    pub fn check_epoch(&self, believed: Option<LeaderEpoch>) -> Result<(), ErrorCode> {
+    pub(crate) fn check_epoch(&self, believed: Option<LeaderEpoch>) -> Result<(), ErrorCode> {
         match believed {
             Some(epoch) if epoch < self.leader_epoch => Err(ErrorCode::FencedLeaderEpoch),
             Some(epoch) if epoch > self.leader_epoch => Err(ErrorCode::UnknownLeaderEpoch),
@@ -484,7 +484,7 @@ impl<T> Replica<T> {
     /// # Errors
     /// OFFSET_OUT_OF_RANGE where no record of that epoch or a later one is known, and where this log begins after `end`, whatever was
     /// before: the reader has nothing that it could cut to go on.
-    pub fn parts_from(
+    pub(crate) fn parts_from(
         &self,
         last_epoch: LeaderEpoch,
         end: Offset,
@@ -513,7 +513,7 @@ impl<T> Replica<T> {
     }
 
     /// A follower asks for what is at `end`; false where it may not, or this is no leader.
-    pub fn fetched(
+    pub(crate) fn fetched(
         &mut self,
         id: BrokerId,
         epoch: Option<BrokerEpoch>,
@@ -528,7 +528,7 @@ impl<T> Replica<T> {
     }
 
     /// A follower has said where its log begins.
-    pub fn follower_begins(&mut self, id: BrokerId, start: Offset) {
+    pub(crate) fn follower_begins(&mut self, id: BrokerId, start: Offset) {
         if let Role::Leader { isr, .. } = &mut self.role {
             isr.begins(id, start);
         }
@@ -536,7 +536,7 @@ impl<T> Replica<T> {
 
     /// The replicas in sync, where this one leads.
     #[must_use]
-    pub fn isr(&self) -> Option<&Isr> {
+    pub(crate) fn isr(&self) -> Option<&Isr> {
         match &self.role {
             Role::Leader { isr, .. } => Some(isr),
             Role::Follower { .. } => None,
@@ -573,18 +573,18 @@ impl<T> Replica<T> {
     }
 
     /// Whether the controller should hear who is in sync.
-    pub fn wants_isr_change(&mut self, lag_max: Duration) -> bool {
+    pub(crate) fn wants_isr_change(&mut self, lag_max: Duration) -> bool {
         self.isr_and_ends().is_some_and(|(isr, ends)| isr.wants_change(ends, lag_max))
     }
 
     /// What the controller is to hear; the outcome is told to [`Self::settle_isr`].
-    pub fn propose_isr(&mut self, lag_max: Duration) -> Option<NewIsr> {
+    pub(crate) fn propose_isr(&mut self, lag_max: Duration) -> Option<NewIsr> {
         let (isr, ends) = self.isr_and_ends()?;
         isr.propose(ends, lag_max)
     }
 
     /// Takes which runs of brokers are in service; false where this replica has no followers.
-    pub fn judge_followers(
+    pub(crate) fn judge_followers(
         &mut self,
         is_active: impl Fn(BrokerId, Option<BrokerEpoch>) -> bool,
     ) -> bool {
@@ -598,14 +598,14 @@ impl<T> Replica<T> {
     }
 
     /// How a proposal ended.
-    pub fn settle_isr(&mut self, outcome: Outcome, now: Instant) {
+    pub(crate) fn settle_isr(&mut self, outcome: Outcome, now: Instant) {
         if let Role::Leader { isr, .. } = &mut self.role {
             isr.settle(outcome, now);
         }
     }
 
     /// Time passes for those in sync; false where this replica has no followers.
-    pub fn tick_isr(&mut self, now: Instant) -> bool {
+    pub(crate) fn tick_isr(&mut self, now: Instant) -> bool {
         match &mut self.role {
             Role::Leader { isr, .. } if isr.has_followers() => {
                 isr.tick(now);
@@ -620,7 +620,7 @@ impl<T> Replica<T> {
 impl<T> Replica<T> {
     /// What it asks its leader for. A log without records may begin before the leader's does: see [`Self::begins_with`].
     #[must_use]
-    pub fn fetch_offset(&self) -> Offset {
+    pub(crate) fn fetch_offset(&self) -> Offset {
         match self.role {
             Role::Follower { log_start, .. } if self.is_empty() => self.log.staged().max(log_start),
             Role::Follower { .. } | Role::Leader { .. } => self.log.staged(),
@@ -634,7 +634,7 @@ impl<T> Replica<T> {
     /// Whether a batch holds the beginning of this log, which has no records, and records before it: DeleteRecords may end within a
     /// batch. The log must begin where the batch does.
     #[must_use]
-    pub fn begins_with(&self, batch: &BatchHeader) -> bool {
+    pub(crate) fn begins_with(&self, batch: &BatchHeader) -> bool {
         let end = self.log.staged();
         self.is_empty() && batch.base_offset < end && batch.last_offset() >= end
     }
@@ -643,7 +643,7 @@ impl<T> Replica<T> {
     ///
     /// # Errors
     /// The batch was not appended.
-    pub fn append_replicated(
+    pub(crate) fn append_replicated(
         &mut self,
         batch: CheckedBatch,
         now: Timestamp,
@@ -654,7 +654,7 @@ impl<T> Replica<T> {
     }
 
     /// Takes what the leader says of its own log; [`Self::progress`] makes it count.
-    pub fn hear_leader(&mut self, told: Offset, begins: Offset) {
+    pub(crate) fn hear_leader(&mut self, told: Offset, begins: Offset) {
         if let Role::Follower { high_watermark, log_start } = &mut self.role {
             *high_watermark = (*high_watermark).max(told);
             *log_start = (*log_start).max(begins);
@@ -663,7 +663,7 @@ impl<T> Replica<T> {
 
     /// How many records its leader has said to be committed that it does not have.
     #[must_use]
-    pub fn lag(&self) -> i64 {
+    pub(crate) fn lag(&self) -> i64 {
         match self.role {
             Role::Leader { .. } => 0,
             Role::Follower { high_watermark, .. } => {
@@ -673,7 +673,7 @@ impl<T> Replica<T> {
     }
 
     /// Drops what the leader does not have, which says where its log parts from this one.
-    pub fn cut(&mut self, parted: EpochAndOffset) {
+    pub(crate) fn cut(&mut self, parted: EpochAndOffset) {
         self.cut_at(self.common_end(parted));
     }
 
@@ -691,7 +691,7 @@ impl<T> Replica<T> {
 
     /// How often records were dropped: what was read of them is others' now.
     #[must_use]
-    pub fn cuts(&self) -> u64 {
+    pub(crate) fn cuts(&self) -> u64 {
         self.cuts
     }
 
@@ -704,7 +704,7 @@ impl<T> Replica<T> {
     }
 
     /// Begins anew where the leader's log begins.
-    pub fn start_at(&mut self, offset: Offset) {
+    pub(crate) fn start_at(&mut self, offset: Offset) {
         self.cuts += 1;
         self.log.truncate_fully_and_start_at(offset);
         self.restart_following(offset);
@@ -734,7 +734,7 @@ impl<T> Replica<T> {
 
     /// Whether all that it has counts, so that it may ask for more.
     #[must_use]
-    pub fn is_settled(&self) -> bool {
+    pub(crate) fn is_settled(&self) -> bool {
         self.own_end() >= self.log.staged()
             && !self.log.is_cutting()
             // One full disk must not stall a fetcher, which serves other directories too.
@@ -744,7 +744,7 @@ impl<T> Replica<T> {
 
 /// What an append waits for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum WaitFor {
+pub(crate) enum WaitFor {
     /// The log end is at least this.
     Written(Offset),
     /// The high watermark is at least this.

@@ -18,7 +18,7 @@ const IDLE_CAPACITY: usize = 256;
 
 /// Appends that wait until a position passes their end; positions only grow, so a queue is enough.
 #[derive(Debug)]
-pub struct AppendWaiters<T> {
+pub(crate) struct AppendWaiters<T> {
     queue: VecDeque<(Offset, T)>,
     /// The waiters at the front that [`Self::newly_written`] has returned.
     written: usize,
@@ -33,7 +33,7 @@ impl<T> Default for AppendWaiters<T> {
 impl<T> AppendWaiters<T> {
     /// Waits until the position is at least `end`. A duplicate may wait for less than those before it: it is released with
     /// them, since the answer of the batch that it repeats is on its way, too.
-    pub fn push(&mut self, end: Offset, waiter: T) {
+    pub(crate) fn push(&mut self, end: Offset, waiter: T) {
         self.queue.push_back((end, waiter));
     }
 
@@ -42,7 +42,7 @@ impl<T> AppendWaiters<T> {
     }
 
     /// Moves out, in order, everyone whose end the position has passed.
-    pub fn release(&mut self, position: Offset, out: &mut Vec<T>) {
+    pub(crate) fn release(&mut self, position: Offset, out: &mut Vec<T>) {
         out.extend(self.passed(position));
     }
 
@@ -77,34 +77,34 @@ impl<T> AppendWaiters<T> {
     }
 
     /// Moves out everyone: the log takes no more.
-    pub fn drain(&mut self, out: &mut Vec<T>) {
+    pub(crate) fn drain(&mut self, out: &mut Vec<T>) {
         self.written = 0;
         out.extend(self.queue.drain(..).map(|(_, waiter)| waiter));
     }
 
     /// Whether nobody waits.
     #[must_use]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.queue.is_empty()
     }
 }
 
 /// The partitions of a request or a session whose watches have fired.
 #[derive(Debug, Default)]
-pub struct Poll {
+pub(crate) struct Poll {
     changed: RefCell<Vec<u32>>,
     notify: Notify,
 }
 
 impl Poll {
     /// Records that the partition with this number has changed.
-    pub fn wake(&self, index: u32) {
+    pub(crate) fn wake(&self, index: u32) {
         self.changed.borrow_mut().push(index);
         self.notify();
     }
 
     /// Waits for changes, and returns the numbers of their partitions. It is never `None`.
-    pub async fn changed(&self) -> Option<Vec<u32>> {
+    pub(crate) async fn changed(&self) -> Option<Vec<u32>> {
         while self.changed.borrow().is_empty() {
             self.notified().await;
         }
@@ -156,7 +156,7 @@ impl FollowerSession {
 
 /// Where a poll is.
 #[derive(Clone, Debug)]
-pub enum PollRef {
+pub(crate) enum PollRef {
     /// On this core.
     Local(Rc<Poll>),
     /// On another core, under its number there.
@@ -201,13 +201,13 @@ struct Watch {
 
 /// The polls that wait for the next change of one partition. Each watch fires once.
 #[derive(Debug, Default)]
-pub struct Watchers {
+pub(crate) struct Watchers {
     watches: RefCell<Vec<Watch>>,
 }
 
 impl Watchers {
     /// Adds a watch, unless it exists. `index` is the partition's number in the poll.
-    pub fn add(&mut self, poll: &PollRef, index: u32) {
+    pub(crate) fn add(&mut self, poll: &PollRef, index: u32) {
         self.add_with(poll, index, None, None);
     }
 
@@ -232,12 +232,12 @@ impl Watchers {
     }
 
     /// Removes the watches of a poll.
-    pub fn remove(&mut self, poll: &PollRef) {
+    pub(crate) fn remove(&mut self, poll: &PollRef) {
         self.watches.get_mut().retain(|watch| !watch.poll.is(poll));
     }
 
     /// Fires and removes all watches.
-    pub fn wake(&self) {
+    pub(crate) fn wake(&self) {
         for Watch { poll, index, intercept, .. } in self.watches.borrow_mut().drain(..) {
             if intercept.is_some_and(|it| it.0()) {
                 continue;
@@ -253,13 +253,13 @@ impl Watchers {
 
     /// Whether no watch is set.
     #[must_use]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
     /// The watches that are set.
     #[must_use]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.watches.borrow().len()
     }
 }
@@ -273,14 +273,14 @@ impl Drop for Watchers {
 
 /// Polls of a core by number, for owners of partitions on other cores.
 #[derive(Debug, Default)]
-pub struct Polls {
+pub(crate) struct Polls {
     next: Cell<u64>,
     polls: RefCell<HashMap<u64, Rc<Poll>>>,
 }
 
 impl Polls {
     /// Gives a poll a number.
-    pub fn register(&self, poll: &Rc<Poll>) -> u64 {
+    pub(crate) fn register(&self, poll: &Rc<Poll>) -> u64 {
         let number = self.next.get();
         self.next.set(number + 1);
         self.polls.borrow_mut().insert(number, Rc::clone(poll));
@@ -288,7 +288,7 @@ impl Polls {
     }
 
     /// Forgets a poll.
-    pub fn unregister(&self, number: u64) {
+    pub(crate) fn unregister(&self, number: u64) {
         self.polls.borrow_mut().remove(&number);
     }
 

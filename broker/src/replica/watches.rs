@@ -67,7 +67,7 @@ impl<T> Replica<T> {
 
     /// Whether all other ISR members have fetched since then. True for a follower.
     #[must_use]
-    pub fn is_followed_since(&self, then: Instant) -> bool {
+    pub(crate) fn is_followed_since(&self, then: Instant) -> bool {
         let has_session = |id| self.followers.sessions().any(|it| it.id == id && it.last() >= then);
         self.isr().is_none_or(|isr| isr.silent_since(then).all(has_session))
     }

@@ -23,7 +23,7 @@ use crate::runtime::tasks;
 
 /// Partitions of a core that the controller is to hear of.
 #[derive(Debug, Default)]
-pub struct InSync {
+pub(crate) struct InSync {
     changed: RefCell<BTreeSet<Key>>,
     news: Notify,
 }
@@ -32,7 +32,7 @@ pub struct InSync {
 ///
 /// # Errors
 /// The broker is not a replica, or its broker epoch is not the registered one.
-pub fn fetched(
+pub(crate) fn fetched(
     core: &Rc<Core>,
     partition: &Rc<Partition>,
     (id, epoch): (BrokerId, Option<BrokerEpoch>),
@@ -58,7 +58,7 @@ pub fn fetched(
 }
 
 /// Brokers came or went.
-pub fn brokers_changed(core: &Rc<Core>, image: &MetadataImage) {
+pub(crate) fn brokers_changed(core: &Rc<Core>, image: &MetadataImage) {
     for partition in core.partitions.all() {
         let is_active = |id, epoch| is_active(image, id, epoch);
         let has_other_racks =
@@ -85,7 +85,7 @@ fn look(core: &Rc<Core>, partition: &Rc<Partition>) {
 /// Whether others may lead a partition by now: the controller is silent, and not all who are in sync follow this broker. Where they do,
 /// nobody else leads, and the partition needs no controller.
 #[must_use]
-pub fn is_doubtful(core: &Core, partition: &Partition) -> bool {
+pub(crate) fn is_doubtful(core: &Core, partition: &Partition) -> bool {
     let session = Duration::from_millis(core.shared.session_timeout_ms());
     let since = core.now().checked_sub(session);
     core.shared.is_unheard()
@@ -93,7 +93,7 @@ pub fn is_doubtful(core: &Core, partition: &Partition) -> bool {
 }
 
 /// Producers had better ask others about partitions that are doubtful.
-pub fn give_up(core: &Rc<Core>) {
+pub(crate) fn give_up(core: &Rc<Core>) {
     for partition in core.partitions.active() {
         if is_doubtful(core, &partition) {
             let mut released = Vec::new();
@@ -121,7 +121,7 @@ pub(crate) fn check_lag(core: &Rc<Core>, partition: &Rc<Partition>) {
 }
 
 /// Tells the controller until the core ends. One request at a time: what changes meanwhile goes with the next.
-pub async fn run(core: Rc<Core>) {
+pub(crate) async fn run(core: Rc<Core>) {
     loop {
         let changed = std::mem::take(&mut *core.in_sync.changed.borrow_mut());
         if changed.is_empty() {

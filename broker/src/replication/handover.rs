@@ -54,7 +54,7 @@ const REDIRECT_PAUSE: Duration = Duration::from_millis(20);
 
 /// Records that were sent to a leader that stops, and what their request says of them.
 #[derive(Debug)]
-pub struct Kept {
+pub(crate) struct Kept {
     /// The records, not looked into.
     pub records: Bytes,
     /// When their producer wants to hear of them.
@@ -76,7 +76,7 @@ struct Queue {
 
 /// The partitions of a core that are handed over.
 #[derive(Debug)]
-pub struct Handover {
+pub(crate) struct Handover {
     is_on: Cell<bool>,
     /// Nothing is kept any more: producers hear that others lead.
     is_over: Cell<bool>,
@@ -102,20 +102,26 @@ impl Default for Handover {
 impl Handover {
     /// Whether this broker hands over.
     #[must_use]
-    pub fn is_on(&self) -> bool {
+    pub(crate) fn is_on(&self) -> bool {
         self.is_on.get()
     }
 
     /// Whether records for a partition are for its next leader. Those of transactions are not: they would have to wait for the coordinator first.
     #[must_use]
-    pub fn takes(&self, topic: TopicId, index: PartitionIndex, version: i16) -> bool {
+    pub(crate) fn takes(&self, topic: TopicId, index: PartitionIndex, version: i16) -> bool {
         self.is_on()
             && version >= BATCHES_SINCE
             && self.queues.borrow().contains_key(&(topic, index))
     }
 
     /// Keeps records for the next leader.
-    pub fn keep(&self, core: &Rc<Core>, topic: &Rc<Topic>, index: PartitionIndex, kept: Kept) {
+    pub(crate) fn keep(
+        &self,
+        core: &Rc<Core>,
+        topic: &Rc<Topic>,
+        index: PartitionIndex,
+        kept: Kept,
+    ) {
         if self.is_over.get() {
             kept.target.finish(core, Err(ErrorCode::NotLeaderOrFollower.into()));
             return;
@@ -155,12 +161,12 @@ impl Handover {
 }
 
 /// Takes no more records for partitions that others can lead, and waits until those that are here are committed.
-pub async fn begin(core: &Rc<Core>) {
+pub(crate) async fn begin(core: &Rc<Core>) {
     on_all(core, settle).await;
 }
 
 /// Waits until others lead, and producers have gone on to them.
-pub async fn end(core: &Rc<Core>) {
+pub(crate) async fn end(core: &Rc<Core>) {
     on_all(core, |core| async move {
         let began = monotonic();
         let mut led = handed_over(&core);
@@ -198,7 +204,7 @@ pub(crate) async fn redirect_producers(core: &Rc<Core>) {
 }
 
 /// Keeps nothing any more, and waits until all who sent something have heard of it: connections may end then.
-pub async fn close(core: &Rc<Core>) {
+pub(crate) async fn close(core: &Rc<Core>) {
     on_all(core, |core| async move {
         core.handover.is_over.set(true);
         core.handover.queues.borrow_mut().values_mut().for_each(|queue| queue.has_failed = true);

@@ -1,5 +1,5 @@
 //! Replication between brokers: follower fetches, ISR changes and leadership handover.
 
-pub mod alter_partition;
-pub mod follow;
-pub mod handover;
+pub(crate) mod alter_partition;
+pub(crate) mod follow;
+pub(crate) mod handover;

@@ -10,7 +10,7 @@ const BACKLOG_MIN: i32 = 1024;
 
 /// What sockets are given at their birth; connections inherit it from their listener.
 #[derive(Clone, Copy, Debug)]
-pub struct SocketOptions {
+pub(crate) struct SocketOptions {
     /// `socket.listen.backlog.size`: connections that the kernel may hold before they are accepted.
     pub backlog: i32,
     /// `socket.send.buffer.bytes`; `None` leaves it to the kernel. A small one keeps what is sent in the CPU's cache.
@@ -23,7 +23,7 @@ pub struct SocketOptions {
 ///
 /// # Errors
 /// The host cannot be resolved, or no address of it can be bound.
-pub fn bind(host: &str, port: u16, options: SocketOptions) -> io::Result<StdListener> {
+pub(crate) fn bind(host: &str, port: u16, options: SocketOptions) -> io::Result<StdListener> {
     if host.is_empty() || host == "0.0.0.0" || host == "::" {
         let any_v6 = SocketAddr::from(([0u16; 8], port));
         if host != "0.0.0.0"

@@ -4,6 +4,6 @@ use std::time::Instant;
 
 /// The monotonic clock: that of tokio, which simulations turn.
 #[must_use]
-pub fn monotonic() -> Instant {
+pub(crate) fn monotonic() -> Instant {
     tokio::time::Instant::now().into_std()
 }

@@ -11,7 +11,7 @@ use super::stats::registry::Metrics;
 
 /// Size of a file system and what of it can still be used, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct DiskSpace {
+pub(crate) struct DiskSpace {
     /// All of it.
     pub total: u64,
     /// What is free for this process.
@@ -54,7 +54,7 @@ pub(crate) fn device(path: &Path) -> Option<(u64, u32)> {
 ///
 /// # Errors
 /// The setting demands io_uring and the kernel refuses it.
-pub fn engine(
+pub(crate) fn engine(
     setting: EngineSetting,
     dir: &Path,
     core: CoreId,

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 /// Lines of one kind.
 #[derive(Debug)]
-pub struct Quiet {
+pub(crate) struct Quiet {
     lines: u32,
     every: Duration,
     period: Cell<Option<Instant>>,
@@ -16,7 +16,7 @@ pub struct Quiet {
 impl Quiet {
     /// At most so many lines in each period.
     #[must_use]
-    pub fn new(lines: u32, every: Duration) -> Self {
+    pub(crate) fn new(lines: u32, every: Duration) -> Self {
         Self {
             lines,
             every,
@@ -27,7 +27,7 @@ impl Quiet {
     }
 
     /// Whether a line is written now, and how many were not since the last one that was.
-    pub fn line(&self, now: Instant) -> Option<u64> {
+    pub(crate) fn line(&self, now: Instant) -> Option<u64> {
         if self.period.get().is_none_or(|begin| now.duration_since(begin) >= self.every) {
             self.period.set(Some(now));
             self.written.set(0);

@@ -18,7 +18,7 @@ use tracing_subscriber::{EnvFilter, fmt, reload};
 use super::log_output;
 
 /// What stands for all loggers that have no level of their own.
-pub const ROOT: &str = "root";
+pub(crate) const ROOT: &str = "root";
 /// The logger of authorization decisions. It has Kafka's name, and is no module.
 pub(crate) const AUTHORIZER: &str = "kafka.authorizer.logger";
 
@@ -149,7 +149,7 @@ pub(crate) fn from_environment() -> Result<BTreeMap<String, &'static str>, Strin
 ///
 /// # Errors
 /// What is wrong with `KELDA_LOG`, and what would be valid.
-pub fn start(format: &str) -> Result<(), String> {
+pub(crate) fn start(format: &str) -> Result<(), String> {
     let given = from_environment()?;
     log_output::start(std::io::stdout())
         .map_err(|error| format!("cannot start a thread: {error}"))?;
@@ -281,7 +281,7 @@ impl Levels {
 
 /// Whether there is a logger of this name.
 #[must_use]
-pub fn is_logger(name: &str) -> bool {
+pub(crate) fn is_logger(name: &str) -> bool {
     let (top, module) = name.split_once("::").map_or((name, None), |(a, b)| (a, Some(b)));
     name == ROOT
         || name == AUTHORIZER
@@ -292,19 +292,19 @@ pub fn is_logger(name: &str) -> bool {
 
 /// The level of this name, if Kafka has it.
 #[must_use]
-pub fn level(name: &str) -> Option<&'static str> {
+pub(crate) fn level(name: &str) -> Option<&'static str> {
     LEVELS.iter().map(|(known, _)| *known).find(|known| *known == name)
 }
 
 /// The names of levels, as Kafka lists them.
 #[must_use]
-pub fn level_names() -> String {
+pub(crate) fn level_names() -> String {
     LEVELS.map(|(name, _)| name).join(", ")
 }
 
 /// All loggers with the levels that hold for them.
 #[must_use]
-pub fn all() -> Vec<(String, &'static str)> {
+pub(crate) fn all() -> Vec<(String, &'static str)> {
     let levels = levels();
     let modules = MODULES.iter().flat_map(|(top, modules)| {
         let below = modules.iter().map(move |module| format!("{top}::{module}"));
@@ -321,7 +321,7 @@ pub fn all() -> Vec<(String, &'static str)> {
 }
 
 /// Sets levels; `None` leaves a logger to those above it.
-pub fn set(changes: impl IntoIterator<Item = (String, Option<&'static str>)>) {
+pub(crate) fn set(changes: impl IntoIterator<Item = (String, Option<&'static str>)>) {
     let mut levels = levels();
     for (logger, level) in changes {
         match level {

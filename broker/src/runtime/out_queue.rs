@@ -42,7 +42,7 @@ enum Piece {
 
 /// A queue of pieces, with a buffer at its end for answers that are being encoded.
 #[derive(Debug, Default)]
-pub struct OutQueue {
+pub(crate) struct OutQueue {
     pieces: VecDeque<Piece>,
     tail: BytesMut,
     /// Bytes of all pieces, the tail not counted.
@@ -62,7 +62,7 @@ pub struct OutQueue {
 
 /// How far sending got.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Sent {
+pub(crate) enum Sent {
     /// Everything is in the socket.
     All,
     /// The socket is full: wait until it is writable.
@@ -71,12 +71,12 @@ pub enum Sent {
 
 impl OutQueue {
     /// The buffer at the end of the queue, for encoding in place.
-    pub fn buffer(&mut self) -> &mut BytesMut {
+    pub(crate) fn buffer(&mut self) -> &mut BytesMut {
         &mut self.tail
     }
 
     /// Appends bytes without a copy when they are many.
-    pub fn push_bytes(&mut self, bytes: Bytes) {
+    pub(crate) fn push_bytes(&mut self, bytes: Bytes) {
         if bytes.len() <= 1024 {
             self.tail.extend_from_slice(&bytes);
         } else {
@@ -87,7 +87,7 @@ impl OutQueue {
     }
 
     /// Appends a slice of a file. The file stays open until it is sent.
-    pub fn push_file(&mut self, file: FileRef, pos: u64, len: u32) {
+    pub(crate) fn push_file(&mut self, file: FileRef, pos: u64, len: u32) {
         if is_memory_only(&file, pos, len) {
             // Their owner may drop these records and its charge, so they count as the queue's.
             let held: usize = file.in_memory().iter().map(|(_, bytes)| bytes.len()).sum();
@@ -111,7 +111,7 @@ impl OutQueue {
     }
 
     /// Appends all of another queue.
-    pub fn append(&mut self, mut other: Self) {
+    pub(crate) fn append(&mut self, mut other: Self) {
         if other.pieces.is_empty() && self.pieces.is_empty() && self.tail.is_empty() {
             *self = other;
             return;
@@ -127,13 +127,13 @@ impl OutQueue {
 
     /// Bytes that wait.
     #[must_use]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.queued + self.tail.len()
     }
 
     /// Whether nothing waits.
     #[must_use]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.pieces.is_empty() && self.tail.is_empty()
     }
 
@@ -171,7 +171,7 @@ impl OutQueue {
     ///
     /// # Errors
     /// The connection or the file is broken; what was sent is unknown.
-    pub fn send(&mut self, socket: BorrowedFd<'_>) -> io::Result<Sent> {
+    pub(crate) fn send(&mut self, socket: BorrowedFd<'_>) -> io::Result<Sent> {
         if self.pieces.is_empty() && (1..=KEPT_BYTES_MAX).contains(&self.tail.len()) {
             self.send_tail(socket)?;
         }

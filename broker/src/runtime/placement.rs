@@ -4,43 +4,43 @@ use protocol_compat::ids::{PartitionIndex, TopicId};
 
 /// One of the broker's cores.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct CoreId(pub u16);
+pub(crate) struct CoreId(pub u16);
 
 impl CoreId {
     /// Place in tables that have an entry for each core.
     #[must_use]
-    pub fn index(self) -> usize {
+    pub(crate) fn index(self) -> usize {
         usize::from(self.0)
     }
 }
 
 /// The rule: the same on every core, so that nothing needs to be agreed upon.
 #[derive(Clone, Copy, Debug)]
-pub struct Placement {
+pub(crate) struct Placement {
     cores: u16,
 }
 
 impl Placement {
     /// A placement over this many cores, at least one.
     #[must_use]
-    pub fn new(cores: u16) -> Self {
+    pub(crate) fn new(cores: u16) -> Self {
         Self { cores: cores.max(1) }
     }
 
     /// All cores.
-    pub fn cores(self) -> impl Iterator<Item = CoreId> {
+    pub(crate) fn cores(self) -> impl Iterator<Item = CoreId> {
         (0..self.cores).map(CoreId)
     }
 
     /// Number of cores.
     #[must_use]
-    pub fn count(self) -> usize {
+    pub(crate) fn count(self) -> usize {
         usize::from(self.cores)
     }
 
     /// Spreads a topic's partitions by index alone. The broker uses `runtime::owners` instead.
     #[must_use]
-    pub fn owner(self, topic: TopicId, partition: PartitionIndex) -> CoreId {
+    pub(crate) fn owner(self, topic: TopicId, partition: PartitionIndex) -> CoreId {
         let (high, low) = topic.0.as_u64_pair();
         let start = (high ^ low) % u64::from(self.cores);
         let index = u64::from(partition.0.unsigned_abs());
@@ -50,7 +50,7 @@ impl Placement {
 
     /// The core that a connection goes to.
     #[must_use]
-    pub fn of_connection(self, number: u64) -> CoreId {
+    pub(crate) fn of_connection(self, number: u64) -> CoreId {
         self.in_turn(number)
     }
 

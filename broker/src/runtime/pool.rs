@@ -24,17 +24,17 @@ const BURST_THREADS: usize = 16;
 /// The pool has stopped, or the job panicked.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("the broker is stopping")]
-pub struct PoolStopped;
+pub(crate) struct PoolStopped;
 
 /// A handle of the pool; the last one to go ends its threads after the jobs before.
 #[derive(Clone, Debug)]
-pub struct Pool {
+pub(crate) struct Pool {
     handle: Arc<Handle>,
 }
 
 /// The threads.
 #[derive(Debug)]
-pub struct PoolThreads {
+pub(crate) struct PoolThreads {
     threads: Vec<JoinHandle<()>>,
 }
 
@@ -180,7 +180,7 @@ impl Pool {
     ///
     /// # Errors
     /// The operating system gives no thread.
-    pub fn start(count: usize) -> std::io::Result<(Self, PoolThreads)> {
+    pub(crate) fn start(count: usize) -> std::io::Result<(Self, PoolThreads)> {
         let count = count.max(1);
         let (pool, mut started) = Self::unstarted(count, BURST_THREADS.saturating_sub(count));
         let shared = &pool.handle.shared;
@@ -243,7 +243,7 @@ impl Pool {
     }
 
     /// Runs a job some time soon. A panic of a job that has no waiter ends the process.
-    pub fn spawn(&self, job: impl FnOnce() + Send + 'static) {
+    pub(crate) fn spawn(&self, job: impl FnOnce() + Send + 'static) {
         self.push(Box::new(job), Kind::Short);
     }
 
@@ -253,12 +253,12 @@ impl Pool {
     }
 
     /// Runs a job that may take long some time.
-    pub fn spawn_long(&self, job: impl FnOnce() + Send + 'static) {
+    pub(crate) fn spawn_long(&self, job: impl FnOnce() + Send + 'static) {
         self.push(Box::new(job), Kind::Long);
     }
 
     /// Runs a job that may take minutes and that nobody waits for: on a thread of its own, with low priority.
-    pub fn spawn_slow(&self, job: impl FnOnce() + Send + 'static) {
+    pub(crate) fn spawn_slow(&self, job: impl FnOnce() + Send + 'static) {
         // The thread finds it there: where none can be had, the pool does.
         let place: Arc<Mutex<Option<Job>>> = Arc::new(Mutex::new(Some(Box::new(job))));
         let theirs = Arc::clone(&place);
@@ -290,7 +290,7 @@ impl Pool {
     ///
     /// # Errors
     /// The job panicked, or the pool has stopped.
-    pub async fn call<R: Send + 'static>(
+    pub(crate) async fn call<R: Send + 'static>(
         &self,
         job: impl FnOnce() -> R + Send + 'static,
     ) -> Result<R, PoolStopped> {
@@ -301,7 +301,7 @@ impl Pool {
     ///
     /// # Errors
     /// As for [`Pool::call`].
-    pub async fn call_long<R: Send + 'static>(
+    pub(crate) async fn call_long<R: Send + 'static>(
         &self,
         job: impl FnOnce() -> R + Send + 'static,
     ) -> Result<R, PoolStopped> {
@@ -312,7 +312,7 @@ impl Pool {
     ///
     /// # Errors
     /// As for [`Pool::call`].
-    pub async fn call_heavy<R: Send + 'static>(
+    pub(crate) async fn call_heavy<R: Send + 'static>(
         &self,
         job: impl FnOnce() -> R + Send + 'static,
     ) -> Result<R, PoolStopped> {
@@ -356,7 +356,7 @@ fn run_from(place: &Mutex<Option<Job>>) {
 
 impl PoolThreads {
     /// Waits until the threads are gone; every [`Pool`] handle must be dropped before.
-    pub fn join(self) {
+    pub(crate) fn join(self) {
         for thread in self.threads {
             let _ = thread.join();
         }

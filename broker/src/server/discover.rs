@@ -42,7 +42,7 @@ const ROUNDS_TOLD: u32 = 15;
 ///
 /// # Errors
 /// The log directories cannot be read, or the controllers are of another cluster than is set.
-pub async fn complete(
+pub(crate) async fn complete(
     mut config: BrokerConfig,
     fs: &dyn FileSystem,
     stop: impl Future<Output = ()>,

@@ -55,7 +55,7 @@ struct Served {
 
 /// The running thread.
 #[derive(Debug)]
-pub struct Admin {
+pub(crate) struct Admin {
     listener: HttpListener,
 }
 
@@ -64,7 +64,7 @@ impl Admin {
     ///
     /// # Errors
     /// The operating system gives no thread.
-    pub fn wait(socket: &std::net::TcpListener) -> io::Result<Self> {
+    pub(crate) fn wait(socket: &std::net::TcpListener) -> io::Result<Self> {
         Self::wait_with(socket, Protection::default(), Arc::new(Dialer::plaintext()))
     }
 
@@ -103,7 +103,7 @@ impl Admin {
     ///
     /// # Errors
     /// The operating system gives no thread.
-    pub fn start(shared: Arc<Shared>, socket: std::net::TcpListener) -> io::Result<Self> {
+    pub(crate) fn start(shared: Arc<Shared>, socket: std::net::TcpListener) -> io::Result<Self> {
         let scrapes = Arc::new(Scrapes::new(Arc::clone(&shared)));
         let protection = Protection::new(&shared.config, &shared.security);
         let console = super::console::routes(&shared);
@@ -132,7 +132,7 @@ impl Admin {
     ///
     /// # Errors
     /// The operating system gives no thread.
-    pub fn serve(routes: Router, socket: std::net::TcpListener) -> io::Result<Self> {
+    pub(crate) fn serve(routes: Router, socket: std::net::TcpListener) -> io::Result<Self> {
         Self::serve_with(routes, socket, Protection::default())
     }
 
@@ -151,7 +151,7 @@ impl Admin {
     }
 
     /// Ends the thread; scrapes under way are cut off.
-    pub fn stop(self) {
+    pub(crate) fn stop(self) {
         self.listener.stop();
     }
 }

@@ -44,7 +44,7 @@ pub(crate) const QUORUM_STOPPED: &str = "the metadata quorum has stopped";
 
 /// This node's part of the quorum.
 #[derive(Debug)]
-pub struct Member {
+pub(crate) struct Member {
     /// Asks the active controller.
     pub active: ActiveController,
     /// The thread of its connections, where it has any.
@@ -105,7 +105,7 @@ fn first_listener(
 ///
 /// # Errors
 /// The metadata log cannot be read, or the voters are others.
-pub fn join(
+pub(crate) fn join(
     config: &Arc<BrokerConfig>,
     controller: ControllerConfig,
     fs: Arc<dyn FileSystem>,
@@ -222,7 +222,7 @@ impl Member {
     }
 
     /// Waits until this node knows all that the cluster has decided; false where `stop` came first.
-    pub async fn is_current(&self, stop: impl Future<Output = ()>) -> bool {
+    pub(crate) async fn is_current(&self, stop: impl Future<Output = ()>) -> bool {
         let mut leadership = self.active.leadership();
         let current = async {
             let mut known = std::pin::pin!(leadership.wait_for(|now| now.is_current));
@@ -280,7 +280,7 @@ impl Member {
     }
 
     /// Leaves the quorum.
-    pub async fn stop(self) {
+    pub(crate) async fn stop(self) {
         self.active.own().shutdown().await;
         if let Some(thread) = self.thread {
             thread.stop();
@@ -304,7 +304,7 @@ fn quorum(missing: &str) -> String {
 
 /// What a controller does once the quorum knows it: it tells who it is, and sees to its place among the voters. `joins` is
 /// `controller.quorum.auto.join.enable`.
-pub async fn introduce_controller(
+pub(crate) async fn introduce_controller(
     active: &ActiveController,
     config: &ControllerConfig,
     joins: bool,
@@ -362,7 +362,10 @@ async fn register(active: &ActiveController, config: &ControllerConfig) {
 ///
 /// # Errors
 /// It cannot start, or its metadata log failed.
-pub async fn run(config: BrokerConfig, stop: impl Future<Output = ()>) -> Result<(), ServerError> {
+pub(crate) async fn run(
+    config: BrokerConfig,
+    stop: impl Future<Output = ()>,
+) -> Result<(), ServerError> {
     run_with(config, stop, &SafeStop::default()).await
 }
 
@@ -440,7 +443,7 @@ impl Links {
     ///
     /// # Errors
     /// The system gives no thread, or no readiness for the socket.
-    pub fn start(
+    pub(crate) fn start(
         speaker: Speaker,
         others: BTreeMap<BrokerId, Address>,
         is_fixed: bool,

@@ -5,10 +5,10 @@ mod console;
 pub(crate) mod controller_http;
 mod controller_listener;
 pub(crate) mod delete_configs;
-pub mod discover;
-pub mod http;
+pub(crate) mod discover;
+pub(crate) mod http;
 mod http_security;
-pub mod member;
+pub(crate) mod member;
 pub(crate) mod preflight;
 pub(crate) mod process;
 pub(crate) mod reload;
@@ -16,7 +16,7 @@ mod resources;
 mod room;
 mod schema_registry;
 pub(crate) mod shutdown;
-pub mod timers;
+pub(crate) mod timers;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -68,7 +68,7 @@ use crate::security::Security;
 
 /// Why a broker did not start.
 #[derive(Debug, thiserror::Error)]
-pub enum ServerError {
+pub(crate) enum ServerError {
     /// A listener's address cannot be had.
     #[error("listener {name}://{host}:{port} cannot be opened: {source}")]
     Listen {
@@ -107,7 +107,7 @@ pub enum ServerError {
 
 /// A broker that serves.
 #[derive(Debug)]
-pub struct Server {
+pub(crate) struct Server {
     shared: Arc<Shared>,
     threads: Vec<CoreThread>,
     pool: PoolThreads,
@@ -124,7 +124,7 @@ pub struct Server {
 ///
 /// # Errors
 /// It cannot start, or its shutdown was not clean.
-pub fn run(config: BrokerConfig) -> Result<(), ServerError> {
+pub(crate) fn run(config: BrokerConfig) -> Result<(), ServerError> {
     process::Process::new()?.run(config, reload::Source::default())
 }
 
@@ -220,7 +220,7 @@ pub(crate) async fn run_until(
 ///
 /// # Errors
 /// They belong to another cluster or node, or cannot be written.
-pub fn format(
+pub(crate) fn format(
     config: &BrokerConfig,
     voters: Option<Vec<InitialController>>,
     levels: BTreeMap<String, i16>,
@@ -234,7 +234,7 @@ impl Server {
     ///
     /// # Errors
     /// It cannot start; what was started is stopped again.
-    pub async fn start(
+    pub(crate) async fn start(
         config: BrokerConfig,
         stop: impl Future<Output = ()>,
     ) -> Result<Option<Self>, ServerError> {
@@ -392,7 +392,7 @@ impl Server {
 
     /// The addresses of the listeners, by name.
     #[must_use]
-    pub fn listening(&self) -> &[(Arc<str>, std::net::SocketAddr)] {
+    pub(crate) fn listening(&self) -> &[(Arc<str>, std::net::SocketAddr)] {
         &self.shared.listening
     }
 
@@ -449,7 +449,7 @@ impl Server {
     }
 
     /// Stops cleanly: leadership is given up, logs are closed and synced, the clean-stop markers are written.
-    pub async fn stop(self) {
+    pub(crate) async fn stop(self) {
         self.stop_with(&Shutdown::default()).await;
     }
 

@@ -23,7 +23,7 @@ const STEP: Duration = storage::journal::STEP;
 const SEND_AWAY_AFTER: Duration = Duration::from_secs(1);
 
 /// Runs until the core ends.
-pub async fn run(core: Rc<Core>) {
+pub(crate) async fn run(core: Rc<Core>) {
     core.supervise(Task::Timeouts, |core| async move { run_timeouts(&core).await });
     core.supervise(Task::Reclaim, crate::maintenance::reclaim::run);
     run_periodic(core).await;

@@ -37,7 +37,7 @@ const TURN_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// What a consumer wants of one partition.
 #[derive(Clone, Debug)]
-pub struct Take {
+pub(crate) struct Take {
     /// Which partition, for which group.
     pub key: ShareKey,
     /// Who asks.
@@ -54,7 +54,7 @@ pub struct Take {
 
 /// What it gets.
 #[derive(Debug)]
-pub struct Taken {
+pub(crate) struct Taken {
     /// The outcome.
     pub error: ErrorCode,
     /// The batches that have the records.
@@ -66,7 +66,7 @@ pub struct Taken {
 impl Taken {
     /// Nothing, for this reason.
     #[must_use]
-    pub fn nothing(error: ErrorCode) -> Self {
+    pub(crate) fn nothing(error: ErrorCode) -> Self {
         Self { error, slice: None, acquired: Vec::new() }
     }
 }
@@ -88,7 +88,7 @@ fn is_held(core: &Core, key: &ShareKey) -> bool {
 }
 
 /// Gives a consumer records that nobody has.
-pub async fn take(core: Rc<Core>, take: Take) -> Taken {
+pub(crate) async fn take(core: Rc<Core>, take: Take) -> Taken {
     try_take(&core, &take, None, (true, true)).await.map_or_else(Taken::nothing, |(taken, _)| taken)
 }
 
@@ -356,7 +356,7 @@ fn headers(
 }
 
 /// Takes what a consumer says of records that it has, and waits until that outlasts a crash.
-pub async fn acknowledge(
+pub(crate) async fn acknowledge(
     core: Rc<Core>,
     key: ShareKey,
     member: Arc<str>,
@@ -389,7 +389,7 @@ pub async fn acknowledge(
 
 /// Releases a member's records at the end of its share session. A member that has reconnected to
 /// another core keeps them, because its newer session acknowledges them (KAFKA-21184).
-pub fn release(core: &Rc<Core>, key: &ShareKey, member: &str, session_started: Instant) {
+pub(crate) fn release(core: &Rc<Core>, key: &ShareKey, member: &str, session_started: Instant) {
     let Some(held) = core.shares.held.borrow().get(key).map(Rc::clone) else { return };
     if held.members.borrow().get(member).is_some_and(|newest| *newest > session_started) {
         return;

@@ -8,14 +8,14 @@
 //!                           └► letters.rs     letters of records that are given up, for the dead letter queue
 //! ```
 
-pub mod acquire;
-pub mod dead_letter_queue;
+pub(crate) mod acquire;
+pub(crate) mod dead_letter_queue;
 pub(crate) mod long_poll;
 mod marks;
 mod queue;
 pub(crate) mod remote;
-pub mod session;
-pub mod state;
+pub(crate) mod session;
+pub(crate) mod state;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,7 +36,7 @@ use state::Held;
 
 /// What share groups have on one core.
 #[derive(Debug, Default)]
-pub struct Shares {
+pub(crate) struct Shares {
     /// Sessions of consumers whose connections are here.
     pub sessions: RefCell<Sessions>,
     /// Share partitions whose partitions are here.
@@ -79,7 +79,7 @@ const ACKNOWLEDGEMENTS: [(Acknowledge, &str); 4] = [
 
 /// What a scrape sees of [`Shares`].
 #[derive(Clone, Copy, Debug, Default)]
-pub struct ShareView {
+pub(crate) struct ShareView {
     /// Sessions.
     pub sessions: usize,
     /// Partitions in them.
@@ -89,12 +89,12 @@ pub struct ShareView {
 
 impl ShareView {
     /// Records by what consumers said of them.
-    pub fn acknowledged(&self) -> impl Iterator<Item = (&'static str, u64)> {
+    pub(crate) fn acknowledged(&self) -> impl Iterator<Item = (&'static str, u64)> {
         ACKNOWLEDGEMENTS.iter().map(|(_, name)| *name).zip(self.acknowledged)
     }
 
     /// Adds those of another core.
-    pub fn add(&mut self, other: &Self) {
+    pub(crate) fn add(&mut self, other: &Self) {
         self.sessions += other.sessions;
         self.partitions += other.partitions;
         self.acknowledged.iter_mut().zip(other.acknowledged).for_each(|(all, one)| *all += one);
@@ -104,7 +104,7 @@ impl ShareView {
 impl Shares {
     /// What there is now.
     #[must_use]
-    pub fn view(&self) -> ShareView {
+    pub(crate) fn view(&self) -> ShareView {
         let sessions = self.sessions.borrow();
         ShareView {
             sessions: sessions.len(),
@@ -129,7 +129,7 @@ impl Shares {
     }
 
     /// Takes back records that consumers have had for too long.
-    pub fn tick(&self, core: &Rc<Core>) {
+    pub(crate) fn tick(&self, core: &Rc<Core>) {
         let now = core.now();
         if !core.alarms.take_due(Alarm::ShareLocks, now) {
             return;
@@ -155,7 +155,7 @@ impl Shares {
     }
 
     /// A partition is led here no longer: its state is loaded anew where it is led.
-    pub fn partition_lost(&self, partition: &Partition) {
+    pub(crate) fn partition_lost(&self, partition: &Partition) {
         let lost = self.held.borrow_mut().0.remove(&(partition.topic.id, partition.index));
         lost.iter()
             .flat_map(ByGroup::values)
@@ -163,7 +163,7 @@ impl Shares {
     }
 
     /// The state of a share partition was changed by others, or is gone.
-    pub fn forget(&self, key: &ShareKey) {
+    pub(crate) fn forget(&self, key: &ShareKey) {
         if let Some(held) = self.held.borrow_mut().remove(key) {
             held.fail(ErrorCode::FencedStateEpoch);
         }

@@ -16,7 +16,7 @@ use crate::runtime::budget::{Budget, Charge, Kind};
 
 /// A consumer of a group.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub struct Reader {
+pub(crate) struct Reader {
     /// The group.
     pub group: Arc<str>,
     /// The member.
@@ -24,7 +24,7 @@ pub struct Reader {
 }
 
 /// Partitions in the order in which they were added. The last takes the place of a removed one.
-pub type Places = IndexSet<(TopicId, PartitionIndex)>;
+pub(crate) type Places = IndexSet<(TopicId, PartitionIndex)>;
 
 /// A partition that a request must visit.
 #[derive(Clone, Copy, Debug)]
@@ -102,7 +102,7 @@ impl Session {
 
 /// The sessions of one core.
 #[derive(Debug, Default)]
-pub struct Sessions {
+pub(crate) struct Sessions {
     sessions: HashMap<Reader, Session>,
     partition_count: usize,
     charge: Option<Charge>,
@@ -117,26 +117,26 @@ const PLACES_MAX: usize = 500_000;
 /// The memory of a partition in a session, with its mark and its watch.
 const PLACE_BYTES: usize = 256;
 /// The epoch that begins a session.
-pub const INITIAL_EPOCH: i32 = 0;
+pub(crate) const INITIAL_EPOCH: i32 = 0;
 /// The epoch that ends it.
-pub const FINAL_EPOCH: i32 = -1;
+pub(crate) const FINAL_EPOCH: i32 = -1;
 
 impl Sessions {
     /// How many there are.
     #[must_use]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.sessions.len()
     }
 
     /// Partitions in all of them.
     #[must_use]
-    pub fn partition_count(&self) -> usize {
+    pub(crate) fn partition_count(&self) -> usize {
         self.partition_count
     }
 
     /// Whether there is none.
     #[must_use]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.sessions.is_empty()
     }
 
@@ -144,7 +144,7 @@ impl Sessions {
     ///
     /// # Errors
     /// There are `max` already.
-    pub fn begin(
+    pub(crate) fn begin(
         &mut self,
         reader: &Reader,
         connection: u64,
@@ -180,7 +180,12 @@ impl Sessions {
     ///
     /// # Errors
     /// The connection has none, or it is at another epoch.
-    pub fn go_on(&mut self, reader: &Reader, connection: u64, epoch: i32) -> Result<(), ErrorCode> {
+    pub(crate) fn go_on(
+        &mut self,
+        reader: &Reader,
+        connection: u64,
+        epoch: i32,
+    ) -> Result<(), ErrorCode> {
         let session = self.owned(reader, connection)?;
         if epoch != session.epoch {
             return Err(ErrorCode::InvalidShareSessionEpoch);
@@ -193,7 +198,7 @@ impl Sessions {
     ///
     /// # Errors
     /// There is no such session, or all of them read more than they may.
-    pub fn plan(
+    pub(crate) fn plan(
         &mut self,
         reader: &Reader,
         added: impl Iterator<Item = (TopicId, PartitionIndex)>,

@@ -26,7 +26,7 @@ use crate::runtime::tasks::{self, Task};
 
 /// A share partition on the core of its partition.
 #[derive(Debug)]
-pub struct Held {
+pub(crate) struct Held {
     pub(super) key: ShareKey,
     pub(super) machine: RefCell<SharePartition>,
     pub(super) queue: RefCell<FetchQueue>,
@@ -181,7 +181,7 @@ const LOAD_WAIT: Duration = Duration::from_millis(20);
 ///
 /// # Errors
 /// The coordinator's; at once while there is no topic for it.
-pub async fn ask(core: &Rc<Core>, key: &ShareKey, request: ShareRequest) -> ShareResponse {
+pub(crate) async fn ask(core: &Rc<Core>, key: &ShareKey, request: ShareRequest) -> ShareResponse {
     if core.image().features().lacks("share.version") {
         return Err(ErrorCode::UnsupportedVersion);
     }
@@ -315,7 +315,7 @@ async fn begin(
 const PRUNE_BYTES: u64 = 4 << 20;
 
 /// Cuts off what is needed no more: a snapshot of everything is written, and what stands before it goes.
-pub async fn prune(core: Rc<Core>) {
+pub(crate) async fn prune(core: Rc<Core>) {
     let Some(topic) = core.partitions.topic_by_name(SHARE_STATE_TOPIC) else { return };
     let here = topic.here().into_iter();
     let large: Vec<_> = here
@@ -347,13 +347,13 @@ pub async fn prune(core: Rc<Core>) {
 }
 
 /// How often [`prune`] looks.
-pub const PRUNE_INTERVAL: Duration = Duration::from_secs(60);
+pub(crate) const PRUNE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Sets where a group starts in a partition.
 ///
 /// # Errors
 /// The coordinator's.
-pub async fn initialize(
+pub(crate) async fn initialize(
     core: &Rc<Core>,
     key: ShareKey,
     start_offset: i64,
@@ -368,7 +368,7 @@ pub async fn initialize(
 ///
 /// # Errors
 /// The coordinator's.
-pub async fn delete(core: &Rc<Core>, key: ShareKey) -> Result<(), ErrorCode> {
+pub(crate) async fn delete(core: &Rc<Core>, key: ShareKey) -> Result<(), ErrorCode> {
     ask(core, &key, ShareRequest::Delete(key.clone())).await?;
     forget(core, key).await;
     Ok(())
@@ -381,6 +381,6 @@ async fn forget(core: &Rc<Core>, key: ShareKey) {
 
 /// Names a partition to a group.
 #[must_use]
-pub fn key(group: &Arc<str>, topic: TopicId, partition: i32) -> ShareKey {
+pub(crate) fn key(group: &Arc<str>, topic: TopicId, partition: i32) -> ShareKey {
     ShareKey { group: Arc::clone(group), topic, partition: PartitionIndex(partition) }
 }

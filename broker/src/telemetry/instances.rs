@@ -18,13 +18,13 @@ const RESERVED: [Uuid; 2] = [Uuid::nil(), Uuid::from_u128(1)];
 
 /// How long what a client has told stands.
 #[must_use]
-pub fn patience(interval: Duration) -> Duration {
+pub(crate) fn patience(interval: Duration) -> Duration {
     (interval * 3).max(SILENT_MIN)
 }
 
 /// A push before its contents are looked at.
 #[derive(Clone, Copy, Debug)]
-pub struct Push {
+pub(crate) struct Push {
     /// Who pushes.
     pub instance: Uuid,
     /// The plan that it follows.
@@ -39,7 +39,7 @@ pub struct Push {
 
 /// A push that may be kept.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Accepted {
+pub(crate) struct Accepted {
     /// How it is compressed.
     pub codec: Codec,
     /// How long it stands.
@@ -65,7 +65,7 @@ struct Instance {
 
 /// The clients that have asked or pushed.
 #[derive(Debug, Default)]
-pub struct Instances {
+pub(crate) struct Instances {
     subscriptions: Subscriptions,
     generation: u64,
     all: HashMap<Uuid, Instance>,
@@ -73,13 +73,13 @@ pub struct Instances {
 
 impl Instances {
     /// Other subscriptions count from now on.
-    pub fn subscribe(&mut self, subscriptions: Subscriptions) {
+    pub(crate) fn subscribe(&mut self, subscriptions: Subscriptions) {
         self.subscriptions = subscriptions;
         self.generation += 1;
     }
 
     /// How many there are.
-    pub fn count(&mut self, now: Instant) -> usize {
+    pub(crate) fn count(&mut self, now: Instant) -> usize {
         self.forget_silent(now);
         self.all.len()
     }
@@ -122,7 +122,12 @@ impl Instances {
     ///
     /// # Errors
     /// It asks too often.
-    pub fn ask(&mut self, client: &Client<'_>, id: Uuid, now: Instant) -> Result<Plan, ErrorCode> {
+    pub(crate) fn ask(
+        &mut self,
+        client: &Client<'_>,
+        id: Uuid,
+        now: Instant,
+    ) -> Result<Plan, ErrorCode> {
         let id = if RESERVED.contains(&id) { Uuid::new_v4() } else { id };
         let instance = self.instance(client, id, now);
         let last = instance.asked.max(instance.pushed);
@@ -139,7 +144,7 @@ impl Instances {
     ///
     /// # Errors
     /// Why nothing of it is taken.
-    pub fn push(
+    pub(crate) fn push(
         &mut self,
         client: &Client<'_>,
         push: &Push,

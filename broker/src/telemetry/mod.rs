@@ -6,10 +6,10 @@
 //!   series.rs          the last values of each client, bounded              mod.rs      the three together, for all cores
 //! ```
 
-pub mod instances;
-pub mod otlp;
-pub mod series;
-pub mod subscriptions;
+pub(crate) mod instances;
+pub(crate) mod otlp;
+pub(crate) mod series;
+pub(crate) mod subscriptions;
 
 use std::sync::Mutex;
 use std::time::Instant;
@@ -33,7 +33,7 @@ const PAYLOAD_BYTES_MAX: usize = 8 << 20;
 
 /// What clients are asked for and what they told.
 #[derive(Debug)]
-pub struct Telemetry {
+pub(crate) struct Telemetry {
     /// `telemetry.max.bytes`.
     pub push_bytes_max: usize,
     /// Held for moments only: the cores take it.
@@ -45,7 +45,7 @@ pub struct Telemetry {
 impl Telemetry {
     /// Without subscriptions.
     #[must_use]
-    pub fn new(settings: &Settings) -> Self {
+    pub(crate) fn new(settings: &Settings) -> Self {
         Self {
             push_bytes_max: usize::try_from(settings.int("telemetry.max.bytes")).unwrap_or(0),
             instances: Mutex::default(),
@@ -54,7 +54,7 @@ impl Telemetry {
     }
 
     /// Takes the cluster's subscriptions. Compiles expressions: not for a core.
-    pub fn configure(&self, configs: &ConfigsImage) {
+    pub(crate) fn configure(&self, configs: &ConfigsImage) {
         let subscriptions = Subscriptions::read(configs);
         lock(&self.instances).subscribe(subscriptions);
     }
@@ -63,7 +63,12 @@ impl Telemetry {
     ///
     /// # Errors
     /// It asks too often.
-    pub fn ask(&self, client: &Client<'_>, id: Uuid, now: Instant) -> Result<Plan, ErrorCode> {
+    pub(crate) fn ask(
+        &self,
+        client: &Client<'_>,
+        id: Uuid,
+        now: Instant,
+    ) -> Result<Plan, ErrorCode> {
         lock(&self.instances).ask(client, id, now)
     }
 
@@ -71,7 +76,7 @@ impl Telemetry {
     ///
     /// # Errors
     /// Kafka's code for why not.
-    pub fn accept(
+    pub(crate) fn accept(
         &self,
         client: &Client<'_>,
         push: &Push,
@@ -89,7 +94,12 @@ impl Telemetry {
     ///
     /// # Errors
     /// INVALID_RECORD for what cannot be read, TELEMETRY_TOO_LARGE for what unfolds to too much.
-    pub fn keep(&self, source: Source, codec: Codec, payload: &Bytes) -> Result<(), ErrorCode> {
+    pub(crate) fn keep(
+        &self,
+        source: Source,
+        codec: Codec,
+        payload: &Bytes,
+    ) -> Result<(), ErrorCode> {
         let payload = decompress(codec, payload, PAYLOAD_BYTES_MAX).map_err(|error| {
             tracing::debug!(client = %source.client_id, %error, "failed to decompress client telemetry");
             match error {
@@ -106,7 +116,7 @@ impl Telemetry {
     }
 
     /// Writes what clients have told.
-    pub fn write(&self, text: &mut Text, now: Instant) {
+    pub(crate) fn write(&self, text: &mut Text, now: Instant) {
         let instances = lock(&self.instances).count(now);
         text.gauge(
             "kelda_client_telemetry_instances",

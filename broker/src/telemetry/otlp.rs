@@ -12,11 +12,11 @@ const ATTRIBUTES_MAX: usize = 32;
 /// The bytes are no such message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("invalid OpenTelemetry metrics: {0}")]
-pub struct Malformed(&'static str);
+pub(crate) struct Malformed(&'static str);
 
 /// What a value means.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Meaning {
+pub(crate) enum Meaning {
     /// Goes up and down.
     Gauge,
     /// All since the client began.
@@ -26,11 +26,11 @@ pub enum Meaning {
 }
 
 /// A name and a value.
-pub type Attribute<'a> = (&'a str, Cow<'a, str>);
+pub(crate) type Attribute<'a> = (&'a str, Cow<'a, str>);
 
 /// One value of a metric.
 #[derive(Clone, PartialEq, Debug)]
-pub struct Point<'a> {
+pub(crate) struct Point<'a> {
     /// The metric, such as `org.apache.kafka.producer.connection.creation.total`.
     pub name: &'a str,
     /// What sets it apart from the metric's other values; those of the client first.
@@ -135,7 +135,7 @@ impl<'a> Iterator for Fields<'a> {
 ///
 /// # Errors
 /// The bytes are no such message; `each` may have been called.
-pub fn read<'a>(
+pub(crate) fn read<'a>(
     payload: &'a [u8],
     mut each: impl FnMut(Point<'a>) -> bool,
 ) -> Result<(), Malformed> {

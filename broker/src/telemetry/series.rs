@@ -23,7 +23,7 @@ const TEXT_BYTES_MAX: usize = 256;
 
 /// Who pushes.
 #[derive(Clone, Debug)]
-pub struct Source {
+pub(crate) struct Source {
     /// Its instance id.
     pub instance: Uuid,
     /// Its client id.
@@ -50,7 +50,7 @@ struct Told {
 
 /// What all clients told.
 #[derive(Debug, Default)]
-pub struct Series {
+pub(crate) struct Series {
     clients: HashMap<Uuid, Told>,
     bytes: usize,
     dropped: usize,
@@ -59,7 +59,7 @@ pub struct Series {
 impl Series {
     /// How many values were one too many so far.
     #[must_use]
-    pub fn dropped(&self) -> usize {
+    pub(crate) fn dropped(&self) -> usize {
         self.dropped
     }
 
@@ -67,7 +67,7 @@ impl Series {
     ///
     /// # Errors
     /// It cannot be read, and changes nothing.
-    pub fn replace(&mut self, source: &Source, payload: &[u8]) -> Result<(), Malformed> {
+    pub(crate) fn replace(&mut self, source: &Source, payload: &[u8]) -> Result<(), Malformed> {
         let before = self.clients.get(&source.instance);
         let room = CLIENT_BYTES_MAX
             .min(ALL_BYTES_MAX - self.bytes + before.map_or(0, |before| before.bytes));
@@ -113,7 +113,7 @@ impl Series {
     }
 
     /// Writes a family for each metric.
-    pub fn write(&mut self, text: &mut Text, now: Instant) {
+    pub(crate) fn write(&mut self, text: &mut Text, now: Instant) {
         self.forget_silent(now);
         let mut all: Vec<_> = self.clients.values().flat_map(|told| &told.samples).collect();
         all.sort_unstable_by_key(|(a, _)| *a);

@@ -22,7 +22,7 @@ const PROGRAM_BYTES_MAX: usize = 1 << 20;
 
 /// A client as subscriptions see it.
 #[derive(Clone, Debug)]
-pub struct Client<'a> {
+pub(crate) struct Client<'a> {
     /// Its client id.
     pub id: &'a str,
     /// What program it is.
@@ -49,7 +49,7 @@ impl Client<'_> {
 
 /// What one client is asked for.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Plan {
+pub(crate) struct Plan {
     /// The client's instance id.
     pub instance: Uuid,
     /// Names this plan: another one has another number.
@@ -101,19 +101,19 @@ impl Subscription {
 
 /// All subscriptions of the cluster.
 #[derive(Debug, Default)]
-pub struct Subscriptions(Vec<Subscription>);
+pub(crate) struct Subscriptions(Vec<Subscription>);
 
 impl Subscriptions {
     /// Those among the configs.
     #[must_use]
-    pub fn read(configs: &ConfigsImage) -> Self {
+    pub(crate) fn read(configs: &ConfigsImage) -> Self {
         let ours = configs.iter().filter(|(it, _)| it.kind == ConfigResourceKind::ClientMetrics);
         Self(ours.filter_map(|(it, configs)| Subscription::read(&it.name, configs)).collect())
     }
 
     /// What they ask of a client.
     #[must_use]
-    pub fn plan(&self, client: &Client<'_>, instance: Uuid) -> Plan {
+    pub(crate) fn plan(&self, client: &Client<'_>, instance: Uuid) -> Plan {
         let mine = self.0.iter().filter(|subscription| subscription.is_for(client, instance));
         // Subscriptions make it shorter, never longer, as in Kafka.
         let (mut interval, mut metrics) = (INTERVAL, BTreeSet::new());

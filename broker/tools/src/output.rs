@@ -17,6 +17,7 @@ macro_rules! say {
     };
 }
 
+/// Prints a line with its control characters escaped.
 pub fn print_line(line: &str) {
     print_raw(escape::line(line).as_bytes());
 }

@@ -156,7 +156,7 @@ pub enum Source {
 
 /// The value that holds for a topic, and where it comes from.
 #[must_use]
-pub fn effective_topic_config(
+pub(crate) fn effective_topic_config(
     def: &ConfigDef,
     topic: &BTreeMap<String, String>,
     configs: &ConfigsImage,

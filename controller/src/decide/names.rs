@@ -5,7 +5,7 @@ const NAME_LENGTH_MAX: usize = 249;
 
 /// The key that two topic names share if they differ only in `.` and `_`. `None` for a name with neither.
 #[must_use]
-pub fn collision_key(name: &str) -> Option<String> {
+pub(crate) fn collision_key(name: &str) -> Option<String> {
     crate::image::topics::collision_key(name)
 }
 

@@ -7,7 +7,7 @@ use imbl::OrdMap;
 /// The feature that names the record and RPC versions in use.
 pub const METADATA_VERSION: &str = "metadata.version";
 /// The feature that says whether the voter set lives in the log; kept in control records, not here.
-pub const KRAFT_VERSION: &str = "kraft.version";
+pub(crate) const KRAFT_VERSION: &str = "kraft.version";
 
 /// Finalised levels, by feature name. A feature at level 0 is absent.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

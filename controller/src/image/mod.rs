@@ -117,7 +117,7 @@ impl MetadataImage {
 
     /// The first producer id that no block contains yet; `None` before the first block.
     #[must_use]
-    pub fn next_producer_id(&self) -> Option<ProducerId> {
+    pub(crate) fn next_producer_id(&self) -> Option<ProducerId> {
         self.next_producer_id
     }
 

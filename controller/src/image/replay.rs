@@ -81,7 +81,7 @@ impl Replay {
     }
 
     /// The level of `kraft.version`, which control records carry.
-    pub fn set_kraft_version(&mut self, level: i16) {
+    pub(crate) fn set_kraft_version(&mut self, level: i16) {
         if self.image.features.kraft_version != level {
             self.image.features.kraft_version = level;
             self.delta.features_changed = true;

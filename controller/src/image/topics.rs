@@ -7,7 +7,7 @@ use protocol_compat::ids::{BrokerId, DirectoryId, LeaderEpoch, PartitionIndex, T
 
 /// A replica of a broker that registered without log directories, or of before directories were known (Kafka's
 /// `DirectoryId.MIGRATING`).
-pub const DIRECTORY_MIGRATING: DirectoryId = DirectoryId(Uuid::from_u128(0));
+pub(crate) const DIRECTORY_MIGRATING: DirectoryId = DirectoryId(Uuid::from_u128(0));
 /// A replica whose broker has not said yet in which log directory it put it (Kafka's `DirectoryId.UNASSIGNED`).
 pub const DIRECTORY_UNASSIGNED: DirectoryId = DirectoryId(Uuid::from_u128(1));
 /// A replica in a log directory that is offline (Kafka's `DirectoryId.LOST`).

@@ -27,7 +27,7 @@ macro_rules! record_types {
 
             /// Newest version of a type; `None` when the type is unknown.
             #[must_use]
-            pub fn newest_version(api_key: i16) -> Option<i16> {
+            pub(crate) fn newest_version(api_key: i16) -> Option<i16> {
                 match api_key {
                     $($key => Some($newest),)*
                     _ => None,

@@ -75,7 +75,7 @@ impl Attributes {
 
     /// These bits with another codec.
     #[must_use]
-    pub fn with_codec(self, codec: Codec) -> Self {
+    pub(crate) fn with_codec(self, codec: Codec) -> Self {
         Self((self.0 & !7) | i16::from(codec.id()))
     }
 
@@ -99,7 +99,7 @@ impl Attributes {
 
     /// These bits with the delete horizon bit set or not.
     #[must_use]
-    pub fn with_delete_horizon(self, on: bool) -> Self {
+    pub(crate) fn with_delete_horizon(self, on: bool) -> Self {
         self.with(Self::DELETE_HORIZON, on)
     }
 

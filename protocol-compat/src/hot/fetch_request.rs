@@ -10,9 +10,9 @@ use crate::ids::{
 use crate::wire::Reader;
 
 /// The oldest version read.
-pub const MIN_VERSION: i16 = 0;
+pub(crate) const MIN_VERSION: i16 = 0;
 /// The newest version read.
-pub const MAX_VERSION: i16 = 18;
+pub(crate) const MAX_VERSION: i16 = 18;
 const ISOLATION_SINCE: i16 = 4;
 const SESSIONS_SINCE: i16 = 7;
 const FLEXIBLE_SINCE: i16 = 12;

@@ -12,9 +12,9 @@ use crate::ids::{PartitionIndex, TopicId};
 use crate::wire::{Reader, Writer, length_prefixed};
 
 /// The oldest version read.
-pub const MIN_VERSION: i16 = 0;
+pub(crate) const MIN_VERSION: i16 = 0;
 /// The newest version read.
-pub const MAX_VERSION: i16 = 13;
+pub(crate) const MAX_VERSION: i16 = 13;
 const TRANSACTIONS_SINCE: i16 = 3;
 const FLEXIBLE_SINCE: i16 = 9;
 const LEADERS_SINCE: i16 = 10;

@@ -173,7 +173,7 @@ impl LogDir {
     ///
     /// # Errors
     /// A failing disk.
-    pub fn mark_stray(
+    pub(crate) fn mark_stray(
         &self,
         partitions: &[TopicPartition],
         unique: impl FnMut() -> Uuid,

@@ -13,11 +13,11 @@ pub const TXN_INDEX_SUFFIX: &str = ".txnindex";
 /// Producers before an offset.
 pub const SNAPSHOT_SUFFIX: &str = ".snapshot";
 /// A file that is to be removed.
-pub const DELETED_SUFFIX: &str = ".deleted";
+pub(crate) const DELETED_SUFFIX: &str = ".deleted";
 /// A file that the cleaner was writing.
-pub const CLEANED_SUFFIX: &str = ".cleaned";
+pub(crate) const CLEANED_SUFFIX: &str = ".cleaned";
 /// A file that the cleaner finished and had not yet put in place.
-pub const SWAP_SUFFIX: &str = ".swap";
+pub(crate) const SWAP_SUFFIX: &str = ".swap";
 /// A checkpoint being written.
 pub const TMP_SUFFIX: &str = ".tmp";
 /// Leader epochs of a partition.
@@ -29,9 +29,9 @@ pub const META_PROPERTIES: &str = "meta.properties";
 /// Held while a process uses a log directory.
 pub const LOCK: &str = ".lock";
 /// Present after a clean stop.
-pub const CLEAN_SHUTDOWN: &str = ".kafka_cleanshutdown";
+pub(crate) const CLEAN_SHUTDOWN: &str = ".kafka_cleanshutdown";
 /// Names the page cache in which a directory's data was verified or written. Kelda's own; Kafka ignores it.
-pub const PAGE_CACHE: &str = ".kelda_page_cache";
+pub(crate) const PAGE_CACHE: &str = ".kelda_page_cache";
 /// Where the scrubber continues. Kelda's own; Kafka ignores it.
 pub(crate) const SCRUB_POSITION: &str = ".kelda_scrub";
 /// A partition's manifest. Kafka and earlier Kelda releases do not maintain it, but they remove
@@ -52,11 +52,11 @@ pub(crate) const DURABLE_OFFSETS: &str = ".kelda_durable_offsets";
 /// Offsets up to which data is durable and indexed.
 pub const RECOVERY_POINT_CHECKPOINT: &str = "recovery-point-offset-checkpoint";
 /// High watermarks.
-pub const HIGH_WATERMARK_CHECKPOINT: &str = "replication-offset-checkpoint";
+pub(crate) const HIGH_WATERMARK_CHECKPOINT: &str = "replication-offset-checkpoint";
 /// Log starts above the first segment's base.
-pub const LOG_START_CHECKPOINT: &str = "log-start-offset-checkpoint";
+pub(crate) const LOG_START_CHECKPOINT: &str = "log-start-offset-checkpoint";
 /// Offsets before which compacted logs were cleaned.
-pub const CLEANER_CHECKPOINT: &str = "cleaner-offset-checkpoint";
+pub(crate) const CLEANER_CHECKPOINT: &str = "cleaner-offset-checkpoint";
 /// Longest name that file systems take.
 const NAME_BYTES_MAX: usize = 255;
 
@@ -177,19 +177,23 @@ pub fn is_hidden_state(name: &str) -> bool {
 
 /// `TOPIC-PARTITION`.
 #[must_use]
-pub fn partition_dir(topic: &str, partition: PartitionIndex) -> String {
+pub(crate) fn partition_dir(topic: &str, partition: PartitionIndex) -> String {
     format!("{topic}-{partition}")
 }
 
 /// `TOPIC-PARTITION.HEX32-delete`, the topic cut so that the name fits in 255 bytes.
 #[must_use]
-pub fn deleted_partition_dir(topic: &str, partition: PartitionIndex, unique: Uuid) -> String {
+pub(crate) fn deleted_partition_dir(
+    topic: &str,
+    partition: PartitionIndex,
+    unique: Uuid,
+) -> String {
     cut_partition_dir(topic, partition, unique, "-delete")
 }
 
 /// `TOPIC-PARTITION.HEX32-stray`, cut likewise.
 #[must_use]
-pub fn stray_partition_dir(topic: &str, partition: PartitionIndex, unique: Uuid) -> String {
+pub(crate) fn stray_partition_dir(topic: &str, partition: PartitionIndex, unique: Uuid) -> String {
     cut_partition_dir(topic, partition, unique, "-stray")
 }
 

@@ -277,7 +277,7 @@ impl Log {
 
     /// Gives the log a `partition.metadata`, which will be durable before anything is appended. A directory without one is, as
     /// in Kafka, that of a partition that never was written to.
-    pub fn set_identity(&mut self, file: Vec<u8>) {
+    pub(crate) fn set_identity(&mut self, file: Vec<u8>) {
         self.side_files.set_identity(file);
     }
 
@@ -333,7 +333,7 @@ impl Log {
 
     /// Offset at which the first segment begins; below the log start after DeleteRecords.
     #[must_use]
-    pub fn first_segment_offset(&self) -> Offset {
+    pub(crate) fn first_segment_offset(&self) -> Offset {
         self.segments.first().map_or_else(|| self.local_log_start_offset(), |it| it.base)
     }
 
@@ -395,7 +395,7 @@ impl Log {
 
     /// Bytes staged and not yet written.
     #[must_use]
-    pub fn staged_bytes(&self) -> usize {
+    pub(crate) fn staged_bytes(&self) -> usize {
         let writing = match self.writer.front {
             Front::Write { bytes, .. } => bytes as usize,
             Front::Idle | Front::Job => 0,

@@ -126,7 +126,7 @@ impl Cluster {
 
     /// The committed offsets of many groups, with one request to each coordinator. A group with an
     /// error is left out, and [`Cluster::positions`] can retry it.
-    pub fn offsets_of_groups(
+    pub(crate) fn offsets_of_groups(
         &mut self,
         ids: &[&str],
     ) -> Result<BTreeMap<String, BTreeMap<Place, i64>>, ClientError> {

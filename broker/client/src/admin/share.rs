@@ -56,7 +56,7 @@ impl Cluster {
     }
 
     /// Where a share group starts, and how much the broker says waits for it.
-    pub fn share_lags(&mut self, id: &str) -> Result<BTreeMap<Place, Lag>, CliError> {
+    pub(crate) fn share_lags(&mut self, id: &str) -> Result<BTreeMap<Place, Lag>, CliError> {
         let group = GroupRequest { group_id: text(id), topics: None };
         let request = DescribeShareGroupOffsetsRequest { groups: vec![group] };
         let code = |answer: &DescribeShareGroupOffsetsResponse| {
@@ -83,7 +83,7 @@ impl Cluster {
     }
 
     /// Sets where a share group without members starts; what was refused, with its reason.
-    pub fn alter_share(
+    pub(crate) fn alter_share(
         &mut self,
         id: &str,
         offsets: &BTreeMap<Place, i64>,

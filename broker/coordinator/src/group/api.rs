@@ -172,7 +172,7 @@ pub struct OffsetCommit {
 impl OffsetCommit {
     /// Whether a producer commits that does not say for which member. Up to version 2 of TxnOffsetCommit none can.
     #[must_use]
-    pub fn is_of_unnamed_producer(&self) -> bool {
+    pub(crate) fn is_of_unnamed_producer(&self) -> bool {
         self.transaction.is_some()
             && self.generation_id == -1
             && self.member_id.is_empty()

@@ -97,7 +97,7 @@ pub fn classic<'a>(groups: &'a Groups, id: &str) -> Option<&'a ClassicGroup> {
 
 /// As [`classic`].
 #[must_use]
-pub fn classic_mut<'a>(groups: &'a mut Groups, id: &str) -> Option<&'a mut ClassicGroup> {
+pub(crate) fn classic_mut<'a>(groups: &'a mut Groups, id: &str) -> Option<&'a mut ClassicGroup> {
     match groups.get_mut(id)? {
         Group::Classic(group) => Some(group),
         Group::Consumer(_) | Group::Share(_) | Group::Streams(_) => None,
@@ -115,7 +115,7 @@ pub fn consumer<'a>(groups: &'a Groups, id: &str) -> Option<&'a ConsumerGroup> {
 
 /// As [`consumer`].
 #[must_use]
-pub fn consumer_mut<'a>(groups: &'a mut Groups, id: &str) -> Option<&'a mut ConsumerGroup> {
+pub(crate) fn consumer_mut<'a>(groups: &'a mut Groups, id: &str) -> Option<&'a mut ConsumerGroup> {
     match groups.get_mut(id)? {
         Group::Consumer(group) => Some(group),
         Group::Classic(_) | Group::Share(_) | Group::Streams(_) => None,
@@ -183,13 +183,13 @@ impl Group {
 
     /// How many member ids it has given out that have not joined.
     #[must_use]
-    pub fn invited_count(&self) -> usize {
+    pub(crate) fn invited_count(&self) -> usize {
         if let Self::Classic(group) = self { group.invited.len() } else { 0 }
     }
 
     /// How many members it has.
     #[must_use]
-    pub fn member_count(&self) -> usize {
+    pub(crate) fn member_count(&self) -> usize {
         match self {
             Self::Classic(group) => group.members.len(),
             Self::Consumer(group) => group.member_count(),
@@ -224,7 +224,7 @@ impl Group {
     ///
     /// # Errors
     /// The code for every partition of the request.
-    pub fn check_commit(
+    pub(crate) fn check_commit(
         &mut self,
         now: Now,
         context: &RequestContext,
@@ -276,7 +276,7 @@ impl Group {
     }
 
     /// The records that take the group away, but for its offsets.
-    pub fn put_tombstones(&self, fx: &mut Fx) {
+    pub(crate) fn put_tombstones(&self, fx: &mut Fx) {
         match self {
             Self::Classic(group) => group.put_tombstones(fx),
             Self::Consumer(group) => group.put_tombstones(fx),

@@ -299,13 +299,13 @@ impl Timelines {
 
     /// Whether a rebalance of the group is under way.
     #[must_use]
-    pub fn is_rebalancing(&self, group: &str) -> bool {
+    pub(crate) fn is_rebalancing(&self, group: &str) -> bool {
         self.groups.get(group).is_some_and(|timeline| timeline.began.is_some())
     }
 
     /// How long the rebalance of a group has taken until now.
     #[must_use]
-    pub fn rebalancing_for(&self, now: Now, group: &str) -> Duration {
+    pub(crate) fn rebalancing_for(&self, now: Now, group: &str) -> Duration {
         let began = self.groups.get(group).and_then(|timeline| timeline.began);
         began.map_or(Duration::ZERO, |began| now.clock.saturating_duration_since(began))
     }

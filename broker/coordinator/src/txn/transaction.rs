@@ -393,7 +393,7 @@ impl Transaction {
 
     /// When it has been open for too long; `None` where it is not open.
     #[must_use]
-    pub fn times_out(&self) -> Option<Timestamp> {
+    pub(crate) fn times_out(&self) -> Option<Timestamp> {
         let started = self.started.filter(|_| self.state == State::Ongoing)?;
         Some(Timestamp(started.0.saturating_add(i64::from(self.timeout_ms))))
     }

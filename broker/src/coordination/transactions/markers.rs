@@ -26,7 +26,11 @@ use crate::runtime::tasks::{self, Task};
 const AT_ONCE: usize = 256;
 
 /// Writes the markers of a transaction whose coordinator is on this core, and gives back those that must be tried again.
-pub async fn write_all(core: &Rc<Core>, shard: PartitionIndex, mut markers: Markers) -> Markers {
+pub(crate) async fn write_all(
+    core: &Rc<Core>,
+    shard: PartitionIndex,
+    mut markers: Markers,
+) -> Markers {
     let topic = core.partitions.topic_by_name(TRANSACTION_TOPIC);
     let Some(Place::Online(coordinator)) = topic.map(|topic| topic.place(shard)) else {
         return markers;

@@ -1,9 +1,9 @@
 //! Transactions as the partitions and APIs of this broker see them: questions to coordinators ([`ask`]), partitions on their way
 //! into a transaction ([`entry`]), and the markers that end one ([`markers`]). The rules are in [`kelda_coordinator::txn`].
 
-pub mod markers;
+pub(crate) mod markers;
 pub(crate) mod remote;
-pub mod verification;
+pub(crate) mod verification;
 
 use std::rc::Rc;
 
@@ -22,7 +22,7 @@ use crate::quota::limit::Limit;
 pub(crate) use self::verification::{Entry, admit};
 
 /// Asks the coordinator of a transactional id.
-pub async fn ask(core: &Rc<Core>, id: &str, request: TxnRequest) -> TxnResponse {
+pub(crate) async fn ask(core: &Rc<Core>, id: &str, request: TxnRequest) -> TxnResponse {
     if id.is_empty() {
         return TxnResponse::Failed(ErrorCode::InvalidRequest);
     }
@@ -47,7 +47,7 @@ pub async fn ask(core: &Rc<Core>, id: &str, request: TxnRequest) -> TxnResponse 
 }
 
 /// Asks every coordinator of this broker.
-pub async fn ask_all(core: &Rc<Core>, request: TxnRequest) -> Vec<TxnResponse> {
+pub(crate) async fn ask_all(core: &Rc<Core>, request: TxnRequest) -> Vec<TxnResponse> {
     let mut answers = Vec::new();
     for partition in shards_of(core, TRANSACTION_TOPIC) {
         answers.push(ask_in::<TxnShard>(core, partition, request.clone()).await);

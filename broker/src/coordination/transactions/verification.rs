@@ -23,7 +23,7 @@ use crate::runtime::tasks::{self, Task};
 
 /// How a partition gets into a transaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Entry {
+pub(crate) enum Entry {
     /// The client has added it: see that it did.
     Verify,
     /// Add it.
@@ -32,7 +32,7 @@ pub enum Entry {
 
 /// Leave to write to a partition in a transaction.
 #[derive(Clone, Debug)]
-pub struct Admission {
+pub(crate) struct Admission {
     /// Set by a marker that came after the coordinator was asked.
     is_void: Option<Rc<Cell<bool>>>,
 }
@@ -43,7 +43,7 @@ impl Admission {
     /// Whether it still holds. Where it does not, the transaction has ended meanwhile: a write would open another that nobody
     /// ends.
     #[must_use]
-    pub fn holds(&self) -> bool {
+    pub(crate) fn holds(&self) -> bool {
         self.is_void.as_ref().is_none_or(|is_void| !is_void.get())
     }
 }
@@ -66,7 +66,7 @@ struct Entrance {
 
 /// The producers of a core that wait for their coordinators.
 #[derive(Default)]
-pub struct Entrances {
+pub(crate) struct Entrances {
     waiting: RefCell<HashMap<(ProducerId, ProducerEpoch), Entrance>>,
     /// What a marker makes void. Epochs guard those that add by themselves.
     verified: RefCell<Vec<(ProducerId, Weak<Cell<bool>>)>>,
@@ -80,7 +80,7 @@ impl std::fmt::Debug for Entrances {
 
 impl Entrances {
     /// Notes a marker: what was verified of its producer before counts no more.
-    pub fn ended(&self, producer: ProducerId) {
+    pub(crate) fn ended(&self, producer: ProducerId) {
         for (id, is_void) in &*self.verified.borrow() {
             if let Some(is_void) = is_void.upgrade().filter(|_| *id == producer) {
                 is_void.set(true);
@@ -114,7 +114,7 @@ impl Entrances {
     }
 
     /// Nobody can write to a partition any more that is about to close.
-    pub fn refuse(&self, core: &Rc<Core>, partition: &Rc<Partition>) {
+    pub(crate) fn refuse(&self, core: &Rc<Core>, partition: &Rc<Partition>) {
         let mut refused = Vec::new();
         for entrance in self.waiting.borrow_mut().values_mut() {
             let is_it = |waiting: &mut Waiting| Rc::ptr_eq(&waiting.partition, partition);
@@ -154,7 +154,7 @@ fn is_missing(answer: &TxnResponse, partition: &Partition) -> bool {
 
 /// Calls `then` once a producer may write to a partition of this core in its transaction, or may not: at once where the
 /// transaction is open there.
-pub fn enter(
+pub(crate) fn enter(
     core: &Rc<Core>,
     partition: &Rc<Partition>,
     who: &Transactional,
@@ -194,7 +194,7 @@ pub fn enter(
 ///
 /// # Errors
 /// The coordinator refuses, or cannot be asked.
-pub async fn admit(
+pub(crate) async fn admit(
     core: &Rc<Core>,
     partition: &Rc<Partition>,
     who: &Transactional,

@@ -9,7 +9,7 @@ use crate::kraft::ActiveController;
 use crate::runtime::stats::quorum::QuorumView;
 
 /// A node's part of the quorum.
-pub struct Member<'a> {
+pub(crate) struct Member<'a> {
     /// Who leads it.
     pub controller: &'a ActiveController,
     /// Whether it can lead.
@@ -21,7 +21,7 @@ pub struct Member<'a> {
 }
 
 /// What every node tells.
-pub fn write(text: &mut Text, member: &Member<'_>) {
+pub(crate) fn write(text: &mut Text, member: &Member<'_>) {
     cluster(text, member);
     quorum(text, member);
     let waits = Wait::ALL.iter().map(|it| (Labels::new(&[("reason", it.name())]), *it));

@@ -3,7 +3,7 @@
 //! Latencies are milliseconds and their quantiles are of the last minutes, as in Kafka. Totals stand without a label `topic`
 //! beside the series of each topic, as Kafka has them.
 
-pub mod controller;
+pub(crate) mod controller;
 mod network;
 pub(super) mod partitions;
 mod quotas;
@@ -26,7 +26,7 @@ use crate::runtime::stats::counters::{Flow, TrafficView};
 use crate::runtime::stats::latency::{LatencyView, QUANTILES};
 
 /// Writes all of them.
-pub fn write(text: &mut Text, shared: &Shared, scrape: &Scrape, rows: &[Row<'_>]) {
+pub(crate) fn write(text: &mut Text, shared: &Shared, scrape: &Scrape, rows: &[Row<'_>]) {
     topics(text, scrape);
     broker(text, shared, scrape, scrape.view.groups.iter().map(|it| it.offsets.len()).sum());
     Dialects::of(["jmx"].into_iter()).write_columns(text, &partitions::COLUMNS, rows);

@@ -60,7 +60,7 @@ impl Connection {
     }
 
     /// Gives the answer of a place; it is sent at the end of the turn, when those before it are there.
-    pub fn complete(
+    pub(crate) fn complete(
         self: &Rc<Self>,
         core: &Core,
         place: PlaceId,
@@ -96,7 +96,7 @@ impl Connection {
     }
 
     /// Sends the responses that are ready.
-    pub fn pump(self: &Rc<Self>, now: Instant) {
+    pub(crate) fn pump(self: &Rc<Self>, now: Instant) {
         self.queued.set(false);
         if self.sending.borrow().blocked || self.is_closed() {
             return;

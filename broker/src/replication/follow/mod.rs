@@ -12,8 +12,8 @@
 mod backoff;
 mod catch_up;
 mod fetcher;
-pub mod round;
-pub mod session;
+pub(crate) mod round;
+pub(crate) mod session;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,7 +32,7 @@ use session::Session;
 
 /// Partitions of a core that follow, by their leaders.
 #[derive(Debug)]
-pub struct Following {
+pub(crate) struct Following {
     leaders: RefCell<BTreeMap<BrokerId, Rc<Feed>>>,
     backoffs: RefCell<backoff::Backoffs>,
     full_lines: Quiet,
@@ -70,7 +70,7 @@ impl Feed {
 
 impl Following {
     /// Follows a leader, and no other; or nobody, until there is one.
-    pub fn follow(&self, core: &Rc<Core>, place: Place, leader: Option<BrokerId>) {
+    pub(crate) fn follow(&self, core: &Rc<Core>, place: Place, leader: Option<BrokerId>) {
         let mut leaders = self.leaders.borrow_mut();
         let others = leaders.values().filter(|feed| Some(feed.leader) != leader);
         others.for_each(|feed| feed.session.borrow_mut().remove(place));
@@ -106,7 +106,7 @@ impl Following {
     }
 
     /// Follows nobody: the partition is led here, or closed.
-    pub fn leave(&self, place: Place) {
+    pub(crate) fn leave(&self, place: Place) {
         self.backoffs.borrow_mut().reset(place);
         let leaders = self.leaders.borrow();
         leaders.values().for_each(|feed| feed.session.borrow_mut().remove(place));

@@ -15,7 +15,7 @@ use crate::replica::Replica;
 
 /// What an answer did to a replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Taken {
+pub(crate) enum Taken {
     /// Nothing: since it was asked for the replica follows in another epoch, or has got what comes by the answer before.
     Late,
     /// Nothing: a later request asks for it, too.
@@ -41,7 +41,7 @@ impl Taken {
 
 /// What a leader was last asked, on one connection.
 #[derive(Debug, Default)]
-pub struct Rounds {
+pub(crate) struct Rounds {
     /// In which epoch each partition followed, and where its log ended: what comes fits only there. With the request that asked for it:
     /// an answer to one before is of a leader that may have lost its records since.
     wanted: HashMap<Place, Reported, FixedState>,
@@ -63,17 +63,17 @@ fn position<T>(replica: &Replica<T>) -> Option<(LeaderEpoch, Offset)> {
 
 impl Rounds {
     /// Another request begins; [`Rounds::want`] says what is in it.
-    pub fn ask(&mut self) {
+    pub(crate) fn ask(&mut self) {
         self.asked += 1;
     }
 
     /// An answer has come, and so many requests are still under way; [`Rounds::take`] takes what is in it.
-    pub fn answer(&mut self, under_way: usize) {
+    pub(crate) fn answer(&mut self, under_way: usize) {
         self.answered = self.asked - u64::try_from(under_way).unwrap_or(0).min(self.asked);
     }
 
     /// What to ask for a partition; `None` while not all that it has counts.
-    pub fn want<T>(
+    pub(crate) fn want<T>(
         &mut self,
         place: Place,
         directory: DirectoryId,
@@ -99,14 +99,19 @@ impl Rounds {
     }
 
     /// Partitions that the leader is not asked for any more.
-    pub fn forget(&mut self, places: &[Place]) {
+    pub(crate) fn forget(&mut self, places: &[Place]) {
         for place in places {
             self.wanted.remove(place);
         }
     }
 
     /// Takes what came of a partition.
-    pub fn take<T>(&self, replica: &mut Replica<T>, fetched: Fetched, now: Timestamp) -> Taken {
+    pub(crate) fn take<T>(
+        &self,
+        replica: &mut Replica<T>,
+        fetched: Fetched,
+        now: Timestamp,
+    ) -> Taken {
         if self.wanted.get(&fetched.place).is_some_and(|it| it.request > self.answered) {
             return Taken::Asked;
         }
@@ -121,7 +126,12 @@ impl Rounds {
     }
 
     /// Begins anew where the leader's log begins, unless the replica is another's since it was [`Taken::Lost`], or leads.
-    pub fn begin_anew<T>(&self, replica: &mut Replica<T>, place: Place, start: Offset) -> bool {
+    pub(crate) fn begin_anew<T>(
+        &self,
+        replica: &mut Replica<T>,
+        place: Place,
+        start: Offset,
+    ) -> bool {
         let fits = self.fits(place, replica);
         if fits {
             replica.start_at(start);

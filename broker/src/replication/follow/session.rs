@@ -9,7 +9,7 @@ const PIPELINE: usize = 2;
 
 /// What one request names.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Plan {
+pub(crate) struct Plan {
     /// The session; 0 for a new one.
     pub session_id: i32,
     /// Its epoch.
@@ -22,7 +22,7 @@ pub struct Plan {
 
 /// The partitions that follow one leader, and what its session knows of them.
 #[derive(Debug, Default)]
-pub struct Session {
+pub(crate) struct Session {
     id: i32,
     epoch: i32,
     followed: BTreeSet<Place>,
@@ -35,7 +35,7 @@ pub struct Session {
 
 impl Session {
     /// Follows a partition; whether that is news.
-    pub fn add(&mut self, place: Place) -> bool {
+    pub(crate) fn add(&mut self, place: Place) -> bool {
         if self.forgotten.remove(&place) {
             self.known.insert(place);
         }
@@ -44,7 +44,7 @@ impl Session {
     }
 
     /// Follows it no longer.
-    pub fn remove(&mut self, place: Place) {
+    pub(crate) fn remove(&mut self, place: Place) {
         self.followed.remove(&place);
         self.changed.remove(&place);
         if self.known.remove(&place) {
@@ -53,7 +53,7 @@ impl Session {
     }
 
     /// Its log ends elsewhere now.
-    pub fn touch(&mut self, place: Place) {
+    pub(crate) fn touch(&mut self, place: Place) {
         if self.followed.contains(&place) {
             self.changed.insert(place);
         }
@@ -66,18 +66,18 @@ impl Session {
 
     /// Whether nothing is followed.
     #[must_use]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.followed.is_empty()
     }
 
     /// Whether a request may leave while so many are not answered: only a session knows what those before have asked.
     #[must_use]
-    pub fn may_ask(&self, under_way: usize) -> bool {
+    pub(crate) fn may_ask(&self, under_way: usize) -> bool {
         under_way == 0 || self.id != 0 && under_way < PIPELINE
     }
 
     /// The next request.
-    pub fn plan(&mut self) -> Plan {
+    pub(crate) fn plan(&mut self) -> Plan {
         if self.id == 0 {
             self.known.clone_from(&self.followed);
             self.changed.clear();
@@ -98,14 +98,14 @@ impl Session {
     }
 
     /// The leader has answered, from this session.
-    pub fn answered(&mut self, session_id: i32) {
+    pub(crate) fn answered(&mut self, session_id: i32) {
         if self.id != session_id {
             (self.id, self.epoch) = (session_id, 1);
         }
     }
 
     /// The leader knows nothing any more: all is named again.
-    pub fn reset(&mut self) {
+    pub(crate) fn reset(&mut self) {
         self.id = 0;
         self.changed.clone_from(&self.followed);
     }

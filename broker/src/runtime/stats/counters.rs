@@ -17,7 +17,7 @@ pub(crate) const FOLLOWER_FETCH: i16 = 255;
 
 /// What passes through a topic.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Flow {
+pub(crate) enum Flow {
     /// Records appended for producers.
     MessagesIn,
     /// Bytes of batches appended for producers.
@@ -42,7 +42,7 @@ pub enum Flow {
 
 impl Flow {
     /// All, in the order of their places in a [`TrafficView`].
-    pub const ALL: [Self; 10] = [
+    pub(crate) const ALL: [Self; 10] = [
         Self::MessagesIn,
         Self::BytesIn,
         Self::BytesOut,
@@ -58,21 +58,21 @@ impl Flow {
 
 /// Counts of one topic on one core, or of all topics.
 #[derive(Debug, Default)]
-pub struct Traffic([Cell<u64>; Flow::ALL.len()]);
+pub(crate) struct Traffic([Cell<u64>; Flow::ALL.len()]);
 
 /// The counts at one moment, in the order of [`Flow::ALL`].
-pub type TrafficView = [u64; Flow::ALL.len()];
+pub(crate) type TrafficView = [u64; Flow::ALL.len()];
 
 impl Traffic {
     /// Counts.
-    pub fn add(&self, flow: Flow, count: u64) {
+    pub(crate) fn add(&self, flow: Flow, count: u64) {
         let cell = &self.0[flow as usize];
         cell.set(cell.get() + count);
     }
 
     /// The counts.
     #[must_use]
-    pub fn view(&self) -> TrafficView {
+    pub(crate) fn view(&self) -> TrafficView {
         std::array::from_fn(|at| self.0[at].get())
     }
 }
@@ -90,7 +90,7 @@ struct Api {
 
 /// What is counted of replicas.
 #[derive(Clone, Debug, Default)]
-pub struct Replication {
+pub(crate) struct Replication {
     /// Bytes fetched from leaders.
     pub bytes_in: Cell<u64>,
     /// Bytes sent to followers.
@@ -105,7 +105,7 @@ pub struct Replication {
 
 impl Replication {
     /// Adds another core's counts.
-    pub fn add(&self, other: &Self) {
+    pub(crate) fn add(&self, other: &Self) {
         for (ours, theirs) in [
             (&self.bytes_in, &other.bytes_in),
             (&self.bytes_out, &other.bytes_out),
@@ -120,7 +120,7 @@ impl Replication {
 
 /// What a core counts.
 #[derive(Debug, Default)]
-pub struct Counters {
+pub(crate) struct Counters {
     /// All topics.
     pub traffic: Traffic,
     /// Their replicas.
@@ -147,7 +147,7 @@ struct Connections {
 
 /// What was counted of one API.
 #[derive(Clone, PartialEq, Debug, Default)]
-pub struct ApiView {
+pub(crate) struct ApiView {
     /// Requests by version.
     pub versions: Vec<u64>,
     /// Codes in answers; success is one of them.
@@ -163,7 +163,7 @@ pub struct ApiView {
 impl Counters {
     /// Nothing counted, nothing done.
     #[must_use]
-    pub fn idle() -> Self {
+    pub(crate) fn idle() -> Self {
         let counters = Self::default();
         counters.idle.set(1.0);
         counters
@@ -198,7 +198,14 @@ impl Counters {
     }
 
     /// A request of a served API was answered.
-    pub fn answered(&self, key: i16, version: i16, now: Instant, local: Duration, total: Duration) {
+    pub(crate) fn answered(
+        &self,
+        key: i16,
+        version: i16,
+        now: Instant,
+        local: Duration,
+        total: Duration,
+    ) {
         let is_follower = key == ApiKey::Fetch as i16 && self.is_follower_fetch.take();
         let api = self.api(if is_follower { FOLLOWER_FETCH } else { key }, now);
         let at = usize::try_from(version).unwrap_or_default();
@@ -213,12 +220,12 @@ impl Counters {
     }
 
     /// An answer, or a part of it for one topic, partition, group, ..., carried this code.
-    pub fn told(&self, key: i16, now: Instant, code: ErrorCode, count: u64) {
+    pub(crate) fn told(&self, key: i16, now: Instant, code: ErrorCode, count: u64) {
         *self.api(key, now).errors.borrow_mut().entry(code).or_default() += count;
     }
 
     /// As [`Self::told`] for the codes of an answer's parts, most of which are the same.
-    pub fn told_each(&self, key: i16, now: Instant, codes: impl Iterator<Item = ErrorCode>) {
+    pub(crate) fn told_each(&self, key: i16, now: Instant, codes: impl Iterator<Item = ErrorCode>) {
         let mut codes = codes.peekable();
         while let Some(code) = codes.next() {
             let mut count = 1;
@@ -230,20 +237,20 @@ impl Counters {
     }
 
     /// A connection was accepted.
-    pub fn opened(&self, listener: &Arc<str>, now: Instant) {
+    pub(crate) fn opened(&self, listener: &Arc<str>, now: Instant) {
         let mut connections = self.connections.borrow_mut();
         connections.entry(Arc::clone(listener)).or_default().opened.record(now, 1.0);
     }
 
     /// A connection has ended.
-    pub fn closed(&self, listener: &Arc<str>, now: Instant) {
+    pub(crate) fn closed(&self, listener: &Arc<str>, now: Instant) {
         let mut connections = self.connections.borrow_mut();
         connections.entry(Arc::clone(listener)).or_default().closed.record(now, 1.0);
     }
 
     /// Connections accepted and ended a second, by listener.
     #[must_use]
-    pub fn connection_rates(&self, now: Instant) -> BTreeMap<Arc<str>, (f64, f64)> {
+    pub(crate) fn connection_rates(&self, now: Instant) -> BTreeMap<Arc<str>, (f64, f64)> {
         let connections = self.connections.borrow();
         let rates = connections.iter().map(|(listener, connections)| {
             (Arc::clone(listener), (connections.opened.rate(now), connections.closed.rate(now)))
@@ -260,7 +267,7 @@ impl Counters {
 
     /// The counts of each API that was asked for, by key.
     #[must_use]
-    pub fn apis(&self, now: Instant) -> BTreeMap<i16, ApiView> {
+    pub(crate) fn apis(&self, now: Instant) -> BTreeMap<i16, ApiView> {
         let apis = self.apis.borrow();
         let asked = (0..).zip(apis.iter()).filter_map(|(key, api)| Some((key, api.as_ref()?)));
         asked
@@ -280,7 +287,7 @@ impl Counters {
 
 impl ApiView {
     /// Adds another core's counts.
-    pub fn add(&mut self, other: &Self) {
+    pub(crate) fn add(&mut self, other: &Self) {
         if self.versions.len() < other.versions.len() {
             self.versions.resize(other.versions.len(), 0);
         }

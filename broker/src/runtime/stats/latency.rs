@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::time::{Duration, Instant};
 
 /// The quantiles that Kafka's exporters write, spelled as they spell them: panels ask for these texts.
-pub const QUANTILES: [(&str, f64); 6] = [
+pub(crate) const QUANTILES: [(&str, f64); 6] = [
     ("0.50", 0.5),
     ("0.75", 0.75),
     ("0.95", 0.95),
@@ -14,7 +14,7 @@ pub const QUANTILES: [(&str, f64); 6] = [
 ];
 
 /// Upper ends of the histogram's buckets in microseconds; the last bucket has no end.
-pub const BOUNDS_US: [u64; 12] =
+pub(crate) const BOUNDS_US: [u64; 12] =
     [100, 250, 500, 1_000, 2_500, 5_000, 10_000, 50_000, 100_000, 500_000, 1_000_000, 5_000_000];
 
 /// Each power of two has this many buckets: a quantile is right to a sixteenth of itself.
@@ -30,7 +30,7 @@ const WEIGHT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// One kind of waiting. Owned by one core.
 #[derive(Debug)]
-pub struct Latency {
+pub(crate) struct Latency {
     /// Samples by size; a later one weighs more, so that nothing needs to be taken away (forward decay).
     weights: RefCell<Box<[f64]>>,
     landmark: Cell<Instant>,
@@ -42,7 +42,7 @@ pub struct Latency {
 
 /// What a [`Latency`] holds at one moment; those of several cores add up.
 #[derive(Clone, PartialEq, Debug, Default)]
-pub struct LatencyView {
+pub(crate) struct LatencyView {
     weights: Vec<f64>,
     /// Samples in each bucket of [`BOUNDS_US`], and above all of them.
     pub counts: [u64; BOUNDS_US.len() + 1],
@@ -53,7 +53,7 @@ pub struct LatencyView {
 impl Latency {
     /// No samples.
     #[must_use]
-    pub fn new(now: Instant) -> Self {
+    pub(crate) fn new(now: Instant) -> Self {
         Self {
             weights: RefCell::new(vec![0.0; BUCKETS].into()),
             landmark: Cell::new(now),
@@ -64,7 +64,7 @@ impl Latency {
     }
 
     /// Adds a sample.
-    pub fn record(&self, now: Instant, took: Duration) {
+    pub(crate) fn record(&self, now: Instant, took: Duration) {
         let us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         let (weight, expiry) = self.weight.get();
         let weight = if now < expiry { weight } else { self.renew_weight(now) };
@@ -94,7 +94,7 @@ impl Latency {
 
     /// What it holds, weighed as of now.
     #[must_use]
-    pub fn view(&self, now: Instant) -> LatencyView {
+    pub(crate) fn view(&self, now: Instant) -> LatencyView {
         let factor = (-self.exponent(now)).exp2();
         LatencyView {
             weights: self.weights.borrow().iter().map(|weight| weight * factor).collect(),
@@ -106,7 +106,7 @@ impl Latency {
 
 impl LatencyView {
     /// Adds another core's samples.
-    pub fn add(&mut self, other: &Self) {
+    pub(crate) fn add(&mut self, other: &Self) {
         self.weights.resize(BUCKETS, 0.0);
         for (ours, theirs) in self.weights.iter_mut().zip(&other.weights) {
             *ours += theirs;
@@ -119,7 +119,7 @@ impl LatencyView {
 
     /// Samples since the start.
     #[must_use]
-    pub fn count(&self) -> u64 {
+    pub(crate) fn count(&self) -> u64 {
         self.counts.iter().sum()
     }
 
@@ -140,7 +140,7 @@ impl LatencyView {
 
     /// For each of [`QUANTILES`], milliseconds; 0 without samples.
     #[must_use]
-    pub fn quantiles_ms(&self) -> [f64; QUANTILES.len()] {
+    pub(crate) fn quantiles_ms(&self) -> [f64; QUANTILES.len()] {
         let all: f64 = self.weights.iter().sum();
         let mut passed = 0.0;
         let mut next = 0;

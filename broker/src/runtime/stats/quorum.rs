@@ -12,7 +12,7 @@ use crate::runtime::clock::monotonic;
 
 /// Written by the quorum thread and read by a scrape, each for a moment a few times a second: hence the lock.
 #[derive(Clone, Debug)]
-pub struct Quorum(Arc<Mutex<Told>>);
+pub(crate) struct Quorum(Arc<Mutex<Told>>);
 
 #[derive(Debug)]
 struct Told {
@@ -31,7 +31,7 @@ struct Told {
 
 /// What was told, at one moment.
 #[derive(Clone, Debug)]
-pub struct QuorumView {
+pub(crate) struct QuorumView {
     /// The offset after the last committed record, idle ones too, which change no image.
     pub end: Offset,
     /// The age of that record.
@@ -73,7 +73,7 @@ impl Default for Quorum {
 impl Quorum {
     /// What the controller is to be given.
     #[must_use]
-    pub fn observer(&self) -> QuorumObserver {
+    pub(crate) fn observer(&self) -> QuorumObserver {
         let quorum = self.clone();
         QuorumObserver::new(move |event| quorum.heard(event))
     }
@@ -102,7 +102,7 @@ impl Quorum {
 
     /// What was told.
     #[must_use]
-    pub fn view(&self) -> QuorumView {
+    pub(crate) fn view(&self) -> QuorumView {
         let now = monotonic();
         let told = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         QuorumView {

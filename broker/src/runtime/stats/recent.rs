@@ -8,7 +8,7 @@ const SAMPLES: usize = 2;
 
 /// Some values and their times, as far as they are not old.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Recent {
+pub(crate) struct Recent {
     /// The running sample first.
     samples: [Option<Sample>; SAMPLES],
 }
@@ -23,7 +23,7 @@ struct Sample {
 
 impl Recent {
     /// Adds a value.
-    pub fn record(&mut self, now: Instant, value: f64) {
+    pub(crate) fn record(&mut self, now: Instant, value: f64) {
         if self.samples[0].is_some_and(|running| now.duration_since(running.began) >= WINDOW) {
             self.samples.rotate_right(1);
             self.samples[0] = None;
@@ -36,7 +36,7 @@ impl Recent {
     }
 
     /// Adds what another has seen.
-    pub fn add(&mut self, other: &Self) {
+    pub(crate) fn add(&mut self, other: &Self) {
         for (ours, theirs) in self.samples.iter_mut().zip(other.samples) {
             *ours = match (*ours, theirs) {
                 (Some(ours), Some(theirs)) => Some(Sample {
@@ -58,7 +58,7 @@ impl Recent {
 
     /// The values' sum for each second. Less than a whole sample counts as one more.
     #[must_use]
-    pub fn rate(&self, now: Instant) -> f64 {
+    pub(crate) fn rate(&self, now: Instant) -> f64 {
         let Some(first) = self.live(now).map(|sample| sample.began).min() else { return 0.0 };
         let passed = now.duration_since(first);
         let passed = if passed < WINDOW { passed + WINDOW } else { passed };
@@ -67,14 +67,14 @@ impl Recent {
 
     /// The values' mean; not a number without one.
     #[must_use]
-    pub fn mean(&self, now: Instant) -> f64 {
+    pub(crate) fn mean(&self, now: Instant) -> f64 {
         let count: u64 = self.live(now).map(|sample| sample.count).sum();
         self.live(now).map(|sample| sample.sum).sum::<f64>() / count as f64
     }
 
     /// The largest value; not a number without one.
     #[must_use]
-    pub fn max(&self, now: Instant) -> f64 {
+    pub(crate) fn max(&self, now: Instant) -> f64 {
         self.live(now).map(|sample| sample.max).fold(f64::NAN, f64::max)
     }
 }

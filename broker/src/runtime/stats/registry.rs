@@ -12,7 +12,7 @@ use super::quorum::Quorum;
 
 /// The registry's families.
 #[derive(Clone, Debug)]
-pub struct Metrics {
+pub(crate) struct Metrics {
     registry: Registry,
     /// Connections taken, by listener.
     pub accepted: IntCounterVec,
@@ -52,7 +52,7 @@ impl Metrics {
     ///
     /// # Errors
     /// Two families of one name: a mistake in the program.
-    pub fn new(cluster_id: &str, node_id: i32) -> prometheus::Result<Self> {
+    pub(crate) fn new(cluster_id: &str, node_id: i32) -> prometheus::Result<Self> {
         let registry = Registry::new();
         let counters = |name: &str, help: &str, label: &str| {
             let family = IntCounterVec::new(Opts::new(name, help), &[label])?;
@@ -165,13 +165,13 @@ impl Metrics {
     }
 
     /// Says which engine the cores have.
-    pub fn set_engine(&self, report: &EngineReport) {
+    pub(crate) fn set_engine(&self, report: &EngineReport) {
         let reason = report.refusal.as_ref().map_or_else(String::new, ToString::to_string);
         self.engine.with_label_values(&[report.engine, &reason, report.file_system]).set(1.0);
     }
 
     /// Writes the registry's families.
-    pub fn write(&self, page: &mut Vec<u8>) {
+    pub(crate) fn write(&self, page: &mut Vec<u8>) {
         // Writing to memory; a family without samples is left out beforehand.
         let families = self.registry.gather();
         if let Err(error) = TextEncoder::new().encode(&families, page) {

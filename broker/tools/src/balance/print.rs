@@ -145,7 +145,6 @@ fn shortfall_text(shortfall: Shortfall) -> String {
             "Broker {heavy} stores {} more than broker {light}, and no move that the sizes and racks allow would narrow that gap.",
             HumanBytes(bytes)
         ),
-        _ => "The cluster stays unbalanced.".to_owned(),
     }
 }
 

@@ -54,7 +54,7 @@ impl Log {
     }
 
     /// Goes on where an earlier process had come to.
-    pub fn set_first_dirty_offset(&mut self, offset: Offset) {
+    pub(crate) fn set_first_dirty_offset(&mut self, offset: Offset) {
         self.compaction.first_dirty = Some(offset);
     }
 

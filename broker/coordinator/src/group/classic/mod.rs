@@ -184,7 +184,7 @@ impl ClassicGroup {
 
     /// A group as its record has it. Sessions begin anew.
     #[must_use]
-    pub fn from_record(id: Arc<str>, value: GroupValue, now: Instant) -> Self {
+    pub(crate) fn from_record(id: Arc<str>, value: GroupValue, now: Instant) -> Self {
         let mut group = Self::new(id, value.current_state_timestamp);
         group.generation = value.generation;
         group.protocol_type = (!value.protocol_type.is_empty()).then_some(value.protocol_type);
@@ -223,7 +223,7 @@ impl ClassicGroup {
 
     /// The group as its record keeps it.
     #[must_use]
-    pub fn to_record(&self) -> GroupValue {
+    pub(crate) fn to_record(&self) -> GroupValue {
         let millis = |time: Duration| i32::try_from(time.as_millis()).unwrap_or(i32::MAX);
         let protocol = self.protocol.clone().unwrap_or_default();
         let members = self.members.iter().map(|(id, member)| MemberValue {
@@ -247,7 +247,7 @@ impl ClassicGroup {
     }
 
     /// Begins all sessions anew.
-    pub fn begin_sessions(&mut self, now: Instant) {
+    pub(crate) fn begin_sessions(&mut self, now: Instant) {
         self.invited.watch.reset();
         for member in self.members.values_mut() {
             member.deadline = now + member.session_timeout;
@@ -264,7 +264,11 @@ impl ClassicGroup {
     ///
     /// # Errors
     /// The code for every partition of the request.
-    pub fn check_commit(&mut self, now: Now, request: &OffsetCommit) -> Result<(), ErrorCode> {
+    pub(crate) fn check_commit(
+        &mut self,
+        now: Now,
+        request: &OffsetCommit,
+    ) -> Result<(), ErrorCode> {
         if request.generation_id < 0 && self.is_empty() {
             return Ok(());
         }
@@ -350,7 +354,7 @@ impl ClassicGroup {
     }
 
     /// The record that takes the group away.
-    pub fn put_tombstones(&self, fx: &mut Fx) {
+    pub(crate) fn put_tombstones(&self, fx: &mut Fx) {
         fx.records.push(group_record(&self.id, None));
     }
 
@@ -368,7 +372,7 @@ impl ClassicGroup {
     }
 
     /// Goes to another state.
-    pub fn become_state(&mut self, state: State, wall: i64) {
+    pub(crate) fn become_state(&mut self, state: State, wall: i64) {
         self.state = state;
         self.state_since = wall;
         self.invited.watch.reset();
@@ -402,7 +406,7 @@ impl ClassicGroup {
 
     /// The assignor that most members like best of those that all know; the leader's order decides a tie.
     #[must_use]
-    pub fn select_protocol(&self) -> Option<Arc<str>> {
+    pub(crate) fn select_protocol(&self) -> Option<Arc<str>> {
         let mut votes: IndexMap<Arc<str>, usize> = IndexMap::new();
         let mut common: BTreeMap<&str, bool> = BTreeMap::new();
         for member in self.members.values() {
@@ -421,7 +425,11 @@ impl ClassicGroup {
     ///
     /// # Errors
     /// FENCED_INSTANCE_ID for a static member that was replaced, UNKNOWN_MEMBER_ID for one that is not there.
-    pub fn check_member(&self, member: &str, instance: Option<&str>) -> Result<(), ErrorCode> {
+    pub(crate) fn check_member(
+        &self,
+        member: &str,
+        instance: Option<&str>,
+    ) -> Result<(), ErrorCode> {
         if let Some(instance) = instance {
             let current = self.instances.get(instance).ok_or(ErrorCode::UnknownMemberId)?;
             if **current != *member {
@@ -433,13 +441,13 @@ impl ClassicGroup {
 
     /// The longest time that a member may take to join.
     #[must_use]
-    pub fn rebalance_timeout(&self) -> Duration {
+    pub(crate) fn rebalance_timeout(&self) -> Duration {
         self.members.values().map(|member| member.rebalance_timeout).max().unwrap_or_default()
     }
 
     /// Whether nobody is left to wait for.
     #[must_use]
-    pub fn all_joined(&self) -> bool {
+    pub(crate) fn all_joined(&self) -> bool {
         self.invited.is_empty() && self.members.values().all(|member| member.joining.is_some())
     }
 
@@ -491,7 +499,7 @@ impl ClassicGroup {
 
     /// Members that are taken for dead now, and after how long a silence.
     #[must_use]
-    pub fn silent_members(&self, now: Instant) -> Vec<(Arc<str>, Duration)> {
+    pub(crate) fn silent_members(&self, now: Instant) -> Vec<(Arc<str>, Duration)> {
         let silent =
             self.members.iter().filter(|(_, it)| it.session_end().is_some_and(|at| at <= now));
         silent.map(|(id, member)| (Arc::clone(id), member.session_timeout)).collect()

@@ -41,7 +41,7 @@ impl MigrationPolicy {
 
     /// Whether a group becomes classic when its last member of the consumer protocol has gone.
     #[must_use]
-    pub fn downgrades(self) -> bool {
+    pub(crate) fn downgrades(self) -> bool {
         matches!(self, Self::Downgrade | Self::Bidirectional)
     }
 }

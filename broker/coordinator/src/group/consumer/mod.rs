@@ -275,7 +275,7 @@ impl ConsumerGroup {
     ///
     /// # Errors
     /// The code for every partition of the request.
-    pub fn check_commit(
+    pub(crate) fn check_commit(
         &self,
         context: &RequestContext,
         request: &OffsetCommit,

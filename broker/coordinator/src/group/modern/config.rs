@@ -32,7 +32,7 @@ macro_rules! timing {
 
             /// The minimum time between two target assignments of a group.
             #[must_use]
-            pub fn assignment_interval_ms(&self, image: &MetadataImage, group: &str) -> i64 {
+            pub(crate) fn assignment_interval_ms(&self, image: &MetadataImage, group: &str) -> i64 {
                 let default = concat!("group.", $prefix, ".assignment.interval.ms");
                 let value = of_group(image, group, concat!($prefix, ".assignment.interval.ms"))
                     .or_else(|| number_of_broker(image, self.node, default));

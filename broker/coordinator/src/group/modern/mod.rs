@@ -197,7 +197,7 @@ impl<P: Protocol> ModernGroup<P> {
 
     /// The group epoch for which the target assignment was computed.
     #[must_use]
-    pub fn target_epoch(&self) -> i32 {
+    pub(crate) fn target_epoch(&self) -> i32 {
         self.target_epoch.map_or(FIRST_EPOCH, |value| value.epoch)
     }
 
@@ -214,7 +214,7 @@ impl<P: Protocol> ModernGroup<P> {
 
     /// The number of members.
     #[must_use]
-    pub fn member_count(&self) -> usize {
+    pub(crate) fn member_count(&self) -> usize {
         self.slots.len()
     }
 
@@ -241,7 +241,7 @@ impl<P: Protocol> ModernGroup<P> {
     }
 
     /// Restarts every member's timers. Classic members have their own session timeout.
-    pub fn begin_sessions(&mut self, clock: Instant, session: Duration) {
+    pub(crate) fn begin_sessions(&mut self, clock: Instant, session: Duration) {
         for (id, slot) in &self.slots {
             let status = P::status(&slot.member);
             self.timers.touch(id, clock + status.classic_session.unwrap_or(session));

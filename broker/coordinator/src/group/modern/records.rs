@@ -124,7 +124,7 @@ impl<P: Protocol> ModernGroup<P> {
     }
 
     /// Writes the tombstones that delete the group.
-    pub fn put_tombstones(&self, fx: &mut Fx) {
+    pub(crate) fn put_tombstones(&self, fx: &mut Fx) {
         self.write(self.slots.keys().map(|id| P::ASSIGNMENT(Arc::clone(id), None)), fx);
         self.write(self.targets.keys().map(|id| P::TARGET(Arc::clone(id), None)), fx);
         self.write([P::TARGET_EPOCH(None)], fx);

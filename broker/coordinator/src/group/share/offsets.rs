@@ -87,7 +87,7 @@ impl GroupShard {
 
 impl ShareGroup {
     /// Topics are gone, and with them what was kept of them.
-    pub fn topics_deleted(&self, is_gone: impl Fn(&TopicId) -> bool, fx: &mut Fx) {
+    pub(crate) fn topics_deleted(&self, is_gone: impl Fn(&TopicId) -> bool, fx: &mut Fx) {
         let Some(kept) =
             self.protocol.kept.as_ref().filter(|kept| kept.topics.keys().any(&is_gone))
         else {

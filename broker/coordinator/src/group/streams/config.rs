@@ -89,7 +89,7 @@ impl StreamsConfig {
 
     /// What the assignor goes by, as the group's record has it: a change leads to another assignment.
     #[must_use]
-    pub fn assignment_configs(
+    pub(crate) fn assignment_configs(
         &self,
         image: &MetadataImage,
         group: &str,

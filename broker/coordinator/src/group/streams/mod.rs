@@ -106,7 +106,7 @@ pub fn streams<'a>(groups: &'a Groups, id: &str) -> Option<&'a StreamsGroup> {
 
 /// As [`streams`].
 #[must_use]
-pub fn streams_mut<'a>(groups: &'a mut Groups, id: &str) -> Option<&'a mut StreamsGroup> {
+pub(crate) fn streams_mut<'a>(groups: &'a mut Groups, id: &str) -> Option<&'a mut StreamsGroup> {
     match groups.get_mut(id)? {
         Group::Streams(group) => Some(group),
         Group::Classic(_) | Group::Consumer(_) | Group::Share(_) => None,
@@ -232,7 +232,7 @@ impl StreamsGroup {
     ///
     /// # Errors
     /// The code for every partition of the request.
-    pub fn check_commit(
+    pub(crate) fn check_commit(
         &self,
         context: &RequestContext,
         request: &OffsetCommit,
