@@ -108,6 +108,18 @@ impl GroupShard {
         if is_unknown && instance.is_none() && context.api_version >= MEMBER_ID_REQUIRED_SINCE {
             return Err((Some(member_id), ErrorCode::MemberIdRequired));
         }
+        let protocols = request.protocols.iter().map(|protocol| {
+            // Not a slice of the frame, which would be kept as long as the member.
+            (Arc::from(protocol.name.as_str()), Bytes::copy_from_slice(&protocol.metadata))
+        });
+        let protocols: Vec<_> = protocols.collect();
+        let Some((protocol, metadata)) = protocols.first().cloned() else {
+            return refuse(ErrorCode::InconsistentGroupProtocol);
+        };
+        // A malformed subscription must not replace a static member.
+        let Ok(subscription) = Subscription::read(&metadata) else {
+            return refuse(ErrorCode::InconsistentGroupProtocol);
+        };
         let member = match was {
             Some((known, _)) if **known != *member_id => {
                 if !is_unknown {
@@ -124,17 +136,6 @@ impl GroupShard {
             None => group.member(&member_id),
         };
         let before = member.cloned().unwrap_or_default();
-        let protocols = request.protocols.iter().map(|protocol| {
-            // Not a slice of the frame, which would be kept as long as the member.
-            (Arc::from(protocol.name.as_str()), Bytes::copy_from_slice(&protocol.metadata))
-        });
-        let protocols: Vec<_> = protocols.collect();
-        let Some((protocol, metadata)) = protocols.first().cloned() else {
-            return refuse(ErrorCode::InconsistentGroupProtocol);
-        };
-        let Ok(subscription) = Subscription::read(&metadata) else {
-            return refuse(ErrorCode::InconsistentGroupProtocol);
-        };
         let owned = owned(&subscription.owned, &self.topics);
         let said = MemberMetadata {
             instance_id: instance.clone(),

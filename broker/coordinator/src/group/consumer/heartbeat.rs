@@ -164,16 +164,17 @@ impl GroupShard {
     ) -> Result<(), Refused> {
         let id: Arc<str> = request.group_id.as_str().into();
         let joins = request.member_epoch == 0;
+        // An invalid regular expression must neither upgrade the group nor replace a static member
+        // (KAFKA-21515).
+        let regex = request.subscribed_topic_regex.as_deref().filter(|it| !it.is_empty());
+        let is_checked = || match (regex, &matched) {
+            (Some(regex), Some(matched)) => matched.resolved(regex).map(|_| true),
+            _ => Ok(regex.is_none()),
+        };
         if joins && matches!(self.groups.get(&id), Some(Group::Classic(_))) {
-            // An invalid regular expression must not upgrade the group.
-            if let Some(regex) =
-                request.subscribed_topic_regex.as_deref().filter(|it| !it.is_empty())
-            {
-                let Some(matched) = matched else {
-                    self.match_topics_for(now, token, context, request, fx);
-                    return Ok(());
-                };
-                matched.resolved(regex)?;
+            if !is_checked()? {
+                self.match_topics_for(now, token, context, request, fx);
+                return Ok(());
             }
             self.upgrade(now, &id, fx)?;
             let body = GroupRequestBody::ConsumerGroupHeartbeat(request);
@@ -186,6 +187,10 @@ impl GroupShard {
         let caller = Caller { id: &member_id, instance: request.instance_id.as_deref(), joins };
         self.check_capacity(group, &caller, self.config.consumer.size_max)?;
         if let Some(old) = group.replaced_by(&caller)? {
+            if !regex.is_some_and(|regex| group.knows_regex(regex)) && !is_checked()? {
+                self.match_topics_for(now, token, context, request, fx);
+                return Ok(());
+            }
             group.replace(old, &member_id, fx);
             self.timelines.tell(now, &id, caller.returned(old, &context));
             let body = GroupRequestBody::ConsumerGroupHeartbeat(request);

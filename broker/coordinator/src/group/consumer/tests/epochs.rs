@@ -79,3 +79,36 @@ fn a_change_of_topics_is_found_again_after_a_failed_append() {
     story.settle(&mut [&mut a]);
     assert_eq!(a.count(), 3);
 }
+
+#[test]
+fn an_invalid_regex_does_not_take_the_instance_id() {
+    let mut story = story(2);
+    let mut a = static_member("a", "i");
+    a.beat(&mut story);
+    a.leave(&mut story, -2);
+    let records = story.log.len();
+    let mut b = Consumer { regex: Some("(".into()), ..static_member("b", "i") };
+    assert_eq!(b.beat(&mut story), ErrorCode::InvalidRegularExpression);
+    assert_eq!(story.log.len(), records);
+    let mut c = Consumer { regex: Some("t.*".into()), ..static_member("c", "i") };
+    story.settle(&mut [&mut c]);
+    assert_eq!(c.count(), 2);
+}
+
+#[test]
+fn a_malformed_subscription_does_not_take_the_instance_id() {
+    use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
+    let mut story = story(2);
+    let mut a = static_member("a", "i");
+    a.beat(&mut story);
+    let request = kafka_protocol::messages::JoinGroupRequest::default()
+        .with_group_id(text("g").into())
+        .with_session_timeout_ms(10_000)
+        .with_group_instance_id(Some(text("i")))
+        .with_protocol_type(text("consumer"))
+        .with_protocols(vec![JoinGroupRequestProtocol::default().with_name(text("range"))]);
+    let token = story.ask(9, GroupRequestBody::JoinGroup(request));
+    let GroupResponse::JoinGroup(response) = story.answer(token) else { panic!() };
+    assert_eq!(response.error_code, ErrorCode::InconsistentGroupProtocol as i16);
+    assert_eq!(a.beat(&mut story), ErrorCode::None);
+}
