@@ -16,6 +16,7 @@ pub mod config;
 pub mod consumer;
 mod deadlines;
 pub mod kind;
+mod loaded;
 pub mod lost;
 mod modern;
 mod offsets;
@@ -101,6 +102,7 @@ pub struct GroupShard {
     deletions: BTreeMap<Token, Deletion>,
     /// Downgraded groups until their record is replayed: it holds only the selected protocol.
     downgraded: BTreeMap<Arc<str>, ClassicGroup>,
+    loaded: loaded::LoadedGroups,
 }
 
 /// What undoes one record of a group.
@@ -238,6 +240,7 @@ impl GroupShard {
             deleted_topics: BTreeMap::new(),
             deletions: BTreeMap::new(),
             downgraded: BTreeMap::new(),
+            loaded: BTreeMap::new(),
         }
     }
 
@@ -369,7 +372,8 @@ impl Shard for GroupShard {
         let GroupRequest { context, body } = request;
         let is_being_deleted = body.group().is_some_and(|group| self.is_being_deleted(group));
         let refusal = is_being_deleted.then_some(ErrorCode::CoordinatorLoadInProgress);
-        if let Some(code) = refusal.or_else(|| self.refuses_classic(&body)) {
+        let refusal = refusal.or_else(|| self.refuses_classic(&body));
+        if let Some(code) = refusal.or_else(|| self.check_loaded_id(&body)) {
             let request = GroupRequest { context, body };
             fx.replies.push((token, Self::refuse(request, code)));
             return;
@@ -619,6 +623,7 @@ impl Shard for GroupShard {
                 self.timelines.tell(now, group.id(), Happening::Loaded { members });
             }
         }
+        self.note_loaded_members();
         self.rebalance_loaded(now, fx);
         self.expiry_check = Some(now.clock + self.config.offsets_retention_check_interval);
     }

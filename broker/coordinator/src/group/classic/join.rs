@@ -11,6 +11,7 @@ use protocol_compat::ErrorCode;
 use super::leave::drop_member;
 use super::{ClassicGroup, JoinTimer, Member, State, text};
 use crate::group::kind::{Group, classic, classic_mut};
+use crate::group::loaded::note_protocols;
 use crate::group::records::group_record;
 use crate::group::timeline::{Happening, Silence, millis, words};
 use crate::group::{Continuation, Fx, GroupResponse, GroupShard, RequestContext};
@@ -159,14 +160,22 @@ impl GroupShard {
         let Some(group) = classic(&self.groups, id) else {
             return refuse(ErrorCode::UnknownMemberId);
         };
+        let name = Arc::clone(join.instance_id.as_ref().unwrap_or(&join.member_id));
         if !group.supports(&join.protocol_type, &join.protocols) {
-            return refuse(ErrorCode::InconsistentGroupProtocol);
+            if group.protocol_type.as_ref() != Some(&join.protocol_type) {
+                return refuse(ErrorCode::InconsistentGroupProtocol);
+            }
+            let offered = Vec::from_iter(join.protocols.iter().map(|(name, _)| &**name));
+            self.check_loaded_protocols(now, id, &name, &offered, fx).or_else(refuse)?;
         }
+        let count = join.protocols.len();
         if is_unknown {
-            self.join_new(now, id, join, fx)
+            self.join_new(now, id, join, fx)?;
         } else {
-            self.join_known(now, id, join, fx)
+            self.join_known(now, id, join, fx)?;
         }
+        note_protocols(&mut self.loaded, id, &name, count);
+        Ok(())
     }
 
     /// Whether a group takes one who joins. While it rebalances, those count that have joined: so a group that has grown

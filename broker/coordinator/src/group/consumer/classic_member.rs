@@ -16,6 +16,7 @@ use super::heartbeat::{Answer, Beat, changes_rack};
 use super::{ConsumerGroup, Member};
 use crate::group::classic::{heartbeat_response, join_failed, sync_failed, text};
 use crate::group::kind::{consumer, consumer_mut};
+use crate::group::loaded::note_protocols;
 use crate::group::modern::heartbeat::{Caller, Stage};
 use crate::group::records::consumer::{ClassicMember, ConsumerRecord, MemberMetadata, MemberState};
 use crate::group::subscription::{NamedPartitions, Subscription, write_assignment};
@@ -98,13 +99,23 @@ impl GroupShard {
         let Some(group) = consumer(&self.groups, &id) else {
             return refuse(ErrorCode::UnknownMemberId);
         };
-        let was = instance.as_deref().and_then(|instance| group.static_member(instance));
         let caller = Caller { id: &member_id, instance: instance.as_deref(), joins: true };
         self.check_capacity(group, &caller, self.config.consumer.size_max)
             .map_err(|refused| (None, refused.code))?;
-        if *request.protocol_type != *CONSUMER || !group.knows_classic(&request.protocols) {
+        if *request.protocol_type != *CONSUMER {
             return refuse(ErrorCode::InconsistentGroupProtocol);
         }
+        let name = instance.as_deref().unwrap_or(&member_id);
+        if !group.knows_classic(&request.protocols) {
+            let offered = Vec::from_iter(request.protocols.iter().map(|it| it.name.as_str()));
+            if let Err(code) = self.check_loaded_protocols(now, &id, name, &offered, fx) {
+                // An `Err` would discard the record of the new group epoch.
+                fx.replies.push((token, join_failed("", code)));
+                return Ok(());
+            }
+        }
+        let group = consumer(&self.groups, &id).ok_or((None, ErrorCode::UnknownMemberId))?;
+        let was = instance.as_deref().and_then(|instance| group.static_member(instance));
         if is_unknown && instance.is_none() && context.api_version >= MEMBER_ID_REQUIRED_SINCE {
             return Err((Some(member_id), ErrorCode::MemberIdRequired));
         }
@@ -136,6 +147,7 @@ impl GroupShard {
             None => group.member(&member_id),
         };
         let before = member.cloned().unwrap_or_default();
+        note_protocols(&mut self.loaded, &id, name, protocols.len());
         let owned = owned(&subscription.owned, &self.topics);
         let said = MemberMetadata {
             instance_id: instance.clone(),

@@ -443,7 +443,7 @@ impl ConsumerGroup {
     }
 
     /// The next epoch.
-    pub(super) fn put_epoch(&self, metadata_hash: i64, fx: &mut Fx) {
+    pub(crate) fn put_epoch(&self, metadata_hash: i64, fx: &mut Fx) {
         let epoch = GroupEpoch { epoch: self.epoch().saturating_add(1), metadata_hash };
         tracing::debug!(group = %self.id, epoch = epoch.epoch, "started consumer group rebalance");
         fx.records.push(ConsumerRecord::Epoch(Some(epoch)).write(&self.id));

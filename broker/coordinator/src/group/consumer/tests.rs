@@ -2,6 +2,7 @@
 
 mod conversions;
 mod epochs;
+mod failovers;
 
 use kafka_protocol::messages as m;
 use kafka_protocol::messages::{GroupId, TopicName};

@@ -50,6 +50,9 @@ pub(crate) struct ClassicConsumer {
     pub(crate) owned_ids: Owned,
     /// The partition counts for which it assigned, if it leads.
     pub(crate) watched: BTreeMap<Arc<str>, i32>,
+    /// A fatal error is kept in `failure`, and does not fail the test.
+    pub(crate) may_fail: bool,
+    pub(crate) failure: Option<ErrorCode>,
     step: Step,
 }
 
@@ -133,11 +136,6 @@ impl ClassicConsumer {
                     self.id = joined.member_id.to_string();
                     self.step = Step::Join;
                 }
-                // A loaded group knows only the selected protocol of its members.
-                ErrorCode::InconsistentGroupProtocol if self.protocols == COOPERATIVE => {
-                    self.protocols = BOTH;
-                    self.step = Step::Join;
-                }
                 code => self.fail(code),
             },
             Some(GroupResponse::SyncGroup(synced)) => match error(synced.error_code) {
@@ -150,15 +148,17 @@ impl ClassicConsumer {
 
     fn fail(&mut self, code: ErrorCode) {
         match code {
-            ErrorCode::RebalanceInProgress | ErrorCode::CoordinatorNotAvailable => {
+            ErrorCode::RebalanceInProgress
+            | ErrorCode::CoordinatorNotAvailable
+            | ErrorCode::CoordinatorLoadInProgress => {
                 self.step = Step::Join;
             }
             ErrorCode::IllegalGeneration => self.lose_partitions(),
-            // A failover loses a static member's new id until the leader's assignment is stored.
-            ErrorCode::UnknownMemberId | ErrorCode::FencedInstanceId => {
+            ErrorCode::UnknownMemberId => {
                 self.id.clear();
                 self.lose_partitions();
             }
+            _ if self.may_fail => self.failure = Some(code),
             _ => panic!("the consumer got the fatal error {code:?}: {self:?}"),
         }
     }
