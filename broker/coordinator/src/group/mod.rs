@@ -610,7 +610,10 @@ impl Shard for GroupShard {
         for group in self.groups.values_mut() {
             let session = self.config.session_timeout(group.kind(), image, group.id());
             match group {
-                Group::Classic(group) => group.begin_sessions(now.clock),
+                Group::Classic(group) => {
+                    group.begin_sessions(now.clock);
+                    group.schedule_partition_check(now.clock);
+                }
                 Group::Consumer(group) => group.begin_sessions(now.clock, session),
                 Group::Share(group) => group.begin_sessions(now.clock, session),
                 Group::Streams(group) => group.begin_sessions(now.clock, session),
@@ -661,7 +664,7 @@ impl Shard for GroupShard {
                     Group::Classic(_) | Group::Streams(_) => {}
                 }
             }
-            self.rebalance_downgraded(now, &changed, fx);
+            self.classic_topics_changed(now, &changed, fx);
         }
         if !delta.deleted_topics.is_empty() {
             self.topics_deleted(delta, fx);

@@ -371,6 +371,9 @@ impl GroupShard {
             && group.select_protocol() == group.protocol
             && !group.is_revoking(&before)
         {
+            if was_leader {
+                group.schedule_partition_check(now.clock);
+            }
             let skips = join.version >= SKIP_ASSIGNMENT_SINCE;
             let mut response = group.joined(new, skips && was_leader);
             if skips {

@@ -116,6 +116,7 @@ impl GroupShard {
         }
         self.expire_sync(now, id, fx);
         self.expire_join(now, id, fx);
+        self.check_partitions(now, id, fx);
     }
 
     /// Members that have not asked for their parts in time are out, also where the others have theirs already: what was

@@ -158,6 +158,8 @@ pub struct ClassicGroup {
     /// The group was a consumer group and has had no join phase since, so its leader does not know
     /// that it leads. The record of such a group has members and no leader.
     pub is_downgraded: bool,
+    /// When the coordinator looks for partitions that a static leader has missed.
+    pub partition_check: Option<Instant>,
 }
 
 impl ClassicGroup {
@@ -179,6 +181,7 @@ impl ClassicGroup {
             sync_deadline: None,
             new_member_added: false,
             is_downgraded: false,
+            partition_check: None,
         }
     }
 
@@ -494,7 +497,9 @@ impl ClassicGroup {
     /// The deadlines other than those of sessions.
     fn timers(&self) -> impl Iterator<Item = Instant> {
         let join = self.join_timer.map(|timer| timer.deadline);
-        [self.invited.next_deadline(), join, self.sync_deadline].into_iter().flatten()
+        [self.invited.next_deadline(), join, self.sync_deadline, self.partition_check]
+            .into_iter()
+            .flatten()
     }
 
     /// Members that are taken for dead now, and after how long a silence.

@@ -7,7 +7,7 @@
 //!
 //! `KELDA_SEEDS=0-50000 cargo test --release -p kelda-coordinator converted_consumer_histories`
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::PartitionIndex;
@@ -140,27 +140,23 @@ impl History {
     /// A static member restarts with a random protocol, and a dynamic one leaves.
     fn restart(&mut self, at: usize) {
         let mut old = self.clients.swap_remove(at);
-        let (instance, watched) = match &mut old {
+        let instance = match &mut old {
             Client::Classic(old) => {
                 if old.instance.is_none() {
                     old.leave(&mut self.story);
                 }
-                (old.instance.take(), std::mem::take(&mut old.watched))
+                old.instance.take()
             }
             Client::Modern(old) => {
                 if self.random.below(8) > 0 {
                     old.leave(&mut self.story, if old.instance.is_some() { -2 } else { -1 });
                 }
-                (old.instance.take(), BTreeMap::new())
+                old.instance.take()
             }
         };
         if instance.is_some() {
             let is_classic = self.random.below(2) == 0;
-            let mut new = self.start(is_classic, instance, old.topics());
-            if let Client::Classic(new) = &mut new {
-                // No broker can tell a static leader what changed while it was away (KIP-814).
-                new.watched = watched;
-            }
+            let new = self.start(is_classic, instance, old.topics());
             self.clients.push(new);
         }
     }

@@ -49,7 +49,7 @@ pub(crate) struct ClassicConsumer {
     /// The same partitions, with the topic ids of the time at which it got them.
     pub(crate) owned_ids: Owned,
     /// The partition counts for which it assigned, if it leads.
-    pub(crate) watched: BTreeMap<Arc<str>, i32>,
+    watched: BTreeMap<Arc<str>, i32>,
     /// A fatal error is kept in `failure`, and does not fail the test.
     pub(crate) may_fail: bool,
     pub(crate) failure: Option<ErrorCode>,
@@ -201,9 +201,10 @@ impl ClassicConsumer {
     }
 
     fn sync(&mut self, story: &mut Story, joined: &m::JoinGroupResponse) {
-        let mut assignments = Vec::new();
-        if !joined.skip_assignment {
-            assignments = self.assign(story, joined);
+        // A leader that skips the assignment watches the topics as they are now.
+        let mut assignments = self.assign(story, joined);
+        if joined.skip_assignment {
+            assignments.clear();
         }
         let request = m::SyncGroupRequest::default()
             .with_group_id(GroupId(text("g")))

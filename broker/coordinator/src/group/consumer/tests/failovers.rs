@@ -100,3 +100,23 @@ fn a_loaded_static_member_restarts_at_once_without_the_selected_protocol() {
         assert!(back.is_about_to_sync());
     }
 }
+
+#[test]
+fn partitions_that_were_added_while_a_static_leader_restarted_are_assigned() {
+    for (partitions, reloads) in [(4, false), (4, true), (6, false), (6, true)] {
+        let mut story = story(4);
+        story.run_to(&mut [&mut member(Some("i"), BOTH)], &[4]);
+        story.cluster(|cluster| cluster.topic("t", partitions));
+        let mut back = member(Some("i"), BOTH);
+        story.run_to(&mut [&mut back], &[4]);
+        if reloads {
+            story = story.reload();
+        }
+        for _ in 0..30 {
+            story.sleep_ms(1_000);
+            back.step(&mut story);
+        }
+        let generation = if partitions == 4 { 1 } else { 2 };
+        assert_eq!((i32::try_from(back.count()), back.generation), (Ok(partitions), generation));
+    }
+}
