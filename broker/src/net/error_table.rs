@@ -150,7 +150,7 @@ fn row(api: Api) -> Option<Row> {
         Api::OffsetForLeaderEpoch => of_partition(&[PARTITION, LEADER_EPOCH, &[KafkaStorageError]]),
         Api::DeleteRecords => of_partition(&[
             PARTITION,
-            &[KafkaStorageError, RequestTimedOut, OffsetOutOfRange],
+            &[KafkaStorageError, RequestTimedOut, OffsetOutOfRange, OffsetNotAvailable],
             &[InvalidTopicException, PolicyViolation],
         ]),
         Api::DescribeProducers => {
@@ -186,7 +186,7 @@ fn row(api: Api) -> Option<Row> {
             GROUP,
             &[UnknownMemberId, FencedInstanceId, MemberIdRequired, RebalanceInProgress],
             &[InconsistentGroupProtocol, InvalidSessionTimeout, GroupMaxSizeReached],
-            &[GroupIdNotFound, PolicyViolation],
+            &[PolicyViolation],
         ]),
         // The member joins again, and that request waits for the load (KAFKA-21468).
         Api::SyncGroup => Row {
@@ -324,7 +324,8 @@ fn row(api: Api) -> Option<Row> {
         // The consumer throws if a partition has a share coordinator's error. The results of the
         // acknowledgements in a ShareFetch response follow the row of ShareAcknowledge.
         Api::ShareFetch => Row {
-            replaced: &[SHARE_STATE],
+            // After a deletion of records, the next fetch starts at the new log start offset.
+            replaced: &[SHARE_STATE, &[(OffsetOutOfRange, None)]],
             ..of_partition(&[PARTITION, LEADER_EPOCH, SHARE_SESSION, &[CorruptMessage]])
         },
         Api::ShareAcknowledge => Row {
@@ -518,6 +519,7 @@ mod tests {
             (Api::Fetch, 12, RequestTimedOut, NotLeaderOrFollower),
             (Api::ListOffsets, 4, OffsetNotAvailable, LeaderNotAvailable),
             (Api::WriteTxnMarkers, 1, CoordinatorLoadInProgress, NotLeaderOrFollower),
+            (Api::ShareFetch, 1, OffsetOutOfRange, None),
             (Api::ShareFetch, 1, CoordinatorNotAvailable, NotLeaderOrFollower),
         ] {
             assert_eq!(translate(api, version, code), sent, "{api:?} v{version}: {code}");
