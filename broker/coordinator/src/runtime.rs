@@ -316,7 +316,10 @@ impl<S: Shard> Runtime<S> {
                 Some(ErrorCode::CoordinatorLoadInProgress)
             }
             None => Some(ErrorCode::NotCoordinator),
-            Some(slot) if slot.in_flight_bytes >= config.in_flight_bytes_max => {
+            Some(slot)
+                if slot.in_flight_bytes >= config.in_flight_bytes_max
+                    && !S::is_keep_alive(&request) =>
+            {
                 Some(ErrorCode::CoordinatorLoadInProgress)
             }
             Some(_) => None,

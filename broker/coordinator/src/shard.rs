@@ -216,6 +216,11 @@ pub trait Shard {
     /// Turns a reply that waited for its records into the one for their failure.
     fn fail(response: Self::Response, code: ErrorCode) -> Self::Response;
 
+    /// Whether a request only keeps a session alive, and so passes the bound on uncommitted bytes.
+    fn is_keep_alive(_request: &Self::Request) -> bool {
+        false
+    }
+
     /// Whether a batch of these records is rejected if it exceeds `max.message.bytes`.
     fn is_size_limited(_records: &[CoordinatorRecord]) -> bool {
         false

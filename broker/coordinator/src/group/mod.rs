@@ -591,6 +591,11 @@ impl Shard for GroupShard {
         }
     }
 
+    /// A refused Heartbeat would reach its member as a success, without having renewed the session.
+    fn is_keep_alive(request: &GroupRequest) -> bool {
+        matches!(request.body, GroupRequestBody::Heartbeat(_))
+    }
+
     /// Offsets stay readable after a failover that leaves the ISR below its minimum. At worst a
     /// reader sees a commit that was requested but not acknowledged.
     fn awaits_loaded_records() -> bool {
