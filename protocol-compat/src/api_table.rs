@@ -278,9 +278,8 @@ const fn selected<T>(found: &([T; APIS.len()], usize)) -> &[T] {
 /// The APIs of broker listeners, ordered by key.
 pub const TABLE: &[ApiRow] = selected(select!(Broker | Both | Forwarded => wire));
 /// The APIs that only controller listeners serve, except those of Raft.
+#[cfg(test)]
 pub(crate) const CONTROLLER_TABLE: &[ApiRow] = selected(select!(Controller => wire));
-/// The keys in [`TABLE`] that controller listeners also serve.
-pub(crate) const ALSO_BY_CONTROLLERS: &[i16] = selected(select!(Both | Forwarded => wire.key));
 
 /// The API with this key, if a listener of this kind serves it.
 #[must_use]
@@ -412,7 +411,6 @@ mod tests {
             assert!(served.is_sorted_by(|a, b| a.wire.key < b.wire.key));
         }
         assert!(CONTROLLER_TABLE.iter().all(|row| lookup(row.key).is_none()));
-        assert!(ALSO_BY_CONTROLLERS.iter().all(|key| lookup(*key).is_some()));
         for row in TABLE.iter().chain(CONTROLLER_TABLE) {
             assert!(row.min <= row.crate_min && row.crate_min <= row.request_max, "{}", row.name);
             assert!(row.request_max <= row.max && row.response_max <= row.max, "{}", row.name);

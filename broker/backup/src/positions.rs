@@ -86,6 +86,7 @@ impl Positions {
     }
 
     /// Makes each save keep the positions as an earlier state, too.
+    #[cfg(test)]
     pub(crate) fn keep_states(&mut self) {
         self.keeps_states = true;
     }

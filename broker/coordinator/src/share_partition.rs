@@ -270,6 +270,7 @@ impl SharePartition {
 
     /// How many records are with consumers.
     #[must_use]
+    #[cfg(test)]
     pub(crate) fn acquired_count(&self) -> i64 {
         let acquired =
             self.runs.iter().filter(|(_, run)| matches!(run.state, State::Acquired { .. }));

@@ -330,8 +330,7 @@ pub(super) const fn handler(api: Api) -> Handler {
         Api::DeleteShareGroupState => on!(|c, r| share_state::delete(c.core, r).await),
         Api::ReadShareGroupStateSummary => on!(|c, r| share_state::summary(c.core, r).await),
         Api::StreamsGroupHeartbeat => {
-            on!(|c, r| streams_groups::heartbeat_as(c.core, &c.context(), Some(c.origin()), r)
-                .await)
+            on!(|c, r| streams_groups::heartbeat(c.core, &c.context(), Some(c.origin()), r).await)
         }
         Api::StreamsGroupDescribe => {
             query!(|c, r| streams_groups::describe(c.core, &c.context(), r).await)

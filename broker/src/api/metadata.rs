@@ -28,16 +28,7 @@ use crate::net::context::Context;
 use crate::quota::ClientLimits;
 use crate::runtime::clock::monotonic;
 
-/// Handles a request of a client without quotas.
-pub(crate) async fn handle(
-    core: &Rc<Core>,
-    context: &Context,
-    request: MetadataRequest,
-) -> MetadataResponse {
-    respond_to(core, context, None, None, request).await
-}
-
-/// As [`handle`]. The audit log names `origin` as the creator of missing topics.
+/// Handles a request. The audit log names `origin` as the creator of missing topics.
 pub(super) async fn respond_to(
     core: &Rc<Core>,
     context: &Context,

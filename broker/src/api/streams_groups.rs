@@ -36,18 +36,9 @@ const CREATION_MS: i32 = 30_000;
 /// Topics whose errors are told.
 const ERRORS_TOLD: usize = 3;
 
-/// StreamsGroupHeartbeat v0 to v1. KIP-1071. Makes the topics that the application needs for itself, so that the next heartbeat finds
-/// them.
-pub(crate) async fn heartbeat(
-    core: &Rc<Core>,
-    context: &Context,
-    wire: StreamsGroupHeartbeatRequest,
-) -> StreamsGroupHeartbeatResponse {
-    heartbeat_as(core, context, None, wire).await
-}
-
-/// [`heartbeat`] with the member's permissions, and with its name in the audit log.
-pub(super) async fn heartbeat_as(
+/// StreamsGroupHeartbeat v0 to v1. KIP-1071. Creates the application's internal topics for the next
+/// heartbeat, with the member's permissions and with its name in the audit log.
+pub(super) async fn heartbeat(
     core: &Rc<Core>,
     context: &Context,
     origin: Option<Origin<'_>>,

@@ -21,8 +21,7 @@ use kelda_coordinator::marker::{Marker, Transactional};
 use kelda_coordinator::shard::{Job, Shard};
 use kelda_coordinator::share::{ShareKey, ShareRequest, ShareResponse};
 use kelda_coordinator::topics::{OFFSETS_TOPIC, SHARE_STATE_TOPIC, TRANSACTION_TOPIC};
-use kelda_coordinator::txn::{Markers, TxnRequest, TxnView};
-use kelda_coordinator::view::GroupView;
+use kelda_coordinator::txn::{Markers, TxnRequest};
 use kelda_coordinator::{
     Action, Event, GroupShard, Loading, Now, Runtime, RuntimeConfig, ShareShard, Token, TxnShard,
 };
@@ -236,12 +235,6 @@ impl Coordinators {
         }))
     }
 
-    /// The groups of this core, for its metrics.
-    #[must_use]
-    pub(crate) fn groups(&self) -> Vec<GroupView> {
-        self.runtime.borrow().shards().flat_map(GroupShard::views).collect()
-    }
-
     /// What happened in a group; `None` if nothing is known of it on this core.
     #[must_use]
     pub(crate) fn timeline(&self, group: &str) -> Option<Told> {
@@ -279,14 +272,6 @@ impl Coordinators<TxnShard> {
             RuntimeConfig { batch_bytes_max: config.message_max_bytes, ..RuntimeConfig::default() };
         let txn = config.transactions;
         Self::over(Runtime::new(limits, move |index, _| TxnShard::new(txn).with_partition(index)))
-    }
-
-    /// The transactions of this core, for its metrics.
-    #[must_use]
-    pub(crate) fn view(&self) -> TxnView {
-        let mut view = TxnView::default();
-        self.runtime.borrow().shards().for_each(|shard| view.add(&shard.view()));
-        view
     }
 }
 

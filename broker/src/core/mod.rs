@@ -30,7 +30,7 @@ use protocol_compat::compression::Unpacker;
 use protocol_compat::ids::Timestamp;
 use storage::disk::{Completion, Engine, Op, Ticket};
 use storage::log::Appended;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 
 use crate::api::api_versions;
@@ -297,12 +297,6 @@ impl Core {
         &self.shared.config
     }
 
-    /// This core's even part of `queued.max.request.bytes`. The limit holds for all cores together.
-    #[must_use]
-    pub(crate) fn in_flight_max(&self) -> usize {
-        self.config().queued_max_bytes.div_ceil(self.shared.placement.count())
-    }
-
     /// The metadata that this core has applied.
     #[must_use]
     pub(crate) fn image(&self) -> Arc<MetadataImage> {
@@ -524,7 +518,6 @@ impl Core {
 #[derive(Debug, Default)]
 pub(crate) struct InFlight {
     bytes: Cell<usize>,
-    fewer: Notify,
 }
 
 impl InFlight {
@@ -542,13 +535,5 @@ impl InFlight {
     /// Its log has it.
     pub(crate) fn remove(&self, bytes: usize) {
         self.bytes.set(self.bytes.get().saturating_sub(bytes));
-        self.fewer.notify_waiters();
-    }
-
-    /// Waits until there are fewer than `limit`.
-    pub(crate) async fn below(&self, limit: usize) {
-        while self.bytes.get() >= limit {
-            self.fewer.notified().await;
-        }
     }
 }

@@ -240,13 +240,6 @@ pub(crate) struct Parts {
 }
 
 impl Shared {
-    /// Of a broker that begins.
-    #[must_use]
-    pub(crate) fn new(parts: Parts) -> Self {
-        let security = Security::unloaded(&parts.config);
-        Self::with_security(parts, security)
-    }
-
     pub(crate) fn with_security(parts: Parts, security: Arc<Security>) -> Self {
         let Parts { config, mailboxes, .. } = parts;
         let cores = u16::try_from(mailboxes.len()).unwrap_or(u16::MAX);

@@ -335,6 +335,7 @@ impl Sessions {
 
     /// None.
     #[must_use]
+    #[cfg(test)]
     pub(crate) fn is_empty(&self) -> bool {
         self.sessions.is_empty()
     }

@@ -25,6 +25,22 @@ struct Node {
 /// Tells which images were published, by any node.
 type Published = mpsc::UnboundedSender<()>;
 
+fn start_links(
+    speaker: Speaker,
+    others: BTreeMap<BrokerId, Address>,
+    is_fixed: bool,
+    socket: Option<BoundListener>,
+) -> (Links, LinksThread) {
+    const LISTENER: &str = "CONTROLLER";
+    let config = Arc::<BrokerConfig>::default();
+    let security = Security::load(&config).expect("no security settings");
+    security.add_plaintext(LISTENER);
+    let listeners = socket.map(|socket| (LISTENER.into(), socket)).into_iter().collect();
+    let serve = crate::server::controller_listener::run;
+    Links::start_with(speaker, others, is_fixed, listeners, config, security, serve)
+        .expect("a thread")
+}
+
 fn start(
     id: BrokerId,
     voters: &[(BrokerId, u16)],
@@ -49,9 +65,7 @@ fn start(
     let speaker = Speaker { cluster_id: identity.cluster_id.clone(), id, endpoints: Vec::new() };
     let others = voters.iter().filter(|(other, _)| *other != id);
     let others = others.map(|(id, port)| (*id, ("127.0.0.1".to_owned(), *port))).collect();
-    let (links, thread) =
-        Links::start(speaker, others, false, Some(listener.into()), Arc::default())
-            .expect("a thread");
+    let (links, thread) = start_links(speaker, others, false, Some(listener.into()));
     let (log_dir, directory_id) = identity.metadata;
     let mut config = ControllerConfig::new(id, identity.cluster_id, log_dir, directory_id);
     config.quorum = quorum;
@@ -139,8 +153,7 @@ async fn heartbeats_do_not_wait_behind_other_requests() {
     let port = listener.local_addr().expect("bound").port();
     let speaker = Speaker { cluster_id: "c".to_owned(), id: BrokerId(1), endpoints: Vec::new() };
     let others = BTreeMap::from([(BrokerId(2), ("127.0.0.1".to_owned(), port))]);
-    let (links, thread) =
-        Links::start(speaker, others, true, None, Arc::default()).expect("a thread");
+    let (links, thread) = start_links(speaker, others, true, None);
     for key in [19, HEARTBEAT] {
         let call = Call { key, version: 0, body: Bytes::new(), then: Box::new(drop) };
         links.way(key, BrokerId(2)).expect("known").send(call);

@@ -309,18 +309,8 @@ impl Directories {
         }
     }
 
-    /// Opens the log of a partition, making it where there is none, and recovers it after an unclean stop.
-    ///
-    /// # Errors
-    /// Its directory is offline or not ours, or the log cannot be read.
-    pub(crate) fn open_partition(
-        &self,
-        request: &OpenLog,
-    ) -> Result<(DirectoryId, Log), OpenError> {
-        self.open_log(request, false)
-    }
-
-    /// As [`Self::open_partition`]. The log of a tiered topic may start below its first segment.
+    /// Opens or creates the log of a partition, and recovers it after an unclean stop.
+    /// The log of a tiered topic may start below its first segment.
     pub(crate) fn open_log(
         &self,
         request: &OpenLog,
@@ -444,18 +434,6 @@ impl Directories {
     fn holder(&self, partition: &TopicPartition, topic_id: TopicId) -> Option<&Directory> {
         let mut online = self.list.iter().filter(|directory| !directory.is_offline());
         online.find(|directory| directory.log_dir.holds(partition, topic_id))
-    }
-
-    /// Where partitions of a topic are that are not open.
-    #[must_use]
-    pub(crate) fn find(
-        &self,
-        topic_id: TopicId,
-        partitions: Vec<TopicPartition>,
-    ) -> Vec<(DirectoryId, TopicPartition)> {
-        let find =
-            |partition: TopicPartition| Some((self.holder(&partition, topic_id)?.id(), partition));
-        partitions.into_iter().filter_map(find).collect()
     }
 
     /// Removes what was marked deleted in a directory; what resists, and what is left when the broker stops, is for the next start.
@@ -662,12 +640,8 @@ impl Directories {
         }
     }
 
-    /// The clean stop, once all logs are closed.
-    pub(crate) fn close(&self, broker_epoch: i64) {
-        self.close_all(broker_epoch);
-    }
-
-    /// As [`Self::close`]. Returns the paths of the directories that got no clean-shutdown marker.
+    /// Completes a clean stop, once all logs are closed.
+    /// Returns the paths of the directories that got no clean-shutdown marker.
     pub(crate) fn close_all(&self, broker_epoch: i64) -> Vec<String> {
         let is_unclean = |directory: &&Directory| {
             let closed = directory.log_dir.close(broker_epoch).inspect_err(|error| {
@@ -768,7 +742,7 @@ mod tests {
             config: LogConfig::default(),
             now: Timestamp(0),
         };
-        directories.open_partition(&request).expect("a log").0
+        directories.open_log(&request, false).expect("a log").0
     }
 
     #[test]

@@ -18,7 +18,6 @@ use tokio::sync::Notify;
 use self::books::{Books, LAST_PIECES};
 pub(crate) use self::books::{Need, Shortage};
 use crate::runtime::device::Device;
-use crate::runtime::disks::DiskSpace;
 use crate::runtime::disks::Reading;
 use crate::runtime::lock;
 
@@ -268,7 +267,12 @@ impl Space {
 /// The state of the file system.
 impl Space {
     /// Takes a look's result; `Some` when the directory is low from now on (true), or no longer (false).
-    pub(crate) fn refresh(&self, space: DiskSpace, mark: Option<u64>) -> Option<bool> {
+    #[cfg(test)]
+    pub(crate) fn refresh(
+        &self,
+        space: crate::runtime::disks::DiskSpace,
+        mark: Option<u64>,
+    ) -> Option<bool> {
         let was_low = self.is_low();
         self.update(Reading { bytes: space, files: None }, mark, 0);
         Some(self.is_low()).filter(|is_low| *is_low != was_low)
@@ -391,6 +395,7 @@ impl Space {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::runtime::disks::DiskSpace;
 
     const GIB: u64 = 1 << 30;
 

@@ -13,19 +13,6 @@ use super::view::{LedView, PartitionView, Row, Scrape};
 use crate::core::shared::Shared;
 use crate::fetch::remote_offsets::Position;
 
-/// Writes all of them.
-pub(crate) fn write(
-    text: &mut Text,
-    shared: &Shared,
-    scrape: &Scrape,
-    rows: &[Row<'_>],
-    lags: &Lags,
-) {
-    let mut groups = GroupLags::new(usize::MAX);
-    lags.0.iter().for_each(|group| groups.add(group));
-    write_measured(text, shared, scrape, rows, &groups);
-}
-
 /// `rows` are the partitions that this broker leads.
 pub(super) fn write_measured(
     text: &mut Text,
@@ -129,21 +116,7 @@ pub(crate) struct GroupLag {
     pub partitions: Vec<Lag>,
 }
 
-impl Lags {
-    /// The lags in records, without their ages.
-    #[must_use]
-    pub(crate) fn of(scrape: &Scrape) -> Self {
-        let ends = scrape.view.high_watermarks();
-        let groups = scrape.view.groups.iter().map(|group| {
-            let mut lags = GroupLag::unmeasured(group, &group.offsets);
-            for lag in &mut lags.partitions {
-                lag.set_end(ends.get(&(&*lag.topic, lag.partition)).copied(), 0);
-            }
-            lags
-        });
-        Self(groups.collect())
-    }
-}
+impl Lags {}
 
 impl GroupLag {
     pub(super) fn unmeasured(group: &GroupView, offsets: &[Position]) -> Self {

@@ -26,7 +26,6 @@ pub(crate) mod view;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use kelda_exposition::meters::Meters;
 use kelda_exposition::text::{Labels, Text};
 
 use self::group_lags::GroupLags;
@@ -35,23 +34,11 @@ use crate::remote_log::stats::Stats;
 use crate::runtime::clock::monotonic;
 use crate::runtime::tasks::Task;
 
-pub(crate) use crate::runtime::stats::counters::{Counters, Flow, Traffic};
-pub(crate) use crate::runtime::stats::registry::Metrics;
-
 /// How long a scrape waits for a core that does not run at all.
 const BLOCKED_AFTER: Duration = Duration::from_millis(1_500);
 
 /// The memory of a partition in a scrape: its view, its labels and its high watermark.
 const PARTITION_BYTES: usize = size_of::<view::PartitionView>() + 200;
-
-/// The whole page, in memory. The admin listener streams a [`Snapshot`] instead.
-pub(crate) async fn page(shared: &Arc<Shared>, meters: &mut Meters) -> Vec<u8> {
-    let snapshot = Snapshot::take(shared).await;
-    let (dialects, now) = (shared.config.metrics_dialects, snapshot.began);
-    let mut text = Text::default();
-    snapshot.write(&mut text, shared, |page| dialects.translate(page, meters, now));
-    text.finish().into_bytes()
-}
 
 /// What one scrape has collected. Writing it asks no core.
 #[derive(Debug)]

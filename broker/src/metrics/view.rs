@@ -1,6 +1,6 @@
 //! What a scrape sees: each core tells of what it owns, and the parts are put together.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -226,18 +226,7 @@ pub(crate) struct View {
 }
 
 impl View {
-    /// What a core owns, in one step. Runs on that core.
-    #[must_use]
-    pub(crate) fn of(core: &Rc<Core>) -> Self {
-        Self {
-            partitions: PartitionView::of(core, core.partitions.all()).collect(),
-            groups: core.coordinators.groups(),
-            transactions: core.txn_coordinators.view(),
-            ..Self::of_counters(core)
-        }
-    }
-
-    /// As [`Self::of`], but the core serves requests between short steps, and the groups are
+    /// Collects what a core owns. The core serves requests between short steps, and the groups are
     /// returned apart and without their offsets.
     async fn in_steps(core: &Rc<Core>) -> (Self, Vec<(GroupView, GroupSource)>) {
         let mut view = Self::of_counters(core);
@@ -307,6 +296,7 @@ impl View {
 
     /// Each partition with its labels, which many families share.
     #[must_use]
+    #[cfg(test)]
     pub(crate) fn rows(&self) -> Vec<Row<'_>> {
         self.rows_within(usize::MAX)
     }
@@ -321,12 +311,6 @@ impl View {
             (Labels::new(&[("topic", &partition.topic), ("partition", &index)]), partition)
         });
         rows.collect()
-    }
-
-    /// The high watermarks of the partitions that this broker leads.
-    pub(super) fn high_watermarks(&self) -> HashMap<(&str, PartitionIndex), Offset> {
-        let led = self.partitions.iter().filter(|partition| partition.led.is_some());
-        led.map(|it| ((&*it.topic, it.index), it.high_watermark)).collect()
     }
 
     fn add(&mut self, other: Self) {
@@ -371,17 +355,7 @@ pub(crate) struct Scrape {
     pub image: Arc<MetadataImage>,
 }
 
-/// Asks every core. A core that has stopped tells nothing.
-pub(crate) async fn scrape(shared: &Shared) -> Scrape {
-    let cores = Vec::from_iter(shared.placement.cores().map(|id| (id, ())));
-    let parts = ask_cores(shared, cores, |core, ()| async move { View::of(&core) }).await;
-    let mut view = View::default();
-    parts.into_iter().for_each(|part| view.add(part));
-    view.groups.sort_unstable_by(|a, b| a.id.cmp(&b.id));
-    Scrape::of(shared, view)
-}
-
-/// As [`scrape`], without stalling a core and without the groups' offsets. Returns the source of
+/// Asks every core, without stalling a core and without the groups' offsets. Returns the source of
 /// each group, in the order of [`View::groups`].
 pub(super) async fn scrape_in_steps(shared: &Shared) -> (Scrape, Vec<GroupSource>) {
     let cores = Vec::from_iter(shared.placement.cores().map(|id| (id, ())));

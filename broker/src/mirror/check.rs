@@ -68,8 +68,7 @@ async fn check_source(
     let selected = Vec::from_iter(view.topics.keys().filter(|it| view.selects(&selection, it)));
     (findings.cluster_id, findings.brokers, findings.topics) =
         (view.cluster_id.clone(), view.brokers.len(), selected.len());
-    let mut link = mirror::MirrorLink::default();
-    link.settings = settings.clone();
+    let link = mirror::MirrorLink { settings: settings.clone(), ..mirror::MirrorLink::default() };
     let sides = Sides { core, link: (name, &link), selection: &selection, view: &view };
     check_groups(&client, &sides, findings).await?;
     if selected.is_empty() {

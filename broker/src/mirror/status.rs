@@ -119,10 +119,10 @@ fn of_link(core: &Core, link: &LocalLink, cluster: &ClusterReport) -> MirrorStat
         groups.chain([health().filter_map(|it| it.topics.as_ref()).max_by_key(|it| it.time_ms)]);
     let parts = parts.chain(health().filter_map(|it| it.schemas.as_ref()).map(Some));
     status.comparison = parts.collect::<Option<Vec<_>>>().and_then(|parts| {
-        let mut oldest = Comparison::default();
-        oldest.age_ms = age(parts.iter().map(|it| it.time_ms).min())?;
-        oldest.metadata_offset = parts.iter().map(|it| it.metadata_offset).min()?;
-        Some(oldest)
+        Some(Comparison {
+            age_ms: age(parts.iter().map(|it| it.time_ms).min())?,
+            metadata_offset: parts.iter().map(|it| it.metadata_offset).min()?,
+        })
     });
     status
 }

@@ -66,9 +66,6 @@ pub(crate) enum CloseReason {
     /// A request that cannot be read, or that is not served.
     #[error("{0}")]
     BadRequest(String),
-    /// A Produce request with acks=0 failed: there is no answer to say so in.
-    #[error("a request with acks=0 failed: {0}")]
-    Unacknowledged(&'static str),
     /// Nothing came for `connections.max.idle.ms`, or the broker stops.
     #[error("closed by the broker: idle timeout or shutdown")]
     Closed,
@@ -86,7 +83,6 @@ impl CloseReason {
             Self::Io(_) => "io_error",
             Self::FrameLength(_) => "frame_length",
             Self::BadRequest(_) => "bad_request",
-            Self::Unacknowledged(_) => "unacknowledged",
             Self::Closed => "idle_or_stopping",
         }
     }
@@ -263,9 +259,7 @@ impl Connection {
                 CloseReason::Eof | CloseReason::Closed | CloseReason::Io(_) => {
                     tracing::debug!(peer = %connection.peer.address, %reason, "connection ended");
                 }
-                CloseReason::FrameLength(_)
-                | CloseReason::BadRequest(_)
-                | CloseReason::Unacknowledged(_) => {
+                CloseReason::FrameLength(_) | CloseReason::BadRequest(_) => {
                     if let Some(held_back) = core.closed_lines.line(core.now()) {
                         tracing::info!(peer = %connection.peer.address, %reason, held_back, "connection closed");
                     }

@@ -255,12 +255,6 @@ impl ConnectionLimits {
         self.lock().all.open
     }
 
-    /// The limits now.
-    #[must_use]
-    pub(crate) fn config(&self) -> LimitConfig {
-        self.lock().config.clone()
-    }
-
     fn lock(&self) -> MutexGuard<'_, Admissions> {
         self.admissions.lock().unwrap_or_else(PoisonError::into_inner)
     }

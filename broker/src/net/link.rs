@@ -52,6 +52,7 @@ pub(crate) fn explicit_timeout(config: &BrokerConfig, name: &str) -> Option<Dura
 pub(crate) type Then = Box<dyn FnOnce(Option<Bytes>) + Send>;
 
 /// A request on its way, of a version with compact fields.
+#[cfg(test)]
 pub(crate) struct Call {
     /// Key of its API.
     pub key: i16,
@@ -63,13 +64,8 @@ pub(crate) struct Call {
     pub then: Then,
 }
 
-impl std::fmt::Debug for Call {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Call").field("key", &self.key).finish_non_exhaustive()
-    }
-}
-
 /// Where a node is reached, as far as that is known now.
+#[cfg(test)]
 pub(crate) type Address = Box<dyn Fn() -> Option<String> + Send>;
 
 /// The node and its current address, if that is known.
@@ -150,12 +146,14 @@ impl Link {
     /// A plaintext link whose connections live on the runtime that this is called on. `patience` is for a connection, and for the next
     /// answer while something is asked.
     #[must_use]
+    #[cfg(test)]
     pub(crate) fn start(address: Address, patience: Duration) -> Self {
         let locate = Box::new(move || Destination::parse(&address()?));
         Self::start_with(Arc::new(Dialer::plaintext()), locate, patience)
     }
 
-    /// As [`Link::start`], with the security protocol and credentials of `dialer`.
+    /// A link with the security protocol and credentials of `dialer`, on the calling runtime.
+    /// `patience` bounds a connection attempt, and the wait for each response.
     pub(crate) fn start_with(dialer: Arc<Dialer>, locate: Locate, patience: Duration) -> Self {
         let (link, task) = Self::with_task(dialer, locate, patience);
         tasks::spawn_send(tasks::Task::NodeLink, task.run());
@@ -183,6 +181,7 @@ impl Link {
 
     /// Sends a request that is already encoded. It fails if the peer lacks its version, or if too
     /// many requests wait.
+    #[cfg(test)]
     pub(crate) fn send(&self, Call { key, version, body, then }: Call) {
         self.send_encoded(key, version, body, Box::new(move |result| then(result.ok())));
     }

@@ -214,12 +214,6 @@ impl Isr {
         self.followers.iter().any(|follower| follower.id == id)
     }
 
-    /// Whether all other members have fetched since then. A replica without any has lost them, or never had one.
-    #[must_use]
-    pub(crate) fn is_followed_since(&self, then: Instant) -> bool {
-        self.silent_since(then).next().is_none()
-    }
-
     /// The other members whose last recorded fetch was before `then`.
     pub(super) fn silent_since(&self, then: Instant) -> impl Iterator<Item = BrokerId> {
         let members = self.followers.iter().filter(|it| self.members.contains(&it.id));

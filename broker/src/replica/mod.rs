@@ -264,12 +264,6 @@ impl<T> Replica<T> {
         self.offline
     }
 
-    /// Takes new settings, which may move the high watermark.
-    pub(crate) fn set_config(&mut self, config: LogConfig, released: &mut Vec<Released<T>>) {
-        self.set_log_config(config);
-        self.progress(released);
-    }
-
     /// Takes new settings. [`Self::progress`] then moves the high watermark.
     pub(crate) fn set_log_config(&mut self, config: LogConfig) {
         self.log.set_config(config);

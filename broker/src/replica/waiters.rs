@@ -42,6 +42,7 @@ impl<T> AppendWaiters<T> {
     }
 
     /// Moves out, in order, everyone whose end the position has passed.
+    #[cfg(test)]
     pub(crate) fn release(&mut self, position: Offset, out: &mut Vec<T>) {
         out.extend(self.passed(position));
     }
@@ -249,12 +250,6 @@ impl Watchers {
                 }
             }
         }
-    }
-
-    /// Whether no watch is set.
-    #[must_use]
-    pub(crate) fn is_empty(&self) -> bool {
-        self.len() == 0
     }
 
     /// The watches that are set.

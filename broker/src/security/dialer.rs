@@ -93,6 +93,7 @@ impl std::fmt::Debug for Dialer {
 }
 
 impl Dialer {
+    #[cfg(test)]
     pub(crate) fn plaintext() -> Self {
         let (listener, protocol) = (String::new(), SecurityProtocol::Plaintext);
         Self::new(Target { listener, protocol, mechanism: "", is_required: false, is_bound: false })

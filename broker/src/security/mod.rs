@@ -183,14 +183,14 @@ impl Security {
         lock(&self.listeners).get(name).cloned()
     }
 
-    /// Adds a listener for a socket that the caller bound without listing it in `listeners`.
+    /// Adds a listener for a socket that the test bound without listing it in `listeners`.
+    #[cfg(test)]
     pub(crate) fn add_plaintext(&self, name: &str) {
         let security_protocol = SecurityProtocol::Plaintext;
         let endpoint =
             Listener { name: name.to_owned(), host: String::new(), port: 0, security_protocol };
         lock(&self.listeners)
-            .entry(name.to_owned())
-            .or_insert_with(|| Arc::new(ListenerSecurity::plaintext(&endpoint)));
+            .insert(name.to_owned(), Arc::new(ListenerSecurity::plaintext(&endpoint)));
     }
 
     /// Every listener that can serve, including the admin listener if it has TLS.

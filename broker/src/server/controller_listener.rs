@@ -36,7 +36,7 @@ const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 /// How long a rejected peer has to read the error.
 const LAST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-pub(super) async fn run(links: Links, name: Arc<str>, listener: BoundListener) -> io::Result<()> {
+pub(crate) async fn run(links: Links, name: Arc<str>, listener: BoundListener) -> io::Result<()> {
     let listener = TcpListener::from_std(listener)?;
     let config = links.config();
     let is_early = config.early_start_listeners().iter().any(|early| **early == *name);

@@ -60,15 +60,8 @@ pub(crate) struct Admin {
 }
 
 impl Admin {
-    /// Says on a socket that the broker lives and waits for the metadata quorum, until there is more to say.
-    ///
-    /// # Errors
-    /// The operating system gives no thread.
-    pub(crate) fn wait(socket: &std::net::TcpListener) -> io::Result<Self> {
-        Self::wait_with(socket, Protection::default(), Arc::new(Dialer::plaintext()))
-    }
-
-    /// As [`Self::wait`]. The response names the controllers that `dialer` cannot reach.
+    /// Reports on a socket that the broker is alive and waits for the metadata quorum.
+    /// The response names the controllers that `dialer` cannot reach.
     pub(super) fn wait_with(
         socket: &std::net::TcpListener,
         protection: Protection,
@@ -126,14 +119,6 @@ impl Admin {
             .merge(probes)
             .merge(console.unwrap_or_default());
         Self::serve_with(routes, socket, protection)
-    }
-
-    /// Answers by these routes.
-    ///
-    /// # Errors
-    /// The operating system gives no thread.
-    pub(crate) fn serve(routes: Router, socket: std::net::TcpListener) -> io::Result<Self> {
-        Self::serve_with(routes, socket, Protection::default())
     }
 
     pub(super) fn serve_with(

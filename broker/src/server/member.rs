@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use controller::bootstrap::{self, NodeIdentity};
 use controller::image::configs::{ConfigResource, ConfigResourceKind};
-use controller::peers::wire::{Address, Speaker};
+use controller::peers::wire::Speaker;
 use controller::{ControllerConfig, MetadataDelta, MetadataImage, QuorumConfig};
 use kafka_protocol::messages::ControllerRegistrationRequest;
 use kafka_protocol::messages::controller_registration_request::{Feature, Listener};
 use kelda_client::client::text;
+use kelda_config::BrokerConfig;
 use kelda_config::bootstrap::bootstrap_config;
-use kelda_config::{BrokerConfig, SecurityProtocol};
 use protocol_compat::ids::BrokerId;
 use storage::disk::FileSystem;
 use uuid::Uuid;
@@ -82,38 +82,6 @@ pub(super) fn bind_listener(
             source,
         })?;
     Ok((wanted.name.as_str().into(), socket))
-}
-
-/// Names the socket that [`bind_controller`] returned, and loads the security settings.
-fn first_listener(
-    config: &Arc<BrokerConfig>,
-    socket: Option<BoundListener>,
-) -> Result<(Sockets, Arc<Security>), String> {
-    let name = controller_listeners(config).next().map(|first| &first.name);
-    let name: Arc<str> =
-        name.or_else(|| config.controller_listener_names.first()).map_or("", String::as_str).into();
-    let security = Security::load(config)?;
-    if socket.is_some()
-        && config.security_protocol(&name).is_none_or(|it| it == SecurityProtocol::Plaintext)
-    {
-        security.add_plaintext(&name);
-    }
-    Ok((socket.map(|socket| (name, socket)).into_iter().collect(), security))
-}
-
-/// Takes this node's place in the quorum.
-///
-/// # Errors
-/// The metadata log cannot be read, or the voters are others.
-pub(crate) fn join(
-    config: &Arc<BrokerConfig>,
-    controller: ControllerConfig,
-    fs: Arc<dyn FileSystem>,
-    listener: Option<BoundListener>,
-    publisher: impl FnMut(Arc<MetadataImage>, Arc<MetadataDelta>) + Send + 'static,
-) -> Result<Member, ServerError> {
-    let (listeners, security) = first_listener(config, listener).map_err(ServerError::Refused)?;
-    join_with(config, controller, fs, listeners, &security, publisher)
 }
 
 pub(super) fn join_with(
@@ -358,18 +326,8 @@ async fn register(active: &ActiveController, config: &ControllerConfig) {
     }
 }
 
-/// Runs a node that is a controller and no broker, until `stop`.
-///
-/// # Errors
-/// It cannot start, or its metadata log failed.
-pub(crate) async fn run(
-    config: BrokerConfig,
-    stop: impl Future<Output = ()>,
-) -> Result<(), ServerError> {
-    run_with(config, stop, &SafeStop::default()).await
-}
-
-/// As [`run`]. Arms `safe_stop` once the node has joined the quorum.
+/// Runs a node that is only a controller, until `stop`. Arms `safe_stop` once the node has joined
+/// the quorum.
 pub(super) async fn run_with(
     config: BrokerConfig,
     stop: impl Future<Output = ()>,
@@ -435,32 +393,6 @@ pub(super) async fn run_with(
         admin.stop();
     }
     Ok(())
-}
-
-impl Links {
-    /// Begins to carry messages between this node and the controllers that it knows. `listener` takes
-    /// theirs, and those of brokers and administrators, where this node is one. Nothing is heard before [`Links::attach`].
-    ///
-    /// # Errors
-    /// The system gives no thread, or no readiness for the socket.
-    pub(crate) fn start(
-        speaker: Speaker,
-        others: BTreeMap<BrokerId, Address>,
-        is_fixed: bool,
-        listener: Option<BoundListener>,
-        config: Arc<BrokerConfig>,
-    ) -> io::Result<(Self, LinksThread)> {
-        let (listeners, security) = first_listener(&config, listener).map_err(io::Error::other)?;
-        Self::start_with(
-            speaker,
-            others,
-            is_fixed,
-            listeners,
-            config,
-            security,
-            super::controller_listener::run,
-        )
-    }
 }
 
 /// Returns a function to call with each new image. It warns of each topic config that a Kafka node

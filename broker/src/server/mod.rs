@@ -3,7 +3,7 @@
 mod addresses_file;
 mod console;
 pub(crate) mod controller_http;
-mod controller_listener;
+pub(crate) mod controller_listener;
 pub(crate) mod delete_configs;
 pub(crate) mod discover;
 pub(crate) mod http;
@@ -18,12 +18,11 @@ mod schema_registry;
 pub(crate) mod shutdown;
 pub(crate) mod timers;
 
-use std::collections::BTreeMap;
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use controller::bootstrap::{self, InitialController, ScramUser};
+use controller::bootstrap;
 use controller::config_defs::BrokerConfigRules;
 use controller::image::ConfigResource;
 use controller::{ControllerConfig, ControllerError, MetadataImage, QuorumConfig, QuorumObserver};
@@ -124,6 +123,7 @@ pub(crate) struct Server {
 ///
 /// # Errors
 /// It cannot start, or its shutdown was not clean.
+#[cfg(test)]
 pub(crate) fn run(config: BrokerConfig) -> Result<(), ServerError> {
     process::Process::new()?.run(config, reload::Source::default())
 }
@@ -212,21 +212,6 @@ pub(crate) async fn run_until(
     shutdown.outcome().map_err(ServerError::Refused)?;
     tracing::info!("Kelda stopped");
     Ok(())
-}
-
-/// Formats the log directories as a first start does; false when they were formatted before. `voters` are the first ones of a quorum
-/// whose voters come and go, where that is not this node alone; `levels` those of its features that are not the newest; `users` those that it
-/// begins with.
-///
-/// # Errors
-/// They belong to another cluster or node, or cannot be written.
-pub(crate) fn format(
-    config: &BrokerConfig,
-    voters: Option<Vec<InitialController>>,
-    levels: BTreeMap<String, i16>,
-    users: Vec<ScramUser>,
-) -> Result<bool, ServerError> {
-    Ok(kelda_config::bootstrap::format(config, voters, levels, users)?)
 }
 
 impl Server {

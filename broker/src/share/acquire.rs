@@ -87,11 +87,6 @@ fn is_held(core: &Core, key: &ShareKey) -> bool {
     })
 }
 
-/// Gives a consumer records that nobody has.
-pub(crate) async fn take(core: Rc<Core>, take: Take) -> Taken {
-    try_take(&core, &take, None, (true, true)).await.map_or_else(Taken::nothing, |(taken, _)| taken)
-}
-
 /// Loads the share partition and registers the request's long poll with the log.
 async fn watch(core: &Rc<Core>, take: &Take) -> Result<(Rc<Partition>, Rc<Held>), ErrorCode> {
     let partition = place(core, take.key.topic, take.key.partition)?;

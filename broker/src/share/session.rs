@@ -136,6 +136,7 @@ impl Sessions {
 
     /// Whether there is none.
     #[must_use]
+    #[cfg(test)]
     pub(crate) fn is_empty(&self) -> bool {
         self.sessions.is_empty()
     }
@@ -198,6 +199,7 @@ impl Sessions {
     ///
     /// # Errors
     /// There is no such session, or all of them read more than they may.
+    #[cfg(test)]
     pub(crate) fn plan(
         &mut self,
         reader: &Reader,

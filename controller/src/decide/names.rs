@@ -3,12 +3,6 @@
 /// Longest name: `name-2147483647.<uuid>-delete` must fit into a file name.
 const NAME_LENGTH_MAX: usize = 249;
 
-/// The key that two topic names share if they differ only in `.` and `_`. `None` for a name with neither.
-#[must_use]
-pub(crate) fn collision_key(name: &str) -> Option<String> {
-    crate::image::topics::collision_key(name)
-}
-
 /// Checks a topic name.
 ///
 /// # Errors
@@ -59,7 +53,7 @@ mod tests {
             assert_eq!(validate(name), Err(text));
         }
         assert_eq!(validate("a.b_c-D9"), Ok(()));
-        assert_eq!(collision_key("a.b_c"), Some("a_b_c".to_owned()));
-        assert_eq!(collision_key("a-b"), None);
+        assert_eq!(crate::image::topics::collision_key("a.b_c"), Some("a_b_c".to_owned()));
+        assert_eq!(crate::image::topics::collision_key("a-b"), None);
     }
 }

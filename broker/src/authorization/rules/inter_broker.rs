@@ -60,9 +60,10 @@ impl Rule for t::TaggedMarkersRequest {
                 producer_id: marker.producer_id,
                 topics: marker.topics.iter().map(topic).collect(),
             });
-            let mut response = t::TaggedMarkersResponse::default();
-            response.markers = markers.collect();
-            response
+            t::TaggedMarkersResponse {
+                markers: markers.collect(),
+                ..t::TaggedMarkersResponse::default()
+            }
         })
     }
 }

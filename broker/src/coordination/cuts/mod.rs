@@ -155,8 +155,10 @@ impl<'a> Attempt<'a> {
         if to == self.core.shared.node_id() {
             return member::respond(self.core, self.id, step).await;
         }
-        let mut request = TaggedMarkersRequest::default();
-        request.cut = messages::encode(&(self.id, step));
+        let request = TaggedMarkersRequest {
+            cut: messages::encode(&(self.id, step)),
+            ..TaggedMarkersRequest::default()
+        };
         let response: Option<TaggedMarkersResponse> =
             nodes::ask_apart(self.core, to, WRITE_MARKERS, &request).await;
         response.and_then(|it| messages::decode(&it.cut)).unwrap_or(Reply::Refused)

@@ -16,21 +16,13 @@ use std::collections::BTreeMap;
 
 use kelda_client::clock::wall_clock;
 use kelda_coordinator::group::classic::State;
-use kelda_exposition::dialect::Dialects;
 use kelda_exposition::text::{Kind, Labels, Text};
 
-use super::view::{Row, Scrape};
+use super::view::Scrape;
 use crate::core::shared::Shared;
 use crate::runtime::clock::monotonic;
 use crate::runtime::stats::counters::{Flow, TrafficView};
 use crate::runtime::stats::latency::{LatencyView, QUANTILES};
-
-/// Writes all of them.
-pub(crate) fn write(text: &mut Text, shared: &Shared, scrape: &Scrape, rows: &[Row<'_>]) {
-    topics(text, scrape);
-    broker(text, shared, scrape, scrape.view.groups.iter().map(|it| it.offsets.len()).sum());
-    Dialects::of(["jmx"].into_iter()).write_columns(text, &partitions::COLUMNS, rows);
-}
 
 /// The families that have no series for each topic or partition.
 pub(super) fn broker(text: &mut Text, shared: &Shared, scrape: &Scrape, offsets: usize) {

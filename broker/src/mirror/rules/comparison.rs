@@ -283,8 +283,7 @@ mod tests {
             (None, Some(copying), false, "Deleted"),
             (None, Some(promoted), true, "NoWayBack"),
         ] {
-            let mut link = MirrorLink::default();
-            link.is_closed = is_closed;
+            let link = MirrorLink { is_closed, ..MirrorLink::default() };
             let sides =
                 (source.map(|(id, count)| shape(id, count)), local.map(|it| (shape("a", 2), it)));
             assert_eq!(kinds(&of_topic(("one", &link), sides.0, sides.1)), expected, "{sides:?}");

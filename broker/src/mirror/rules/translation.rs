@@ -74,10 +74,12 @@ impl Tail {
         let is_known = (self.previous.is_some() || is_whole) && equal_end >= log_start;
         let written = next.filter(|_| is_known && self.last.is_some_and(|it| !is_aborted(it)));
         let aborted = self.aborted.iter().map(|it| it.1).filter(|first| *first < equal_end);
-        let mut translation = Translation::default();
-        translation.equal_end = equal_end.0;
-        translation.aborted = aborted.map(|it| it.0).collect();
-        translation.written_end = written.unwrap_or(equal_end).max(log_start).0;
+        let mut translation = Translation {
+            equal_end: equal_end.0,
+            aborted: aborted.map(|it| it.0).collect(),
+            written_end: written.unwrap_or(equal_end).max(log_start).0,
+            ..Translation::default()
+        };
         if translation.aborted.iter().any(|first| *first < log_start.0) {
             (translation.written_end, translation.aborted) = (log_start.0, Vec::new());
         }

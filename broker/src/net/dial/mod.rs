@@ -111,6 +111,7 @@ impl Destination {
     }
 
     /// As [`Self::bootstrap`], from `host:port`.
+    #[cfg(test)]
     pub(super) fn parse(address: &str) -> Option<Self> {
         let (host, port) = address.rsplit_once(':')?;
         Some(Self::bootstrap(host, port.parse().ok()?))

@@ -159,9 +159,11 @@ impl Site {
     }
 
     pub(super) async fn create_link(&self) {
-        let mut settings = SettingsChange::default();
-        settings.topics = Some(".*".to_owned());
-        settings.rate = Some(random::pick(&[None, None, Some(1_000_000)]));
+        let mut settings = SettingsChange {
+            topics: Some(".*".to_owned()),
+            rate: Some(random::pick(&[None, None, Some(1_000_000)])),
+            ..SettingsChange::default()
+        };
         settings.configs.insert("internal.segment.bytes".to_owned(), "400000".to_owned());
         self.create_named_link(LINK, settings).await;
     }

@@ -20,7 +20,7 @@ use crate::runtime::out_queue::{OutQueue, Sent};
 
 /// A listener that no runtime watches yet.
 #[derive(Debug)]
-pub struct BoundListener(Backend<system::BoundListener, Listener>);
+pub(crate) struct BoundListener(Backend<system::BoundListener, Listener>);
 
 pub(crate) fn bind(host: &str, port: u16, options: SocketOptions) -> io::Result<BoundListener> {
     if is_simulated() {
@@ -72,7 +72,7 @@ impl TcpListener {
 
 /// A connection.
 #[derive(Debug)]
-pub struct TcpStream(Backend<system::TcpStream, Stream>);
+pub(crate) struct TcpStream(Backend<system::TcpStream, Stream>);
 
 /// A connection on its way to another runtime.
 pub(crate) struct DetachedStream(Backend<std::net::TcpStream, Stream>);

@@ -369,8 +369,7 @@ impl Session {
     }
 
     fn pause(&mut self, is_paused: bool) -> Result<(), CliError> {
-        let mut settings = SettingsChange::default();
-        settings.paused = Some(is_paused);
+        let settings = SettingsChange { paused: Some(is_paused), ..SettingsChange::default() };
         self.change(&Change::Alter { settings })?;
         let (done, would) =
             if is_paused { ("Paused", "Would pause") } else { ("Resumed", "Would resume") };

@@ -231,8 +231,7 @@ fn a_malformed_step_of_a_cut_is_refused() -> Result<()> {
     let mut client = it.node().connect();
     // A truncated id, an unknown step, and a report of a cut that has not begun.
     for step in [vec![1], [&[0; 16][..], &[99, 0]].concat(), [&[0; 16][..], &[3, 0]].concat()] {
-        let mut request = TaggedMarkersRequest::default();
-        request.cut = step.into();
+        let request = TaggedMarkersRequest { cut: step.into(), ..TaggedMarkersRequest::default() };
         assert_eq!(client.try_call(1, &request)?.cut[..], [0]);
     }
     await_backup(&it.cluster)

@@ -5,8 +5,7 @@ use std::sync::Arc;
 use protocol_compat::ids::Offset;
 
 use super::node::{
-    Harm, Node, ROOT, Stop, TOPIC, UNIQUE, config, files, files_in, open_dir, partition,
-    truncate_damaged,
+    Harm, Node, ROOT, Stop, UNIQUE, config, files, files_in, open_dir, truncate_damaged,
 };
 use super::testkit::DIR;
 use crate::dirs::DirError;

@@ -9,8 +9,6 @@ use std::time::Instant;
 pub struct Invited {
     until: BTreeMap<Arc<str>, Instant>,
     order: BTreeSet<(Instant, Arc<str>)>,
-    /// The members that the group waits for. `ClassicGroup` is released with a fixed set of fields.
-    pub(super) watch: super::watch::Watch,
 }
 
 impl Invited {

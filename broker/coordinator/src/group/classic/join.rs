@@ -309,7 +309,7 @@ impl GroupShard {
             group.instances.insert(Arc::clone(instance), Arc::clone(&member_id));
         }
         group.members.insert(Arc::clone(&member_id), join.member(now, timeout));
-        group.invited.watch.note(&member_id, now.clock + timeout);
+        group.watch.note(&member_id, now.clock + timeout);
         self.members += 1;
         let joined = Happening::Joined {
             member: Arc::clone(&member_id),

@@ -169,7 +169,7 @@ impl GroupShard {
 /// Takes a member out of a group and answers what it waits for; whether it was there.
 pub(super) fn drop_member(group: &mut ClassicGroup, id: &str, fx: &mut Fx) -> bool {
     let Some(mut member) = group.members.swap_remove(id) else { return false };
-    group.invited.watch.forget(id);
+    group.watch.forget(id);
     if let Some(instance) = &member.instance_id
         && group.instances.get(instance).is_some_and(|current| **current == *id)
     {

@@ -149,6 +149,8 @@ pub struct ClassicGroup {
     pub instances: BTreeMap<Arc<str>, Arc<str>>,
     /// Ids that were given out.
     pub invited: Invited,
+    /// The members that the group waits for.
+    watch: watch::Watch,
     /// Of a rebalance under way.
     pub join_timer: Option<JoinTimer>,
     /// Until when every member of this generation must have synced.
@@ -177,6 +179,7 @@ impl ClassicGroup {
             members: IndexMap::new(),
             instances: BTreeMap::new(),
             invited: Invited::default(),
+            watch: watch::Watch::default(),
             join_timer: None,
             sync_deadline: None,
             new_member_added: false,
@@ -251,7 +254,7 @@ impl ClassicGroup {
 
     /// Begins all sessions anew.
     pub(crate) fn begin_sessions(&mut self, now: Instant) {
-        self.invited.watch.reset();
+        self.watch.reset();
         for member in self.members.values_mut() {
             member.deadline = now + member.session_timeout;
         }
@@ -363,7 +366,7 @@ impl ClassicGroup {
 
     /// Takes back the requests that wait for something, answered with `code`.
     pub fn give_up(&mut self, code: ErrorCode, out: &mut Vec<(Token, GroupResponse)>) {
-        self.invited.watch.reset();
+        self.watch.reset();
         for (id, member) in &mut self.members {
             if let Some(token) = member.joining.take() {
                 out.push((token, join_failed(id, code)));
@@ -378,7 +381,7 @@ impl ClassicGroup {
     pub(crate) fn become_state(&mut self, state: State, wall: i64) {
         self.state = state;
         self.state_since = wall;
-        self.invited.watch.reset();
+        self.watch.reset();
     }
 
     /// Whether a member is the leader.
@@ -448,12 +451,6 @@ impl ClassicGroup {
         self.members.values().map(|member| member.rebalance_timeout).max().unwrap_or_default()
     }
 
-    /// Whether nobody is left to wait for.
-    #[must_use]
-    pub(crate) fn all_joined(&self) -> bool {
-        self.invited.is_empty() && self.members.values().all(|member| member.joining.is_some())
-    }
-
     /// The members with their subscriptions, for the leader.
     #[must_use]
     pub fn subscriptions(&self) -> Vec<JoinGroupResponseMember> {
@@ -484,7 +481,7 @@ impl ClassicGroup {
         let Some((_, id, member)) = self.members.get_full_mut(member) else { return };
         let before = std::mem::replace(&mut member.deadline, now + member.session_timeout);
         if member.deadline < before {
-            self.invited.watch.note(id, member.deadline);
+            self.watch.note(id, member.deadline);
         }
     }
 
@@ -500,14 +497,6 @@ impl ClassicGroup {
         [self.invited.next_deadline(), join, self.sync_deadline, self.partition_check]
             .into_iter()
             .flatten()
-    }
-
-    /// Members that are taken for dead now, and after how long a silence.
-    #[must_use]
-    pub(crate) fn silent_members(&self, now: Instant) -> Vec<(Arc<str>, Duration)> {
-        let silent =
-            self.members.iter().filter(|(_, it)| it.session_end().is_some_and(|at| at <= now));
-        silent.map(|(id, member)| (Arc::clone(id), member.session_timeout)).collect()
     }
 }
 

@@ -56,29 +56,28 @@ impl Watch {
 impl ClassicGroup {
     /// As [`Self::next_deadline`], in amortized logarithmic time.
     pub(crate) fn watched_deadline(&mut self) -> Option<Instant> {
-        let sessions = self.invited.watch.sessions(&self.members);
+        let sessions = self.watch.sessions(&self.members);
         let session = sessions.first_actual(|id| self.members.get(id)?.session_end());
         session.map(|(end, _)| end).into_iter().chain(self.timers()).min()
     }
 
-    /// As [`Self::silent_members`]. The caller must remove these members.
+    /// The members whose sessions have expired, with their timeouts. The caller must remove them.
     pub(super) fn take_silent(&mut self, now: Instant) -> Vec<(Arc<str>, Duration)> {
-        let sessions = self.invited.watch.sessions(&self.members);
+        let sessions = self.watch.sessions(&self.members);
         let silent = sessions.take_due(now, |id| self.members.get(id)?.session_end());
         silent.into_iter().map(|id| (Arc::clone(&id), self.members[&id].session_timeout)).collect()
     }
 
-    /// As [`Self::all_joined`]. The search goes on where the last one ended, so all searches of a
+    /// Whether every member has joined. The search goes on where the last one ended, so all searches of a
     /// rebalance together visit each member about twice.
     pub(super) fn awaits_nobody(&mut self) -> bool {
         if !self.invited.is_empty() {
             return false;
         }
-        let (count, from) =
-            (self.members.len(), self.invited.watch.awaited.min(self.members.len()));
+        let (count, from) = (self.members.len(), self.watch.awaited.min(self.members.len()));
         let mut indexes = (from..count).chain(0..from).inspect(|_| visits::count());
         let awaited = indexes.find(|index| self.members[*index].joining.is_none());
-        self.invited.watch.awaited = awaited.unwrap_or(0);
+        self.watch.awaited = awaited.unwrap_or(0);
         awaited.is_none()
     }
 
@@ -90,8 +89,8 @@ impl ClassicGroup {
         member: Member,
     ) -> Option<(Arc<str>, Member)> {
         let index = self.members.get_index_of(old)?;
-        self.invited.watch.forget(old);
-        self.invited.watch.note(&new, member.deadline);
+        self.watch.forget(old);
+        self.watch.note(&new, member.deadline);
         self.members.insert(new, member);
         self.members.swap_remove_index(index)
     }

@@ -102,9 +102,10 @@ impl Link {
     }
 
     pub(super) fn selection(&self) -> SettingsChange {
-        let mut settings = SettingsChange::default();
-        settings.topics = Some(Vec::from_iter(self.selected.iter().copied()).join("|"));
-        settings
+        SettingsChange {
+            topics: Some(Vec::from_iter(self.selected.iter().copied()).join("|")),
+            ..SettingsChange::default()
+        }
     }
 
     pub(super) async fn alter(&self, settings: SettingsChange) {
@@ -113,8 +114,7 @@ impl Link {
     }
 
     pub(super) async fn set_paused(&self, is_paused: bool) {
-        let mut settings = SettingsChange::default();
-        settings.paused = Some(is_paused);
+        let settings = SettingsChange { paused: Some(is_paused), ..SettingsChange::default() };
         self.alter(settings).await;
     }
 
