@@ -9,8 +9,8 @@ use bytes::Bytes;
 use kafka_protocol::messages as m;
 use kafka_protocol::messages::leave_group_response::MemberResponse;
 use protocol_compat::ErrorCode;
-use protocol_compat::ids::{PartitionIndex, TopicId};
 
+use super::by_name::reported;
 use super::config::MigrationPolicy;
 use super::heartbeat::{Answer, Beat, changes_rack};
 use super::{ConsumerGroup, Member};
@@ -148,7 +148,7 @@ impl GroupShard {
         };
         let before = member.cloned().unwrap_or_default();
         note_protocols(&mut self.loaded, &id, name, protocols.len());
-        let owned = owned(&subscription.owned, &self.topics);
+        let owned = reported(&subscription.owned, &before.assignment, &self.topics);
         let said = MemberMetadata {
             instance_id: instance.clone(),
             rack_id: subscription.rack_id.or_else(|| before.metadata.rack_id.clone()),
@@ -183,7 +183,8 @@ impl GroupShard {
             && group.member_count() <= self.config.size_max
             && group
                 .members()
-                .all(|(id, member)| *id == member_id || member.metadata.classic.is_some());
+                .all(|(id, member)| *id == member_id || member.metadata.classic.is_some())
+            && group.readers_of_deleted(&self.topics).next().is_none();
         let downgrade = downgrades.then(|| group.epoch());
         let beat = Beat {
             token,
@@ -395,7 +396,13 @@ impl ConsumerGroup {
     }
 
     /// Extends a classic member's session, and returns the code of its Heartbeat response.
-    pub(super) fn classic_heartbeat(&mut self, now: Now, id: &str, member: &Member) -> ErrorCode {
+    pub(super) fn classic_heartbeat(
+        &mut self,
+        now: Now,
+        id: &str,
+        member: &Member,
+        topics: &Topics,
+    ) -> ErrorCode {
         if let Some(timeout) = member.classic_session() {
             self.timers.touch(id, now.clock + timeout);
         }
@@ -404,7 +411,7 @@ impl ConsumerGroup {
         let joins = own.epoch < self.target_epoch()
             || own.state == MemberState::UnrevokedPartitions
             || (own.state == MemberState::UnreleasedPartitions
-                && !self.waits_for_others(id, member));
+                && !self.waits_for_others(id, member, topics));
         if !joins {
             return ErrorCode::None;
         }
@@ -413,19 +420,15 @@ impl ConsumerGroup {
     }
 
     /// Whether others still have something that a member is to get.
-    fn waits_for_others(&self, id: &str, member: &Member) -> bool {
+    fn waits_for_others(&self, id: &str, member: &Member, topics: &Topics) -> bool {
         let own = &member.assignment;
+        let read_by_name = self.read_by_name(id, topics);
         self.target(id).iter().any(|(topic, partitions)| {
             let has = own.assigned.get(topic);
             partitions.iter().any(|partition| {
                 has.is_none_or(|has| !has.contains_key(partition))
-                    && !self.is_free(own, *topic, *partition)
+                    && !self.is_free(own, &read_by_name, *topic, *partition)
             })
         })
     }
-}
-
-fn owned(named: &NamedPartitions, topics: &Topics) -> Vec<(TopicId, PartitionIndex)> {
-    let owned = named.iter().filter_map(|(name, partitions)| Some((topics.id(name)?, partitions)));
-    owned.flat_map(|(id, partitions)| partitions.iter().map(move |p| (id, *p))).collect()
 }

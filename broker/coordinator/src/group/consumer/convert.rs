@@ -9,6 +9,7 @@ use protocol_compat::ErrorCode;
 use protocol_compat::ids::{PartitionIndex, TopicId};
 
 use super::ConsumerGroup;
+use super::by_name::deleted_id;
 use crate::group::classic::{ClassicGroup, Member as OldMember, State};
 use crate::group::kind::{classic, classic_mut};
 use crate::group::records::consumer::{
@@ -55,6 +56,21 @@ impl Owners<'_> {
                     claimed.entry(topic).or_default().insert(*partition);
                 } else {
                     self.has_conflict = true;
+                }
+            }
+        }
+        claimed
+    }
+
+    /// Takes those of the partitions that do not exist. The member reads them if they appear.
+    fn claim_deleted(&mut self, member: &Moving) -> Partitions {
+        let mut claimed = Partitions::new();
+        for (name, partitions) in member.assigned.iter().chain(&member.reported) {
+            let count = self.topics.id(name).map_or(0, |id| self.topics.partition_count(id));
+            let topic = deleted_id(name);
+            for partition in partitions.iter().filter(|it| it.0 >= count) {
+                if self.taken.entry(topic).or_default().insert(*partition) {
+                    claimed.entry(topic).or_default().insert(*partition);
                 }
             }
         }
@@ -108,11 +124,13 @@ impl GroupShard {
         Ok(())
     }
 
-    /// Whether a group is to become classic once `leaving` have gone.
+    /// Whether a group is to become classic once `leaving` have gone. A classic group cannot
+    /// record that a member still holds a partition of a deleted topic, whose name is unknown.
     pub(super) fn becomes_classic(&self, group: &ConsumerGroup, leaving: &[Arc<str>]) -> bool {
         group.only_classic_without(leaving)
             && self.config.consumer.migration.downgrades()
             && group.member_count() - leaving.len() <= self.config.size_max
+            && group.readers_of_deleted(&self.topics).all(|(id, _)| leaving.contains(id))
     }
 }
 
@@ -151,7 +169,9 @@ fn upgrade_records(
     records.extend(members.iter().zip(targets).map(|(member, target)| {
         // A partition that a cooperative rebalance moves is in no assignment, but its previous
         // owner reads it until that member joins again (KAFKA-21647).
-        let revoking = owned(owners.claim(&member.reported));
+        let mut revoking = owners.claim(&member.reported);
+        revoking.extend(owners.claim_deleted(member));
+        let revoking = owned(revoking);
         let state = if revoking.is_empty() {
             MemberState::Stable
         } else {

@@ -378,9 +378,12 @@ impl GroupShard {
                 group.timers.await_sync(&beat.member, now.clock + timeout);
                 joined(&beat.member, own.epoch, join)
             }
-            Answer::ClassicHeartbeat => {
-                heartbeat_response(group.classic_heartbeat(now, &beat.member, &member))
-            }
+            Answer::ClassicHeartbeat => heartbeat_response(group.classic_heartbeat(
+                now,
+                &beat.member,
+                &member,
+                &self.topics,
+            )),
         }
     }
 }

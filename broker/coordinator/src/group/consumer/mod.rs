@@ -9,6 +9,7 @@
 //! All of it is hard state: the pieces of a group are its records, and `put` puts one in its place, in any
 //! order, and gives back what was there. Beside them stand counts that follow from them, and timers, which are soft.
 
+mod by_name;
 mod classic_member;
 pub mod config;
 mod convert;
@@ -82,6 +83,8 @@ pub struct Consumer {
     names: BTreeMap<Arc<str>, usize>,
     /// How many members have a partition. More than one only while a log is loaded.
     owners: HashMap<(TopicId, PartitionIndex), usize, foldhash::fast::FixedState>,
+    /// The number of entries in `owners` for each topic.
+    owned_topics: BTreeMap<TopicId, usize>,
     /// Its regular expressions are being looked through.
     is_matching: bool,
     /// The number of members that ask for each of [`Assignor::ALL`].
@@ -220,18 +223,29 @@ impl ConsumerGroup {
                 *count -= 1;
                 if *count == 0 {
                     self.protocol.owners.remove(&place);
+                    if let Some(count) = self.protocol.owned_topics.get_mut(&place.0) {
+                        *count -= 1;
+                        if *count == 0 {
+                            self.protocol.owned_topics.remove(&place.0);
+                        }
+                    }
                 }
             }
         }
         for place in places(after) {
-            *self.protocol.owners.entry(place).or_default() += 1;
+            let count = self.protocol.owners.entry(place).or_default();
+            *count += 1;
+            if *count == 1 {
+                *self.protocol.owned_topics.entry(place.0).or_default() += 1;
+            }
         }
     }
 
-    /// Whether nobody but `member` has a partition.
+    /// Whether nobody but `member` has a partition, or reads it by name ([`Self::read_by_name`]).
     fn is_free(
         &self,
         member: &MemberAssignment,
+        read_by_name: &BTreeSet<(TopicId, PartitionIndex)>,
         topic: TopicId,
         partition: PartitionIndex,
     ) -> bool {
@@ -241,6 +255,7 @@ impl ConsumerGroup {
         }
         let own = member.revoking.get(&topic).is_some_and(|own| own.contains_key(&partition));
         self.protocol.owners.get(&(topic, partition)).copied().unwrap_or(0) == usize::from(own)
+            && !read_by_name.contains(&(topic, partition))
     }
 
     /// Where it stands, as Kafka spells it.

@@ -127,13 +127,14 @@ fn toward_target(
     }
     let epoch = group.target_epoch();
     let mut state = MemberState::Stable;
+    let read_by_name = group.read_by_name(id, topics);
     for (topic, partitions) in &target {
         for partition in partitions {
             let has = assigned.get(topic).is_some_and(|has| has.contains_key(partition));
             if has {
                 continue;
             }
-            if group.is_free(own, *topic, *partition) {
+            if group.is_free(own, &read_by_name, *topic, *partition) {
                 assigned.entry(*topic).or_default().insert(*partition, epoch);
             } else {
                 state = MemberState::UnreleasedPartitions;

@@ -40,13 +40,6 @@ impl Client {
         }
     }
 
-    fn owned(&self) -> &Owned {
-        match self {
-            Self::Classic(client) => &client.owned_ids,
-            Self::Modern(client) => &client.owned,
-        }
-    }
-
     /// A classic consumer reads a topic by name, also after the topic was created again.
     fn reads(&self, story: &Story, topic: &str, partition: PartitionIndex) -> bool {
         match self {
@@ -168,11 +161,9 @@ impl History {
     }
 
     fn change_topic(&mut self) {
-        // A client notes the topic ids of an assignment when it handles the response.
-        Self::classic_clients(&mut self.clients).for_each(|client| client.listen(&mut self.story));
         let topic = ["a", "b"][self.random.below(2)];
         let partitions = i32::try_from(self.random.below(6)).expect("few");
-        let deletes = self.story.has_topic(topic) && self.random.below(3) == 0;
+        let deletes = self.story.has_topic(topic) && self.random.below(2) == 0;
         self.story.cluster(|cluster| {
             if deletes {
                 cluster.remove(topic);
@@ -208,7 +199,7 @@ impl History {
                 let is_classic = self.random.below(2) == 0;
                 self.join(is_classic);
             }
-            4 => self.change_topic(),
+            4 | 22 | 23 => self.change_topic(),
             5 => {
                 let upto = self.random.below(self.story.log.len() + 1);
                 let story = std::mem::replace(&mut self.story, Story::new());
@@ -244,23 +235,27 @@ impl History {
     }
 
     fn check(&self) {
-        let mut owned = BTreeSet::new();
-        for place in self.clients.iter().flat_map(Client::owned) {
-            assert!(owned.insert(place), "{place:?} has two owners: {:#?}", self.clients);
+        for (place, readers) in self.readers() {
+            assert!(readers < 2, "{place:?} has two owners: {:#?}", self.clients);
         }
     }
 
     /// A subscribed partition that has no owner, or several.
     fn misassigned(&self) -> Option<(&str, i32)> {
+        self.readers().find(|(_, readers)| *readers != 1).map(|(place, _)| place)
+    }
+
+    /// Each subscribed partition, with the number of clients that read it.
+    fn readers(&self) -> impl Iterator<Item = ((&str, i32), usize)> {
         let names = BTreeSet::from_iter(self.clients.iter().flat_map(Client::topics));
         let topics = &self.story.shard().topics;
-        let mut partitions = names.into_iter().flat_map(|name| {
+        let partitions = names.into_iter().flat_map(|name| {
             let count = topics.id(name).map_or(0, |id| topics.partition_count(id));
             (0..count).map(move |partition| (name.as_str(), partition))
         });
-        partitions.find(|(name, index)| {
-            let reads = |it: &&Client| it.reads(&self.story, name, PartitionIndex(*index));
-            self.clients.iter().filter(reads).count() != 1
+        partitions.map(|(name, index)| {
+            let reads = |it: &&Client| it.reads(&self.story, name, PartitionIndex(index));
+            ((name, index), self.clients.iter().filter(reads).count())
         })
     }
 

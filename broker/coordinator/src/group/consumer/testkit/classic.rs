@@ -10,7 +10,6 @@ use kafka_protocol::messages::{self as m, GroupId};
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::PartitionIndex;
 
-use super::Owned;
 use crate::group::classic::text;
 use crate::group::subscription::{
     NamedPartitions, Subscription, read_assignment, write_assignment,
@@ -46,8 +45,6 @@ pub(crate) struct ClassicConsumer {
     pub(crate) generation: i32,
     /// The partitions that it reads.
     pub(crate) owned: NamedPartitions,
-    /// The same partitions, with the topic ids of the time at which it got them.
-    pub(crate) owned_ids: Owned,
     /// The partition counts for which it assigned, if it leads.
     watched: BTreeMap<Arc<str>, i32>,
     /// A fatal error is kept in `failure`, and does not fail the test.
@@ -109,7 +106,6 @@ impl ClassicConsumer {
     /// Stops reading, and joins again.
     pub(crate) fn lose_partitions(&mut self) {
         self.owned.clear();
-        self.owned_ids.clear();
         self.step = Step::Join;
     }
 
@@ -139,7 +135,7 @@ impl ClassicConsumer {
                 code => self.fail(code),
             },
             Some(GroupResponse::SyncGroup(synced)) => match error(synced.error_code) {
-                ErrorCode::None => self.take(story, &synced.assignment),
+                ErrorCode::None => self.take(&synced.assignment),
                 code => self.fail(code),
             },
             Some(other) => panic!("{other:?}"),
@@ -163,16 +159,12 @@ impl ClassicConsumer {
         }
     }
 
-    fn take(&mut self, story: &Story, assignment: &[u8]) {
+    fn take(&mut self, assignment: &[u8]) {
         let (assigned, _) = read_assignment(assignment).expect("an assignment");
         let revokes = self.owned.iter().any(|(topic, owned)| {
             !owned.is_subset(assigned.get(topic).unwrap_or(&BTreeSet::new()))
         });
         self.step = if revokes { Step::Join } else { Step::Heartbeat };
-        let topics = &story.shard().topics;
-        let existing = assigned.iter().filter_map(|(name, all)| Some((topics.id(name)?, all)));
-        self.owned_ids =
-            existing.flat_map(|(id, all)| all.iter().map(move |it| (id, *it))).collect();
         self.owned = assigned;
     }
 

@@ -238,3 +238,74 @@ fn a_static_member_that_restarts_while_it_revokes_completes_the_rebalance() {
     leader.step(&mut story);
     story.run_to(&mut [&mut static_cooperative(), &mut second], &[2, 2]);
 }
+
+fn create_again(story: &mut Story) {
+    story.cluster(|cluster| {
+        cluster.remove("t");
+        cluster.topic("t", 4);
+    });
+}
+
+/// Runs both members until they share the topic, and checks that no partition has two readers.
+fn share_without_overlap(story: &mut Story, old: &mut ClassicConsumer, new: &mut Consumer) {
+    let topic = story.topic_id("t");
+    for _ in 0..20 {
+        story.sleep_ms(500);
+        assert_eq!(new.beat(story), ErrorCode::None);
+        let mut by_name = old.owned.values().flatten();
+        assert!(by_name.all(|it| !new.owned.contains(&(topic, *it))), "{old:?} {new:?}");
+        old.step(story);
+    }
+    assert_eq!((old.count(), new.count()), (2, 2));
+    assert!(new.owned.iter().all(|(id, _)| *id == topic));
+    assert_eq!(story.listed(), Some(("consumer", "Stable")));
+}
+
+#[test]
+fn a_topic_that_was_created_again_is_withheld_until_a_classic_member_has_revoked_it() {
+    for reloads in [false, true] {
+        let (mut story, mut old) = one_owner(cooperative());
+        let mut new = static_modern();
+        new.beat(&mut story);
+        create_again(&mut story);
+        if reloads {
+            story = story.reload();
+        }
+        share_without_overlap(&mut story, &mut old, &mut new);
+    }
+}
+
+#[test]
+fn an_upgrade_remembers_the_partitions_of_a_deleted_topic() {
+    let (mut story, mut old) = one_owner(cooperative());
+    story.cluster(|cluster| cluster.remove("t"));
+    let mut new = static_modern();
+    new.beat(&mut story);
+    story.cluster(|cluster| cluster.topic("t", 4));
+    share_without_overlap(&mut story, &mut old, &mut new);
+}
+
+#[test]
+fn a_group_is_not_downgraded_while_a_member_holds_a_deleted_topic() {
+    let (mut story, mut old) = one_owner(cooperative());
+    let mut new = static_modern();
+    new.beat(&mut story);
+    create_again(&mut story);
+    new.leave(&mut story, -1);
+    share_without_overlap(&mut story, &mut old, &mut new);
+    new.leave(&mut story, -1);
+    assert_eq!(story.listed(), Some(("classic", "PreparingRebalance")));
+}
+
+#[test]
+fn a_partition_of_another_topic_does_not_delay_the_revocation_of_a_deleted_one() {
+    let mut story = story(4);
+    story.cluster(|cluster| cluster.topic("u", 4));
+    let mut old = ClassicConsumer::new(&["t", "u"], COOPERATIVE);
+    story.run_to(&mut [&mut old], &[8]);
+    Consumer::new("new", &["other"]).beat(&mut story);
+    story.cluster(|cluster| cluster.remove("t"));
+    story.run_to(&mut [&mut old], &[4]);
+    story.cluster(|cluster| cluster.topic("t", 2));
+    story.run_to(&mut [&mut old], &[6]);
+}
