@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::schema::ZERO_UUID;
 use super::sequence::Sequence;
-use super::{configs, fetch, int, items};
+use super::{configs, fetch, groups, int, items};
 
 pub(super) const TIMEOUT_MS: i32 = 60_000;
 
@@ -184,6 +184,7 @@ fn delete(s: &mut Sequence) -> Result<()> {
     let request = json!({
         "Topics": vec![entry; copies], "TopicNames": vec![&name; copies], "TimeoutMs": TIMEOUT_MS,
     });
+    groups::before_topic_deletion(s)?;
     s.call_any("DeleteTopics", request)?;
     refresh(s)?;
     if s.topics.is_empty() || id != UNKNOWN_ID && s.chance(60) {

@@ -37,13 +37,14 @@ pub(super) fn revokes(member: &Value) -> bool {
 pub(super) fn before_upgrade(s: &mut Sequence, request: &Value) -> Result<()> {
     let group = describe(s, "DescribeGroups", 5, "Groups")?;
     let members = items(&group["Members"]);
-    // KAFKA-21649: a partition that does not exist is dropped.
+    // KAFKA-21649: a partition that does not exist is not assigned, but pending revocation.
     let is_missing = |member: &Value| {
-        s.topics.iter().any(|topic| {
+        let exists = s.topics.iter().any(|topic| {
             let partitions = assigned(member).strip_prefix(&topic_array(&topic.name));
             let last = partitions.and_then(|it| i32::from_str_radix(&it[it.len() - 8..], 16).ok());
-            last.is_some_and(|last| last >= topic.partitions)
-        })
+            last.is_some_and(|last| last < topic.partitions)
+        });
+        assigned(member) != EMPTY_ARRAY && !exists
     };
     // KAFKA-21582, KAFKA-21684: the group epoch is bumped even if the join does not bump it.
     let is_replaced = |member: &Value| {
@@ -57,6 +58,23 @@ pub(super) fn before_upgrade(s: &mut Sequence, request: &Value) -> Result<()> {
         || request["SubscribedTopicNames"].is_null()
         || members.iter().any(|it| revokes(it) || is_missing(it) || is_replaced(it));
     if differs && !members.is_empty() { remove_members(s) } else { Ok(()) }
+}
+
+/// Removes the classic members of the consumer group, and the static members that classic ones may
+/// replace. While a classic member holds a partition of a deleted topic, Kelda withholds that
+/// partition of a new topic from the other members, and does not downgrade the group.
+pub(in super::super) fn before_topic_deletion(s: &mut Sequence) -> Result<()> {
+    let group = describe_consumer_group(s)?;
+    let members = items(&group["Members"]);
+    // Classic members leave first, so that the group is not downgraded.
+    let classic = members.iter().filter(|it| it["MemberType"] == 0);
+    let replaceable =
+        members.iter().filter(|it| it["MemberType"] != 0 && it["InstanceId"].is_string());
+    for member in classic.chain(replaceable) {
+        let request = json!({"GroupId": s.name(MIXED), "MemberId": member["MemberId"]});
+        s.until("LeaveGroup", 0, request, |_| true)?;
+    }
+    Ok(())
 }
 
 /// Whether the JoinGroup of this static member would downgrade the group with a rebalance on Kelda

@@ -18,6 +18,8 @@ use serde_json::{Value, json};
 use super::sequence::{MAIN, Sequence};
 use super::{int, items, topics};
 
+pub(super) use later_fixes::before_topic_deletion;
+
 /// The group that classic and consumer members share, so that it is upgraded and downgraded.
 const MIXED: &str = "mixed";
 const SHARE: &str = "share";
