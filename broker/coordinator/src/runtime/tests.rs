@@ -123,6 +123,10 @@ impl Shard for Letters {
         None
     }
 
+    fn is_keep_alive(request: &u8) -> bool {
+        *request == b'?'
+    }
+
     fn is_size_limited(_: &[CoordinatorRecord]) -> bool {
         true
     }
@@ -228,6 +232,21 @@ fn requests_before_the_load_is_done_are_refused() {
     story.begin_load();
     let loading = Answer::Failed(ErrorCode::CoordinatorLoadInProgress);
     assert_eq!(story.ask(b'a'), [reply(2, loading)]);
+}
+
+#[test]
+fn only_a_keep_alive_passes_the_bound_on_uncommitted_bytes() {
+    let mut story = Story::new();
+    story.load(&[]);
+    story.runtime.config.in_flight_bytes_max = 1;
+    assert!(story.ask(b'a').is_empty());
+    let (append, _) = story.append();
+    let refused = Answer::Failed(ErrorCode::CoordinatorLoadInProgress);
+    assert_eq!(story.ask(b'b'), [reply(2, refused)]);
+    assert!(story.ask(b'?').is_empty());
+    story.event(Event::Appended { append, last_offset: Offset(0) });
+    let out = story.event(Event::HighWatermark(Offset(1)));
+    assert_eq!(out, [reply(1, Answer::Ok(0)), reply(3, Answer::Ok(1))]);
 }
 
 #[test]
