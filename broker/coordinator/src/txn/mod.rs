@@ -92,10 +92,27 @@ struct Known {
     again: Option<(Instant, Markers)>,
     /// Requests that wait for the end of the transaction, and until when.
     waiting: Vec<(Instant, Token, TxnRequest)>,
+    /// The producer that tried to begin its next transaction while the last one was committed.
+    deferred: Option<Producer>,
     /// The ongoing transaction's timeout on both clocks. A step of the wall clock does not move it.
     deadline: Option<(Timestamp, Instant)>,
     /// When something is due.
     alarm: Option<Instant>,
+}
+
+impl Known {
+    /// The answer to an abort that meets no open transaction; `None` where it must wait.
+    ///
+    /// librdkafka sends EndTxn if an AddPartitionsToTxn is in flight, which a held one is for long.
+    /// Such an abort is for the next transaction, which has no records, and is no protocol error.
+    fn abort_deferred(&self, producer: Producer) -> Option<TxnResponse> {
+        if self.deferred != Some(producer) {
+            return Some(TxnResponse::Failed(ErrorCode::InvalidTxnState));
+        }
+        let will_begin = self.waiting.iter().any(|it| matches!(it.2, TxnRequest::Add { .. }));
+        let must_wait = self.transaction.state.is_ending() || will_begin;
+        (!must_wait).then_some(TxnResponse::Producer(producer))
+    }
 }
 
 /// The transactional ids of one partition of `__transaction_state`.
@@ -286,6 +303,9 @@ impl TxnShard {
                     Ok(End::Decided(decided)) => {
                         self.decide_end(id, &decided, fx);
                         Ok(TxnResponse::Producer(decided.client()))
+                    }
+                    Err(ErrorCode::InvalidTxnState) if !commit => {
+                        return self.known.get(id)?.abort_deferred(*producer);
                     }
                     Err(code) => Err(code),
                 }
@@ -491,10 +511,17 @@ impl TxnShard {
             return Some(known.transaction);
         };
         if let Some(known) = self.known.get_mut(id) {
+            known.deferred = known.deferred.filter(|_| transaction.state == State::CompleteCommit);
             return Some(std::mem::replace(&mut known.transaction, transaction));
         }
-        let known =
-            Known { transaction, again: None, waiting: Vec::new(), deadline: None, alarm: None };
+        let known = Known {
+            transaction,
+            again: None,
+            waiting: Vec::new(),
+            deferred: None,
+            deadline: None,
+            alarm: None,
+        };
         self.known.insert(Arc::clone(id), known);
         None
     }
@@ -522,6 +549,11 @@ impl Shard for TxnShard {
         }
         let Some(id) = request.id().map(Arc::clone) else { return };
         let Some(known) = self.known.get_mut(&id) else { return };
+        if let TxnRequest::Add { producer, .. } = &request
+            && known.transaction.state == State::PrepareCommit
+        {
+            known.deferred = Some(*producer);
+        }
         if known.waiting.len() >= WAITING_MAX {
             fx.replies.push((token, Self::refuse(request, ErrorCode::ConcurrentTransactions)));
             return;

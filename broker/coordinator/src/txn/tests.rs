@@ -33,6 +33,31 @@ fn a_transaction_ends_with_its_markers_and_raises_the_epoch() {
 }
 
 #[test]
+fn an_abort_behind_a_held_request_ends_the_next_transaction() {
+    for held_ms in [0, 2_000] {
+        let (mut story, first) = (Story::new(), producer(101, 0));
+        story.begin(None);
+        story.add(first, 0);
+        assert_eq!(story.end(first, true, 0), is(101, 0));
+        assert_eq!(story.end(first, false, 0), failed(ErrorCode::InvalidTxnState));
+        assert_eq!(story.add(first, 1), None);
+        story.sleep(held_ms);
+        assert_eq!(story.end(first, false, 0), None);
+        let abort = story.tokens;
+        assert!(story.write_markers()[0].commit);
+        assert_eq!(story.answers.get(&abort).cloned(), is(101, 0));
+        // The held request has either begun a transaction or been refused.
+        let aborted = story.write_markers();
+        assert_eq!(aborted.len(), usize::from(held_ms == 0));
+
+        story.add(first, 0);
+        assert_eq!(story.end(first, true, 0), is(101, 0));
+        story.write_markers();
+        assert_eq!(story.end(first, false, 0), failed(ErrorCode::InvalidTxnState));
+    }
+}
+
+#[test]
 fn a_retry_gets_the_same_answer_and_the_opposite_is_refused() {
     for (version, epoch, refusal) in
         [(0, 0, ErrorCode::InvalidTxnState), (2, 1, ErrorCode::ProducerFenced)]
