@@ -55,6 +55,8 @@ const COMMIT: &[ErrorCode] = &[
     UnknownMemberId,
     IllegalGeneration,
     FencedInstanceId,
+    // In every version for a share group, to which no retry or rejoin can commit.
+    GroupIdNotFound,
     PolicyViolation,
 ];
 const TRANSACTION: &[ErrorCode] = &[
@@ -205,7 +207,6 @@ fn row(api: Api) -> Option<Row> {
         Api::LeaveGroup => of_coordinator(&[COORDINATOR, GROUP, &[UnknownMemberId, FencedInstanceId]]),
         Api::OffsetCommit => Row {
             newer: &[
-                (GroupIdNotFound, 9, IllegalGeneration),
                 (StaleMemberEpoch, 9, IllegalGeneration),
                 (UnknownTopicId, 10, UnknownTopicOrPartition),
             ],
@@ -297,7 +298,6 @@ fn row(api: Api) -> Option<Row> {
                 (CoordinatorLoadInProgress, 2, CoordinatorNotAvailable),
                 (TransactionAbortable, 4, InvalidTxnState),
                 (ConcurrentTransactions, 5, CoordinatorLoadInProgress),
-                (GroupIdNotFound, 6, IllegalGeneration),
                 (StaleMemberEpoch, 6, IllegalGeneration),
                 (UnknownTopicId, 6, UnknownTopicOrPartition),
             ],
