@@ -6,6 +6,7 @@ use std::time::Duration;
 use crate::coordination::host;
 use crate::core::Core;
 use crate::core::alarms::Alarm;
+use crate::core::shared::BrokerState;
 use crate::net::CloseReason;
 use crate::partition::own_syncs::may_await_followers;
 use crate::partition::steps::start_in_steps;
@@ -74,7 +75,9 @@ async fn run_periodic(core: Rc<Core>) {
             _ if !core.shared.is_cut_off() => cut_off = None,
             None => {
                 cut_off = Some(now);
-                if core.id == CoreId(0) && !core.shared.is_stale() {
+                // A stopping broker ends its heartbeats and its replication itself.
+                let is_stopping = core.shared.state.get() >= BrokerState::PendingShutdown;
+                if core.id == CoreId(0) && !core.shared.is_stale() && !is_stopping {
                     tracing::warn!(
                         "cut off from the cluster: no controller or broker is reachable; \
                          redirecting clients to other brokers"

@@ -3,11 +3,13 @@
 
 use std::process::Command;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use controller::restarts::{Claim, Restarts};
 use integration::harness::{Broker, Cluster, Kind, build_kelda, free_port_pair, http};
+use integration::wire::requests::text;
 use integration::wire::router::Router;
-use kafka_protocol::messages::DescribeClusterRequest;
+use integration::wire::transactions::{Generation, Transactional};
+use kafka_protocol::messages::{DescribeClusterRequest, FindCoordinatorRequest};
 use protocol_compat::ids::BrokerId;
 
 use super::support::{until, values, write};
@@ -50,6 +52,24 @@ fn start() -> Result<(Cluster, Router)> {
 
 fn await_isr(router: &Router, size: usize) -> Result<()> {
     until("the size of the ISR", || Ok(router.partition("t", 0)?.isr_nodes.len() == size))
+}
+
+#[test]
+fn a_coordinator_that_waits_for_a_producer_does_not_report_a_network_fault() -> Result<()> {
+    let mut cluster = Cluster::start(&[]);
+    let mut client = cluster.connect();
+    let find = FindCoordinatorRequest::default().with_key(text("job")).with_key_type(1);
+    until("a coordinator", || Ok(client.call(3, &find).error_code == 0))?;
+    let coordinator = cluster.node(client.call(3, &find).node_id.0);
+    let mut client = coordinator.connect();
+    let producer = Transactional::named(&mut client, "job", Generation::First, 60_000);
+    until("an open transaction", || Ok(producer.add_group(&mut client, 3, "group") == 0))?;
+    // The wait for the silent producer outlasts the broker's session.
+    coordinator.stop();
+    let log = coordinator.log_tail();
+    let (_, stop) = log.rsplit_once("SIGTERM: stopping").context("the start of the stop")?;
+    ensure!(!stop.contains("cut off"), "{stop}");
+    Ok(())
 }
 
 #[test]
