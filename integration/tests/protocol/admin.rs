@@ -226,7 +226,7 @@ fn o122_wrong_changes_are_refused_and_change_nothing() {
             vec![change("retention.ms", SET, Some("1")), change("retention.ms", DELETE, None)],
             42,
         ),
-        ("an unknown operation", vec![change("retention.ms", 9, Some("1"))], -1),
+        ("an unknown operation", vec![change("retention.ms", 9, Some("1"))], 42),
         (
             "one good, one wrong",
             vec![change("retention.bytes", SET, Some("7")), change("segment.ms", SET, Some("x"))],

@@ -67,7 +67,7 @@ fn an_offset_commit_must_fit_one_batch() {
     let mut client = coordinator(&group);
     let topic = create_topic(&mut client, "large-commit", 32);
     let group = GroupId(text(&group));
-    for (count, code, stored) in [(32, -1, 0), (16, 0, 16)] {
+    for (count, code, stored) in [(32, 28, 0), (16, 0, 16)] {
         let partitions = (0..count).map(|index| {
             OffsetCommitRequestPartition::default()
                 .with_partition_index(index)

@@ -398,8 +398,8 @@ mod tests {
             ("deny describe Group:x", "write User:ann", true),
             ("deny unknown User:ann", "write User:ann", true),
             ("unknown read User:ann", "read User:*", true),
-            ("deny all User:ann ::1", "read User:ann", true),
-            ("deny all User:ann ::1", "read User:bob", false),
+            ("deny all User:ann localhost", "read User:ann", true),
+            ("deny all User:ann localhost", "read User:bob", false),
         ] {
             let theirs = [format!("topic * {denial}"), format!("topic copy allow {grant}")];
             let plan = plan(&[&theirs[0], &theirs[1]], &[], (true, false));
