@@ -43,7 +43,8 @@ impl Library {
     /// The settings that the manual gives against a vanished zone.
     pub(super) fn manual_settings(self) -> Result<Vec<String>> {
         let manual = fs::read_to_string(repository().join("docs/self-healing.md"))?;
-        let row = manual.lines().find_map(|it| it.strip_prefix(&format!("| {} |", self.name())));
+        let (_, section) = manual.split_once("## Client timeouts").context("no client timeouts")?;
+        let row = section.lines().find_map(|it| it.strip_prefix(&format!("| {} |", self.name())));
         let row = row.context("the manual has no client timeouts")?;
         Ok(row.split('`').skip(1).step_by(2).map(str::to_owned).collect())
     }
