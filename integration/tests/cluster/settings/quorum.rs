@@ -9,9 +9,10 @@ use integration::harness::Broker;
 use integration::wire::Client;
 use kafka_protocol::messages::{ApiKey, ApiVersionsRequest, IncrementalAlterConfigsRequest};
 
-use super::rig::{GROUP, Rig, TIMEOUT, accept, change, equal, stays, takes_at_least, until};
+use super::rig::{Rig, TIMEOUT, accept, change, equal, stays, takes_at_least, until};
 use super::{Case, case};
 
+const CLIENT_METRICS: i8 = 16;
 const LOG: &str = "__cluster_metadata-0";
 const COMBINED: &str = "process.roles=broker,controller";
 const TWO_VOTERS: &str = "controller.quorum.voters=1@$CONTROLLER1,2@$CONTROLLER2";
@@ -82,15 +83,11 @@ pub(super) fn cases() -> Vec<Case> {
         case("metadata.log.segment.bytes=8388608", |rig| {
             let value = "x".repeat(32_000);
             for batch in 0..10 {
-                let groups = (0..27).map(|index| {
-                    change(
-                        (GROUP.0, &format!("{batch}-{index}")),
-                        "errors.deadletterqueue.topic.name",
-                        &value,
-                    )
+                let subscriptions = (0..27).map(|index| {
+                    change((CLIENT_METRICS, &format!("{batch}-{index}")), "metrics", &value)
                 });
-                let request =
-                    IncrementalAlterConfigsRequest::default().with_resources(groups.collect());
+                let request = IncrementalAlterConfigsRequest::default()
+                    .with_resources(subscriptions.collect());
                 equal(rig.call(1, &request).responses[0].error_code, 0)?;
             }
             rolls(rig)
