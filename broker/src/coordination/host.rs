@@ -472,7 +472,7 @@ impl<S: Kind> Host for Coordinators<S> {
                 Ok(None) => {}
                 Err(error) => {
                     tracing::error!(partition = %partition.name(), %error, "failed to load coordinator state");
-                    coordinators.runtime.borrow_mut().fail_load(id);
+                    coordinators.with_runtime(&core, |runtime, out| runtime.fail_load(id, out));
                 }
             }
         });

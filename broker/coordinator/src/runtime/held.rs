@@ -13,7 +13,7 @@ use crate::shard::{Shard, Token};
 
 /// Far below the request timeouts of clients.
 pub(super) const HOLD_TIME: Duration = Duration::from_secs(2);
-const REQUESTS_MAX: usize = 1_024;
+pub(super) const REQUESTS_MAX: usize = 1_024;
 
 pub(super) struct Request<S: Shard> {
     partition: PartitionIndex,

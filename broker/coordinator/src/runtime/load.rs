@@ -92,8 +92,10 @@ impl<S: Shard> Runtime<S> {
     }
 
     /// A log cannot be read: requests are answered with `NOT_COORDINATOR` until it is loaded again.
-    pub fn fail_load(&mut self, id: LoadId) {
-        self.take_load(id);
+    pub fn fail_load(&mut self, id: LoadId, out: &mut Out<S>) {
+        if self.take_load(id).is_some() {
+            self.unload(id.0, out);
+        }
     }
 
     fn take_load(&mut self, id: LoadId) -> Option<Load> {

@@ -266,6 +266,17 @@ fn a_request_stops_waiting_for_a_load_that_is_long_or_given_up() {
 }
 
 #[test]
+fn a_failed_load_releases_the_bounded_number_of_requests_that_wait() {
+    let mut story = Story::new();
+    let loading = story.begin_load();
+    assert!((0..held::REQUESTS_MAX).all(|_| story.ask(b'w').is_empty()));
+    assert_eq!(story.ask(b'w').len(), 1);
+    story.runtime.fail_load(loading.id(), &mut story.out);
+    assert_eq!(story.out.len(), held::REQUESTS_MAX);
+    assert_eq!(story.out[0], reply(1, Answer::Failed(ErrorCode::NotCoordinator)));
+}
+
+#[test]
 fn only_a_keep_alive_passes_the_bound_on_uncommitted_bytes() {
     let mut story = Story::new();
     story.load(&[]);
