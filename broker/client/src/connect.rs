@@ -7,9 +7,10 @@ use std::sync::Once;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use kafka_protocol::messages::create_topics_request::CreatableTopic;
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::metadata_response::{MetadataResponseBroker, MetadataResponseTopic};
-use kafka_protocol::messages::{MetadataRequest, TopicName};
+use kafka_protocol::messages::{CreateTopicsRequest, MetadataRequest, TopicName};
 use kelda_config::nearest::nearest;
 use protocol_compat::ErrorCode;
 
@@ -375,6 +376,9 @@ impl Leaders {
             (Some(ErrorCode::UnknownTopicOrPartition), _) if !creates => {
                 Err(not_found(client, &topic).into())
             }
+            (Some(ErrorCode::UnknownTopicOrPartition), _) => {
+                Err(Failure::refused(&topic, code, creation_refusal(client, &topic).as_deref()))
+            }
             _ => Err(Failure::refused(&topic, code, None)),
         }
     }
@@ -422,6 +426,16 @@ impl Leaders {
             result
         })
     }
+}
+
+/// Why the cluster does not create a topic with its defaults. A Metadata response omits that.
+fn creation_refusal(client: &mut Client, topic: &str) -> Option<String> {
+    let topic = CreatableTopic::default().with_name(TopicName(text(topic)));
+    let topic = topic.with_num_partitions(-1).with_replication_factor(-1);
+    let request = CreateTopicsRequest::default().with_topics(vec![topic]).with_validate_only(true);
+    let result = client.call(&request).ok()?.topics.pop()?;
+    let is_refused = result.error_code == ErrorCode::InvalidReplicationFactor.code();
+    Some(format!("cannot create it: {}", result.error_message.filter(|_| is_refused)?.as_str()))
 }
 
 /// The topics with these names, or all of them, in order of their names, their partitions in order too.

@@ -15,7 +15,7 @@ pub(super) const START_VOTERS: &str = "start a majority of the controllers, and 
     \"A majority of voters lost their metadata\" in docs/runbook.md";
 pub(super) const NO_LEADER: &str = "start the brokers that hold the replicas, with their disks; if \
     those copies are gone for good, `kelda topic elect-leader TOPIC --unclean` elects a \
-    remaining replica and may lose records";
+    remaining replica and may lose records; if none remains, restore or recreate the topic";
 pub(super) const OFFLINE_LOG_DIR: &str =
     "the broker's log names the I/O error; repair or replace the disk, and restart the broker";
 
