@@ -45,6 +45,7 @@ WORKDIR /home/appuser
 VOLUME /var/lib/kafka/data /etc/kafka/secrets /mnt/shared/config
 EXPOSE 9092 9404
 ENV KELDA_ADMIN_LISTENER=0.0.0.0:9404
+ENV KELDA_BIND_ALL_INTERFACES=true
 # The first check comes after the interval; with a start period newer engines wait 5 s. A check lasts as long as nothing changes, and
 # while logs are recovered.
 HEALTHCHECK --interval=100ms --timeout=10m --retries=2 CMD ["kelda", "health", "--watch"]

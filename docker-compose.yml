@@ -1,5 +1,6 @@
 # `docker compose up` starts one broker: localhost:9092 from the host, kelda:19092 from containers.
 # Its web console is http://localhost:9404/console, and its schema registry http://localhost:8081.
+# All ports are published only on the host's loopback address.
 # `--profile cluster` adds three nodes in three racks: localhost:9192, :9292 and :9392 from the
 # host, kelda-1:19092 to kelda-3:19092 from containers.
 # `--profile secure` adds a broker with TLS and ACLs: localhost:9492 for users with a certificate,
@@ -45,11 +46,10 @@ services:
       KAFKA_INTER_BROKER_LISTENER_NAME: INTERNAL
       KAFKA_GROUP_INITIAL_REBALANCE_DELAY_MS: 0
       KELDA_SCHEMA_REGISTRY_LISTENER: 0.0.0.0:8081
-      # The web console needs no login, so its port is published only on the host's loopback address.
       KELDA_CONSOLE_ACCESS: open
       KELDA_CONSOLE_ACTIONS: "on"
     ports:
-      - "9092:9092"
+      - "127.0.0.1:9092:9092"
       - "127.0.0.1:8081:8081"
       - "127.0.0.1:9404:9404"
     volumes:
@@ -65,7 +65,7 @@ services:
       KAFKA_LISTENERS: PLAINTEXT://:9192,INTERNAL://:19092,CONTROLLER://:9093
       KAFKA_ADVERTISED_LISTENERS: PLAINTEXT://localhost:9192,INTERNAL://kelda-1:19092
     ports:
-      - "9192:9192"
+      - "127.0.0.1:9192:9192"
       - "127.0.0.1:8181:8081"
     volumes:
       - data-1:/var/lib/kafka/data
@@ -79,7 +79,7 @@ services:
       KAFKA_LISTENERS: PLAINTEXT://:9292,INTERNAL://:19092,CONTROLLER://:9093
       KAFKA_ADVERTISED_LISTENERS: PLAINTEXT://localhost:9292,INTERNAL://kelda-2:19092
     ports:
-      - "9292:9292"
+      - "127.0.0.1:9292:9292"
       - "127.0.0.1:8281:8081"
     volumes:
       - data-2:/var/lib/kafka/data
@@ -93,7 +93,7 @@ services:
       KAFKA_LISTENERS: PLAINTEXT://:9392,INTERNAL://:19092,CONTROLLER://:9093
       KAFKA_ADVERTISED_LISTENERS: PLAINTEXT://localhost:9392,INTERNAL://kelda-3:19092
     ports:
-      - "9392:9392"
+      - "127.0.0.1:9392:9392"
       - "127.0.0.1:8381:8081"
     volumes:
       - data-3:/var/lib/kafka/data
@@ -119,9 +119,9 @@ services:
       # Commands that run through `docker compose exec` connect as the admin.
       KELDA_CLIENT_CONFIG: /etc/kafka/secrets/clients/admin/client.properties
     ports:
-      - "9492:9492"
-      - "9494:9494"
-      - "8481:8081"
+      - "127.0.0.1:9492:9492"
+      - "127.0.0.1:9494:9494"
+      - "127.0.0.1:8481:8081"
     volumes:
       - data-secure:/var/lib/kafka/data
       - secrets:/etc/kafka/secrets
@@ -162,7 +162,7 @@ services:
       KELDA_CONSOLE_ACCESS: open
       KELDA_CONSOLE_ACTIONS: "on"
     ports:
-      - "9592:9592"
+      - "127.0.0.1:9592:9592"
       - "127.0.0.1:8581:8081"
       - "127.0.0.1:9504:9404"
     volumes:
@@ -191,7 +191,7 @@ services:
       KELDA_CONSOLE_ACCESS: open
       KELDA_CONSOLE_ACTIONS: "on"
     ports:
-      - "9692:9692"
+      - "127.0.0.1:9692:9692"
       - "127.0.0.1:9604:9404"
     volumes:
       - data-standby:/var/lib/kafka/data

@@ -58,18 +58,18 @@ KAFKA_RELEASES = 3.9.1 4.0.0 4.1.2 4.2.2 4.3.2 4.4.0
 MIGRATIONS ?= $(KAFKA_RELEASES) $(foreach variant,separate dynamic killed,3.9.1:$(variant) 4.4.0:$(variant)) 4.3.1:tiered
 migration-test: setup-clients ## Replace each Kafka release under load, and roll back [MIGRATIONS]
 	for case in $(MIGRATIONS); do KAFKA_VERSION=$${case%%:*} integration/kafka/kafka.sh classes || exit; done
-	KELDA_MIGRATIONS="$(MIGRATIONS)" $(LIVE_TESTS) --nocapture migration::rolling
+	KELDA_TEST_MIGRATIONS="$(MIGRATIONS)" $(LIVE_TESTS) --nocapture migration::rolling
 
 SOURCES ?= 2.1.1 2.8.2 3.9.1 4.4.0
 mirror-test: setup-clients ## Move applications from each Kafka release through a mirror, and back [SOURCES]
 	for version in $(filter-out 4.%,$(SOURCES)); do integration/kafka/zookeeper.sh fetch $$version || exit; done
-	KELDA_MIRROR_SOURCES="$(SOURCES)" $(LIVE_TESTS) --nocapture mirror::kafka::
+	KELDA_TEST_MIRROR_SOURCES="$(SOURCES)" $(LIVE_TESTS) --nocapture mirror::kafka::
 
 TOPICS ?= 1000
 ACLS ?= 20000
 mirror-waves-test: ## Move from three Kafka brokers in three waves, and return while they restart [TOPICS ACLS]
 	integration/setup.sh kafka
-	KELDA_MIRROR_TOPICS=$(TOPICS) KELDA_MIRROR_ACLS=$(ACLS) $(LIVE_TESTS) --nocapture mirror::waves::
+	KELDA_TEST_MIRROR_TOPICS=$(TOPICS) KELDA_TEST_MIRROR_ACLS=$(ACLS) $(LIVE_TESTS) --nocapture mirror::waves::
 
 # The old binary is KELDA_BEFORE, or else each commit in RELEASE, which is built once.
 RELEASE ?= fb66e2a 26cfba5 504feda fba3144 4f824556 611f73e0 c3a7280d

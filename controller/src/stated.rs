@@ -1,4 +1,4 @@
-//! What the settings files of a cluster's nodes state about replication.
+//! What the settings files of a cluster's nodes state about replication and authorization.
 //!
 //! The controller decides for all brokers, but its own file may lack their settings. A node therefore
 //! registers each such setting as a feature, whose highest level is the value. Every controller stores
@@ -17,6 +17,10 @@ use crate::image::cluster::SupportedLevels;
 pub(crate) const FEATURE: &str = "kelda.copies";
 /// The feature of a controller that is not a broker.
 const CONTROLLER_ONLY: &str = "kelda.controller.only";
+/// The feature of a node that cannot serve a cluster with ACLs.
+const REFUSES_ACLS: &str = "kelda.refuses.acls";
+/// The setting that lets a node without an authorizer serve such a cluster.
+pub const IGNORE_ACLS: &str = "kelda.ignore.acls";
 /// Precedes the name of a setting in the name of its feature.
 const PREFIX: &str = "kelda.stated.";
 /// Its value counts as 1.
@@ -38,7 +42,9 @@ pub(crate) fn features(own: &OwnSettings) -> impl Iterator<Item = (String, i16, 
         Some((format!("{PREFIX}{name}"), 0, level))
     });
     let role = (!is_broker(own)).then(|| (CONTROLLER_ONLY.to_owned(), 0, 1));
-    stated.chain(role)
+    let refuses_acls = list(own, "authorizer.class.name").next().is_none()
+        && !list(own, IGNORE_ACLS).any(|it| it.eq_ignore_ascii_case("true"));
+    stated.chain(role).chain(refuses_acls.then(|| (REFUSES_ACLS.to_owned(), 0, 1)))
 }
 
 fn own_value(own: &OwnSettings, name: &str) -> Option<usize> {
@@ -80,6 +86,12 @@ impl<'a> Files<'a> {
     #[must_use]
     pub fn are_all_known(self) -> bool {
         self.image.brokers().all(|broker| broker.features.contains_key(FEATURE))
+    }
+
+    /// A running broker that would stop at the cluster's first ACL.
+    pub(crate) fn broker_without_authorizer(self) -> Option<BrokerId> {
+        let mut running = self.image.brokers().filter(|broker| !broker.fenced);
+        running.find(|broker| broker.features.contains_key(REFUSES_ACLS)).map(|broker| broker.id)
     }
 
     /// Whether a controller is registered as one that applies these rules.

@@ -1,10 +1,11 @@
 //! What the broker uses, typed.
 
 mod http;
+pub(crate) mod intent;
+mod network;
 mod quorum;
 mod security;
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,9 +19,10 @@ use protocol_compat::compression::{Codec, Compression};
 use protocol_compat::ids::BrokerId;
 use storage::log::Durability;
 
+use self::network::{Network, is_any};
 use super::cordon::{self, CORDONED_LOG_DIRS};
-use super::error::{ConfigError, Origin, Problem};
-use super::listener::{self, Listener, SecurityProtocol};
+use super::error::{ConfigError, Problem};
+use super::listener::Listener;
 use super::settings::Settings;
 use super::topic::TopicConfig;
 use super::{consumer_groups, host_name, relations, share_groups, streams_groups, tiered};
@@ -177,7 +179,7 @@ pub struct BrokerConfig {
 }
 
 impl Default for BrokerConfig {
-    /// A single node on every address, port 9092, with its data in `./kelda-data`.
+    /// A single node on loopback, port 9092, with its data in `./kelda-data`.
     fn default() -> Self {
         Self::of(Settings::default()).expect("the defaults are valid")
     }
@@ -212,8 +214,13 @@ impl BrokerConfig {
         let mut network = reader.network(roles, has_others);
         network.name_controllers(node_id, &quorum);
         let is_on_one_host = quorum::is_on_loopback(&quorum, &bootstrap_controllers);
+        if !is_on_one_host && (has_others || !roles.controller) {
+            reader.require_reachable(&network);
+        }
         let inter_broker_listener = reader.inter_broker_listener(&network, roles, is_on_one_host);
         reader.security(&network);
+        reader.intent(&network, roles);
+        reader.slips(&network);
         let cluster_id = reader.cluster_id();
         let admin_listener = reader.http_listener("kelda.admin.listener", 9404);
         reader.http_listener(http::SCHEMA_REGISTRY, 8081);
@@ -400,20 +407,6 @@ struct Reader<'a> {
     warnings: Vec<String>,
 }
 
-#[derive(Default)]
-struct Network {
-    listeners: Vec<Listener>,
-    advertised: Vec<Listener>,
-    is_advertised: bool,
-    controller_names: Vec<String>,
-    controllers: Vec<Listener>,
-}
-
-/// Whether a host stands for every address of this machine.
-fn is_any(host: &str) -> bool {
-    matches!(host, "" | "0.0.0.0" | "::")
-}
-
 impl Reader<'_> {
     fn refuse(&mut self, name: &str, valid: impl Into<String>) {
         self.problems.push(self.settings.problem(name, valid));
@@ -539,135 +532,13 @@ impl Reader<'_> {
             );
         }
     }
-
-    fn network(&mut self, roles: Roles, has_others: bool) -> Network {
-        let controller_names: Vec<String> =
-            self.settings.list("controller.listener.names").map(str::to_ascii_uppercase).collect();
-        let mut map =
-            match listener::parse_map(self.settings.text("listener.security.protocol.map")) {
-                Ok(map) => map,
-                Err(error) => {
-                    self.refuse("listener.security.protocol.map", error);
-                    return Network::default();
-                }
-            };
-        if self.settings.explicit_value("listener.security.protocol.map").is_none() {
-            for name in &controller_names {
-                map.entry(name.clone()).or_insert(SecurityProtocol::Plaintext);
-            }
-        }
-        let listeners = match self.listeners(&map) {
-            Ok(listeners) => listeners,
-            Err(error) => {
-                self.refuse("listeners", error);
-                return Network::default();
-            }
-        };
-        for (at, one) in listeners.iter().enumerate() {
-            let same = |other: &Listener| {
-                other.port == one.port && (other.host == one.host || one.host.is_empty())
-            };
-            if one.port != 0 && listeners[at + 1..].iter().any(same) {
-                self.refuse("listeners", format!("port {} is used twice", one.port));
-            }
-        }
-        let is_secured =
-            listeners.iter().any(|it| it.security_protocol != SecurityProtocol::Plaintext);
-        if let Some(name) = controller_names.first().filter(|name| !map.contains_key(*name))
-            && !roles.controller
-            && is_secured
-        {
-            self.refuse(
-                "listener.security.protocol.map",
-                format!("controller listener {name} has no security protocol"),
-            );
-        }
-        let is_controller = |listener: &Listener| controller_names.contains(&listener.name);
-        if roles.controller && (has_others || !roles.broker) && !listeners.iter().any(is_controller)
-        {
-            let name = controller_names.first().map_or("CONTROLLER", String::as_str);
-            self.refuse(
-                "listeners",
-                format!("a controller listener is required: add {name}://:9093"),
-            );
-        }
-        if roles.broker && listeners.iter().all(is_controller) {
-            self.refuse(
-                "listeners",
-                "a broker needs a listener that is not in controller.listener.names",
-            );
-        }
-        let advertised = self.advertised(&listeners, &map);
-        let is_advertised = advertised.is_some();
-        let mut advertised = advertised.unwrap_or_else(|| listeners.clone());
-        // Other nodes connect to the first of the names.
-        let find = |name: &String| advertised.iter().chain(&listeners).find(|it| it.name == *name);
-        let controllers = controller_names.iter().filter_map(find).cloned().collect();
-        advertised.retain(|listener| !is_controller(listener));
-        for listener in &mut advertised {
-            if is_any(&listener.host) {
-                listener.host = host_name::canonical();
-            }
-        }
-        Network { listeners, advertised, is_advertised, controller_names, controllers }
-    }
-
-    fn listeners(&self, map: &BTreeMap<String, SecurityProtocol>) -> Result<Vec<Listener>, String> {
-        let advertised = self.settings.iter().find(|(name, _)| *name == "advertised.listeners");
-        if self.settings.explicit_value("listeners").is_none()
-            && let Some((_, setting)) = advertised
-            && matches!(setting.origin, Origin::Environment(_))
-        {
-            // Kafka's image listens on the ports that its environment advertises, on every address, and compose files
-            // count on it.
-            let mut listeners = listener::parse_list(&setting.value, map)?;
-            listeners.iter_mut().for_each(|listener| listener.host.clear());
-            return Ok(listeners);
-        }
-        listener::parse_list(self.settings.text("listeners"), map)
-    }
-
-    fn advertised(
-        &mut self,
-        listeners: &[Listener],
-        map: &BTreeMap<String, SecurityProtocol>,
-    ) -> Option<Vec<Listener>> {
-        const NAME: &str = "advertised.listeners";
-        let text = self.settings.explicit_value(NAME).filter(|text| !text.trim().is_empty())?;
-        match listener::parse_list(text, map) {
-            Ok(advertised) => {
-                for one in &advertised {
-                    if !listeners.iter().any(|listener| listener.name == one.name) {
-                        self.refuse(
-                            NAME,
-                            format!("listener {} is not defined in listeners", one.name),
-                        );
-                    }
-                    if !one.host.is_empty() && is_any(&one.host) {
-                        self.refuse(
-                            NAME,
-                            format!(
-                                "clients cannot connect to {}: use a routable address",
-                                one.host
-                            ),
-                        );
-                    }
-                }
-                Some(advertised)
-            }
-            Err(error) => {
-                self.refuse(NAME, error);
-                None
-            }
-        }
-    }
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
 
-    fn load(values: &[&str]) -> Result<BrokerConfig, String> {
+    pub(crate) fn load(values: &[&str]) -> Result<BrokerConfig, String> {
         let values: Vec<_> = values.iter().map(|text| (*text).to_owned()).collect();
         let settings = Settings::load(None, [], &values).map_err(|error| error.to_string())?;
         BrokerConfig::of(settings).map_err(|error| error.to_string())
@@ -681,7 +552,7 @@ mod tests {
         assert_eq!(config.listeners.len(), 1);
         assert_eq!(config.listeners[0].port, 9092);
         assert!(!config.has_advertised_listeners);
-        assert!(!config.advertised_listeners[0].host.is_empty());
+        assert_eq!(config.listeners[0].host, "127.0.0.1");
         assert_eq!(config.quorum, QuorumConfig::Dynamic);
         assert_eq!(config.group, GroupConfig::default());
         assert_eq!(config.durability, Durability::Fsync);
@@ -729,7 +600,9 @@ mod tests {
         let voters = "controller.quorum.voters=1@a:9093,2@b:9093,3@c:9093";
         let both = load(&["node.id=2", voters, "listeners=PLAINTEXT://:9092,CONTROLLER://:9093"]);
         assert!(!both.expect("fine").is_alone);
-        let broker = load(&["node.id=4", "process.roles=broker", voters]).expect("fine");
+        let broker = ["node.id=4", "process.roles=broker", voters, "listeners=PLAINTEXT://:9092"];
+        assert!(load(&broker[..3]).expect_err("on loopback").contains("other machines"));
+        let broker = load(&broker).expect("fine");
         assert_eq!(broker.roles, Roles { broker: true, controller: false });
         let alone = ["process.roles=controller", voters, "listeners=CONTROLLER://:9093"];
         assert!(!load(&alone).expect("fine").roles.broker);
@@ -747,6 +620,23 @@ mod tests {
         let settings =
             Settings::load(None, variable("PLAINTEXT://broker:19092"), &listens).expect("fine");
         assert_eq!(BrokerConfig::of(settings).expect("fine").listeners[0].port, 9092);
+    }
+
+    #[test]
+    fn a_node_without_listeners_binds_only_what_its_clients_need() {
+        for (values, host) in [
+            (&["advertised.listeners=PLAINTEXT://localhost:1"][..], "127.0.0.1"),
+            (&["advertised.listeners=PLAINTEXT://[::1]:1"], "::1"),
+            (&["advertised.listeners=PLAINTEXT://broker:1"], ""),
+            (&["kelda.bind.all.interfaces=true"], ""),
+            (
+                &["kelda.bind.all.interfaces=true", "advertised.listeners=PLAINTEXT://localhost:1"],
+                "",
+            ),
+            (&["kelda.bind.all.interfaces=true", "listeners=PLAINTEXT://localhost:1"], "localhost"),
+        ] {
+            assert_eq!(load(values).expect("valid").listeners[0].host, host, "{values:?}");
+        }
     }
 
     #[test]

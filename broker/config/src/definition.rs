@@ -90,6 +90,7 @@ const OWN_DEFAULTS: &[(&str, &str)] = &[
     ("controller.listener.names", "CONTROLLER"),
     ("controller.quorum.election.timeout.ms", "500"),
     ("controller.quorum.fetch.timeout.ms", "1000"),
+    ("listeners", "PLAINTEXT://127.0.0.1:9092"),
     ("log.dir", "kelda-data"),
     ("max.partitions.per.fetch.session", "2147483647"),
     ("node.id", "1"),
@@ -158,12 +159,6 @@ pub fn broker_synonyms(name: &str) -> &'static [&'static str] {
         }
         _ => &[],
     }
-}
-
-/// The known name that is closest to an unknown one, if one is close.
-#[must_use]
-pub fn nearest(name: &str) -> Option<&'static str> {
-    crate::nearest::nearest(name, all().map(|known| known.name))
 }
 
 fn lines(table: &'static str) -> impl Iterator<Item = Vec<&'static str>> {

@@ -3,6 +3,8 @@
 //! `KAFKA_` and a name as Kafka's container image spells it: `_` is a dot, `__` an underscore, `___` a dash. `KAFKA_CFG_` is
 //! another image's spelling of the same. `KELDA_` does the same and wins; `KELDA_DURABILITY` is `kelda.durability`.
 
+use super::error::{Origin, Problem};
+use super::nearest::nearest;
 use super::{definition, image_secrets, providers, tiered};
 
 /// Variables of Kafka's scripts and images, and of `kelda`'s other commands, that are no configs.
@@ -27,6 +29,22 @@ const NOT_CONFIGS: &[&str] = &[
     "VERSION",
 ];
 
+/// The `KELDA_` variables of the logger, the other commands, the build and the tests. A final `_`
+/// makes a prefix.
+const OWN_NOT_CONFIGS: &[&str] = &[
+    "ADMIN_URL",
+    "BEFORE",
+    "BIN",
+    "CACHE",
+    "CLIENT_",
+    "COMMIT",
+    "LOG",
+    "SEED",
+    "SEEDS",
+    "SIM_",
+    "TEST_",
+];
+
 /// Variables whose feature can be turned off only by an empty value.
 const MAY_BE_EMPTY: [&str; 3] = [
     "KELDA_ADMIN_LISTENER",
@@ -37,11 +55,10 @@ const MAY_BE_EMPTY: [&str; 3] = [
 /// The config that a variable sets, with how strong it is: of two that set one config, the stronger wins.
 #[must_use]
 pub fn config_of(variable: &str, value: &str) -> Option<(String, Strength)> {
-    // Compose files write `X=${X:-}`: an empty variable is one that was not set. Kubernetes gives every pod beside a Service
-    // called `kafka` variables such as KAFKA_PORT=tcp://10.0.0.1:9092.
+    // Compose files write `X=${X:-}`: an empty variable is one that was not set.
     let is_unset = value.trim().is_empty() && !MAY_BE_EMPTY.iter().any(|it| variable.ends_with(it));
     let names_file = image_secrets::VARIABLES.iter().any(|(name, _)| *name == variable);
-    if is_unset || names_file || value.starts_with("tcp://") {
+    if is_unset || names_file || is_of_service(variable, value) {
         return None;
     }
     match variable {
@@ -53,19 +70,49 @@ pub fn config_of(variable: &str, value: &str) -> Option<(String, Strength)> {
     if let Some(rest) = variable.strip_prefix("KELDA_") {
         let name = name_of(rest);
         let own = format!("kelda.{name}");
-        let name = if definition::find(&own).is_some() { own } else { name };
-        // KELDA_LOG and such are the process's own; only known names count.
         let prefixes = [providers::PREFIX, tiered::STORAGE_PREFIX, tiered::METADATA_PREFIX];
         let is_known = definition::find_prefixed(&name).is_some()
             || prefixes.iter().any(|prefix| name.starts_with(prefix));
-        return is_known.then_some((name, Strength::Kelda));
+        let is_other = |it: &&str| rest == *it || it.ends_with('_') && rest.starts_with(it);
+        return match definition::find(&own) {
+            None if is_known => Some((name, Strength::Kelda)),
+            None if OWN_NOT_CONFIGS.iter().any(is_other) => None,
+            // An unknown `kelda.*` name stops the start.
+            _ => Some((own, Strength::Kelda)),
+        };
     }
     let rest = variable.strip_prefix("KAFKA_")?;
     let rest = rest.strip_prefix("CFG_").unwrap_or(rest);
-    if NOT_CONFIGS.contains(&rest) || rest.starts_with("SERVICE_") || rest.starts_with("PORT_") {
+    if NOT_CONFIGS.contains(&rest) {
         return None;
     }
     Some((name_of(rest), Strength::Kafka))
+}
+
+/// Whether Kubernetes has set this variable for a Service, whose name may start with `kafka` or
+/// `kelda`. No config ends like these names.
+fn is_of_service(variable: &str, value: &str) -> bool {
+    let is_url = ["tcp://", "udp://", "sctp://"].iter().any(|it| value.starts_with(it));
+    let is_part_of_url =
+        variable.split("_PORT_").skip(1).any(|it| it.starts_with(|c: char| c.is_ascii_digit()));
+    is_url
+        || is_part_of_url
+        || variable.ends_with("_SERVICE_HOST")
+        || variable.contains("_SERVICE_PORT")
+}
+
+/// The refusal of a variable that would set a config but for a slip in its prefix.
+pub(crate) fn slip(variable: &str, value: &str) -> Option<Problem> {
+    const PREFIXES: [&str; 2] = ["KAFKA", "KELDA"];
+    let (prefix, rest) = variable.split_once('_').filter(|(it, _)| !PREFIXES.contains(it))?;
+    let meant = format!("{}_{}", nearest(prefix, PREFIXES.into_iter())?, rest.to_ascii_uppercase());
+    let (name, _) = config_of(&meant, value)?;
+    definition::find_prefixed(&name).map(|_| Problem {
+        origin: Origin::Environment(variable.to_owned()),
+        name,
+        value: "[hidden]".to_owned(),
+        valid: format!("unknown variable; did you mean {meant}?"),
+    })
 }
 
 /// Order of the variables that can set one config.

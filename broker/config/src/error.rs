@@ -51,7 +51,12 @@ pub struct Problem {
 
 impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}={}: {}", self.origin, self.name, self.value, self.valid)
+        let Self { origin, name, value, valid } = self;
+        match origin {
+            Origin::Default if value.is_empty() => write!(f, "{name} is not set: {valid}"),
+            Origin::Default => write!(f, "{name} is not set (default {value}): {valid}"),
+            _ => write!(f, "{origin}: {name}={value}: {valid}"),
+        }
     }
 }
 

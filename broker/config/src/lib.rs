@@ -36,6 +36,7 @@ pub mod relations;
 pub mod security;
 pub mod settings;
 mod share_groups;
+mod slips;
 mod streams_groups;
 pub mod throttled;
 pub mod tiered;

@@ -19,10 +19,20 @@ const UNRESOLVED: &str =
     "cannot resolve a reference that has = or a blank; check its closing brace";
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// Whether a provider reads this setting. A misspelled allowlist must cause a warning.
+/// What follows the name of a provider in the names of its settings.
+const OPTIONS: [&str; 3] = [".class", ".param.allowlist.pattern", ".param.allowed.paths"];
+
+/// Whether a provider reads this setting.
 pub(crate) fn reads(name: &str) -> bool {
-    let options = [".class", ".param.allowlist.pattern", ".param.allowed.paths"];
-    name.starts_with(PREFIX) && options.iter().any(|option| name.ends_with(option))
+    name.starts_with(PREFIX) && OPTIONS.iter().any(|option| name.ends_with(option))
+}
+
+/// The provider's setting for which this name is a slip.
+pub(crate) fn intended(name: &str) -> Option<String> {
+    let rest = name.strip_prefix(PREFIX)?;
+    let (provider, option) = rest.split_at(rest.find('.')?);
+    let option = crate::nearest::nearest(option, OPTIONS.into_iter())?;
+    Some(format!("{PREFIX}{provider}{option}"))
 }
 
 /// Replaces the references in a client's properties. As in Kafka's clients, a reference to an

@@ -2,11 +2,12 @@
 
 use std::fmt;
 
+use crate::broker_config::intent::unstated_login;
 use crate::listener::{self, Listener, SecurityProtocol};
 use crate::{BrokerConfig, Settings, definition};
 
 pub(crate) const PRINCIPAL_BUILDER: &str = "principal.builder.class";
-const MAP: &str = "listener.security.protocol.map";
+pub(crate) const MAP: &str = "listener.security.protocol.map";
 
 pub(crate) const STANDARD_AUTHORIZER: &str =
     "org.apache.kafka.metadata.authorizer.StandardAuthorizer";
@@ -40,10 +41,16 @@ impl BrokerConfig {
     #[must_use]
     pub fn authorizer(&self) -> Option<AuthorizerConfig> {
         let settings = &self.settings;
-        (!settings.text("authorizer.class.name").is_empty()).then(|| AuthorizerConfig {
+        has_authorizer(settings).then(|| AuthorizerConfig {
             super_users: super_users(settings).map(str::to_owned).collect(),
             allow_everyone_if_no_acl_found: settings.flag("allow.everyone.if.no.acl.found"),
         })
+    }
+
+    /// Whether this node must not serve a cluster that has ACLs.
+    #[must_use]
+    pub fn refuses_acls(&self) -> bool {
+        !has_authorizer(&self.settings) && !self.settings.flag(controller::stated::IGNORE_ACLS)
     }
 
     /// The settings of delegation tokens, if `delegation.token.secret.key` is set.
@@ -130,6 +137,8 @@ impl BrokerConfig {
             } else if new.port == 0 || listeners.iter().any(is_taken) {
                 return Err(format!("Listener {} needs a port of its own", new.name));
             }
+            unstated_login(settings, new, &listeners, &self.controller_listener_names)
+                .map_or(Ok(()), Err)?;
         }
         Ok(listeners)
     }
@@ -150,15 +159,8 @@ impl BrokerConfig {
             let is_security =
                 definition::find_prefixed(name).is_some_and(|it| is_listener_security(it.name));
             if is_security && !prefixes.iter().any(|prefix| name.starts_with(prefix)) {
-                warnings.push(format!("{name} is ignored: its prefix is not the lower-case name of a listener of this node"));
-            }
-        }
-        for listener in
-            self.listeners.iter().filter(|it| it.security_protocol == SecurityProtocol::SaslSsl)
-        {
-            let own = prefixed(&listener.name, CLIENT_AUTH);
-            if settings.text(CLIENT_AUTH) != "none" && settings.explicit_value(&own).is_none() {
-                warnings.push(format!("{CLIENT_AUTH} does not apply to SASL_SSL listeners: set {own} to request client certificates"));
+                warnings
+                    .push(format!("{name} is ignored: its prefix names no listener of this node"));
             }
         }
         let first = self.controller_listener_names.first();
@@ -242,6 +244,10 @@ impl SecurityProtocol {
     pub fn uses_sasl(self) -> bool {
         matches!(self, Self::SaslPlaintext | Self::SaslSsl)
     }
+}
+
+pub(crate) fn has_authorizer(settings: &Settings) -> bool {
+    !settings.text("authorizer.class.name").is_empty()
 }
 
 pub(crate) fn super_users(settings: &Settings) -> impl Iterator<Item = &str> {

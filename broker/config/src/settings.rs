@@ -140,12 +140,7 @@ impl Settings {
                     literal::warning(known, value).map(|why| format!("{origin}: {name}: {why}")),
                 ),
                 None if providers::reads(name) || tiered::is_plugin_setting(self, name) => {}
-                None => warnings.push(match definition::nearest(name) {
-                    Some(near) => {
-                        format!("{origin}: {name} is not a known config; did you mean {near}?")
-                    }
-                    None => format!("{origin}: {name} is not a known config"),
-                }),
+                None => warnings.push(format!("{origin}: {name} is not a known config")),
             }
         }
         if !idle.is_empty() {
@@ -176,6 +171,8 @@ impl Settings {
             };
             problems.extend(error.map(|error| self.problem(name, error)));
         }
+        problems
+            .extend(environment.iter().filter_map(|(name, value)| environment::slip(name, value)));
         if problems.is_empty() { Ok(expanded) } else { Err(ConfigError::Invalid(problems)) }
     }
 
@@ -196,7 +193,7 @@ impl Settings {
             }
             value = unexpanded;
         }
-        let value = if is_secret { "[hidden]" } else { value };
+        let value = if is_secret && origin != Origin::Default { "[hidden]" } else { value };
         Problem { origin, name: shown(name).to_owned(), value: shown(value).to_owned(), valid }
     }
 
@@ -539,13 +536,11 @@ mod tests {
 
     #[test]
     fn unknown_names_are_kept_with_a_warning() {
-        let settings =
-            load("log.retention.hour=3\nmy.own=1\nnum.io.threads=4", &[], &[]).expect("fine");
+        let settings = load("my.own=1\nnum.io.threads=4", &[], &[]).expect("fine");
         assert_eq!(settings.get("my.own"), Some("1"));
         let warnings = settings.warnings();
-        assert!(warnings[0].ends_with("server.properties:1: log.retention.hour is not a known config; did you mean log.retention.hours?"), "{warnings:?}");
-        assert!(warnings[1].ends_with(":2: my.own is not a known config"), "{warnings:?}");
-        assert_eq!(warnings[2], "these settings have no effect in Kelda: num.io.threads");
+        assert!(warnings[0].ends_with(":1: my.own is not a known config"), "{warnings:?}");
+        assert_eq!(warnings[1], "these settings have no effect in Kelda: num.io.threads");
     }
 
     #[test]

@@ -203,6 +203,8 @@ pub(crate) fn check_client_handler(
 }
 
 pub(crate) const SERVER_HANDLER: &str = "sasl.server.callback.handler.class";
+pub(crate) const UNSECURED_VALIDATOR: &str =
+    "oauthbearer.internals.unsecured.OAuthBearerUnsecuredValidatorCallbackHandler";
 
 /// Checks and returns the server callback handler, if one is set.
 pub(crate) fn server_handler(
@@ -217,7 +219,7 @@ pub(crate) fn server_handler(
         Mechanism::OAuthBearer => &[
             "oauthbearer.OAuthBearerValidatorCallbackHandler",
             "oauthbearer.secured.OAuthBearerValidatorCallbackHandler",
-            "oauthbearer.internals.unsecured.OAuthBearerUnsecuredValidatorCallbackHandler",
+            UNSECURED_VALIDATOR,
         ],
         Mechanism::Gssapi => &["authenticator.SaslServerCallbackHandler"],
     };

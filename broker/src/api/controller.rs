@@ -28,7 +28,9 @@ use super::gate::{Body, Call};
 use super::handlers::{Handled, handler};
 use super::route::{admit, origin, read_header};
 use super::{client_quotas, configs};
-use crate::authorization::{Authorizer, Caller, Origin, Rule};
+use crate::authorization::{
+    Authorizer, Caller, Origin, Rule, UNENFORCED_ACLS, has_unenforced_acls,
+};
 use crate::kraft::active::Forwarded;
 use crate::kraft::codes::Codes;
 use crate::kraft::{Links, answer_header};
@@ -104,13 +106,25 @@ impl Session {
     /// The listener opens before the node has the current ACLs, because the quorum needs it to get
     /// them. Until then it serves only super users, as in Kafka.
     fn check_acls_are_loaded(&self, request: &RequestContext<'_>) -> Result<(), CloseReason> {
-        let Some(authorizer) = &self.authorizer else { return Ok(()) };
+        let Some(authorizer) = &self.authorizer else { return self.check_no_acls(request) };
         if request.spec.access == Access::Open
             || self.links.controller().is_some_and(ControllerHandle::is_loaded)
         {
             return Ok(());
         }
         authorizer.admit_before_acls(origin(ListenerKind::Controller, request))
+    }
+
+    /// A node without an authorizer exits once it knows that the cluster's ACLs are current. Until
+    /// then it serves only what nodes need in order to learn that.
+    fn check_no_acls(&self, request: &RequestContext<'_>) -> Result<(), CloseReason> {
+        let is_of_client =
+            matches!(request.spec.access, Access::Needs(_)) || request.spec.api == Api::Envelope;
+        let controller = self.links.controller().filter(|_| is_of_client);
+        match controller.is_some_and(|it| has_unenforced_acls(self.links.config(), &it.image())) {
+            true => Err(CloseReason::BadRequest(UNENFORCED_ACLS.to_owned())),
+            false => Ok(()),
+        }
     }
 }
 

@@ -20,7 +20,7 @@ pub(crate) mod rules;
 use std::collections::HashSet;
 use std::time::Duration;
 
-use controller::image::AclImage;
+use controller::MetadataImage;
 use kelda_config::BrokerConfig;
 use protocol_compat::system_topics;
 
@@ -86,26 +86,12 @@ impl Authorizer {
     }
 }
 
-/// Returns a function to call with each new set of ACLs. It warns if the node ignores them.
-pub(crate) fn unenforced_acl_warning(
-    config: &BrokerConfig,
-) -> impl FnMut(&AclImage) + Send + use<> {
-    let is_enforced = config.authorizer().is_some();
-    let mut had_acls = false;
-    move |acls| {
-        if is_enforced || had_acls != acls.is_empty() {
-            return;
-        }
-        had_acls = !had_acls;
-        if had_acls {
-            tracing::warn!(
-                acls = acls.len(),
-                "ACLS ARE NOT ENFORCED: the cluster has ACLs, but this node has no authorizer, so \
-                 every client may read, change and delete everything; set authorizer.class.name=\
-                 org.apache.kafka.metadata.authorizer.StandardAuthorizer and super.users"
-            );
-        } else {
-            tracing::info!("the cluster's last ACL was deleted");
-        }
-    }
+/// Why a node without an authorizer does not serve a cluster that has ACLs.
+pub(crate) const UNENFORCED_ACLS: &str = "the cluster has ACLs, but this node has no authorizer: set \
+    authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer and super.users, \
+    or kelda.ignore.acls=true to allow every client everything";
+
+/// Whether this node would serve the cluster of `image` as if it had no ACLs.
+pub(crate) fn has_unenforced_acls(config: &BrokerConfig, image: &MetadataImage) -> bool {
+    !image.acls().is_empty() && config.refuses_acls()
 }

@@ -16,11 +16,13 @@ use kelda_config::BrokerConfig;
 use kelda_config::bootstrap::bootstrap_config;
 use protocol_compat::ids::BrokerId;
 use storage::disk::FileSystem;
+use tokio::sync::watch;
 use uuid::Uuid;
 
 use super::http::Admin;
 use super::http_security::Protection;
 use super::{ServerError, bind_admin, controller_config, controller_http, discover, introduce};
+use crate::authorization::{UNENFORCED_ACLS, has_unenforced_acls};
 use crate::cluster::restart::stop::SafeStop;
 use crate::cluster::restart::{Local, reach};
 use crate::kraft::{ActiveController, Links, LinksThread, membership};
@@ -31,8 +33,8 @@ use crate::runtime::reachability::Unreachable;
 use crate::runtime::service_manager;
 use crate::runtime::stats::registry::Metrics;
 use crate::runtime::tasks::{self, Task};
-use crate::security::Security;
 use crate::security::dialer::Dialer;
+use crate::security::{self, Security};
 
 const PING_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -51,6 +53,8 @@ pub(crate) struct Member {
     pub thread: Option<LinksThread>,
     /// Knows which controllers cannot be reached.
     dialer: Arc<Dialer>,
+    /// Whether the cluster has ACLs that this node does not enforce.
+    unenforced: watch::Receiver<bool>,
 }
 
 /// Bound sockets with the names of their listeners.
@@ -94,9 +98,9 @@ pub(super) fn join(
 ) -> Result<Member, ServerError> {
     // The controller holds the lock for as long as it holds its publisher.
     let lock = lock_metadata_dir(config, &controller, &*fs)?;
-    let mut warn_if_unenforced = crate::authorization::unenforced_acl_warning(config);
+    let (settings, (set_unenforced, unenforced)) = (Arc::clone(config), watch::channel(false));
     let mut warn_of_dropped_configs = dropped_config_warning(config.node_id);
-    let mut watch_secrets = crate::security::secrets::watch(controller.metadata_log_dir.clone());
+    let mut watch_secrets = security::secrets::watch(controller.metadata_log_dir.clone());
     let dynamic = Arc::clone(security);
     let publisher = move |image: Arc<MetadataImage>, delta: Arc<MetadataDelta>| {
         let _held = &lock;
@@ -105,7 +109,8 @@ pub(super) fn join(
             dynamic.want(&image);
         }
         dynamic.reload_stores(&image, &delta);
-        warn_if_unenforced(image.acls());
+        let is_unenforced = has_unenforced_acls(&settings, &image);
+        set_unenforced.send_if_modified(|it| std::mem::replace(it, is_unenforced) != is_unenforced);
         warn_of_dropped_configs(&image, &delta);
         watch_secrets(&image, &delta);
         publisher(image, delta);
@@ -146,7 +151,7 @@ pub(super) fn join(
         links.attach(handle.clone());
     }
     let dialer = Arc::clone(&security.to_controllers);
-    Ok(Member { active: ActiveController::new(own, handle, links), thread, dialer })
+    Ok(Member { active: ActiveController::new(own, handle, links), thread, dialer, unenforced })
 }
 
 /// Keeps other processes, such as `kelda log repair`, out of a directory that no broker locks.
@@ -168,7 +173,7 @@ fn lock_metadata_dir(
 }
 
 impl Member {
-    /// Watches the node's tasks and its quorum thread, until that thread stops.
+    /// Watches the node's tasks and its quorum thread, until that thread stops or the node must not serve.
     pub(super) async fn supervise(&self) {
         let controller = self.active.own().clone();
         let (leadership, dialer) = (self.active.leadership(), Arc::clone(&self.dialer));
@@ -186,7 +191,12 @@ impl Member {
         });
         let _tasks = [ping, tasks::spawn_send(Task::Supervisor, host::supervisor().run())]
             .map(tasks::AbortOnDrop);
-        self.active.own().stopped().await;
+        let mut unenforced = self.unenforced.clone();
+        tokio::select! {
+            biased;
+            () = self.active.own().stopped() => {}
+            true = async { unenforced.wait_for(|it| *it).await.is_ok() } => {}
+        }
     }
 
     /// Waits until this node knows all that the cluster has decided; false where `stop` came first.
@@ -214,17 +224,20 @@ impl Member {
         }
     }
 
-    /// The error with which the node exits after the quorum thread has ended.
+    /// The error with which the node exits after [`Self::supervise`] has returned.
     pub(crate) fn stop_reason(&self) -> String {
         match self.active.own().failure() {
             Some(cause) => format!("{QUORUM_STOPPED}: {cause}"),
+            None if *self.unenforced.borrow() => unenforced_acls(),
             None => QUORUM_STOPPED.to_owned(),
         }
     }
 
-    /// Fails if the quorum thread has failed or ended, so that the process exits with an error.
+    /// Fails if the quorum thread has failed or ended, or the node must not serve, so that the process exits with an error.
     pub(crate) fn check_running(&self) -> Result<(), ServerError> {
-        if self.active.own().failure().is_some() || self.active.leadership().has_changed().is_err()
+        if self.active.own().failure().is_some()
+            || self.active.leadership().has_changed().is_err()
+            || *self.unenforced.borrow()
         {
             return Err(ServerError::Refused(self.stop_reason()));
         }
@@ -241,6 +254,9 @@ impl Member {
     pub(crate) fn check_cluster(&self, config: &BrokerConfig) -> Result<(), String> {
         let (image, leader) = (self.active.image(), self.active.leadership().borrow().leader);
         controller::mixed::check_joinable(&image, config.node_id, leader)?;
+        if has_unenforced_acls(config, &image) {
+            return Err(unenforced_acls());
+        }
         if kelda_config::tiered::is_enabled(&config.settings) {
             return Ok(());
         }
@@ -254,6 +270,10 @@ impl Member {
             thread.stop();
         }
     }
+}
+
+fn unenforced_acls() -> String {
+    format!("{}: {UNENFORCED_ACLS}", security::INVALID)
 }
 
 /// The controllers that cannot be reached, with the reasons.

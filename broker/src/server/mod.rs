@@ -346,6 +346,7 @@ impl Server {
             monitors: Some(monitors),
             confirmation: None,
         };
+        let sockets = sockets.into_iter().chain(bind_ipv6_loopback(&server.shared)).collect();
         let served = tokio::select! {
             served = server.serve(sockets, controller, descriptors) => Some(served),
             () = server.member.supervise() => Some(Err(server.member.stop_reason())),
@@ -598,6 +599,19 @@ fn bind_all(config: &BrokerConfig) -> Result<Vec<(Arc<str>, BoundListener)>, Ser
     let own =
         config.listeners.iter().filter(|it| !config.controller_listener_names.contains(&it.name));
     own.map(|wanted| member::bind_listener(wanted, listener::socket_options(config))).collect()
+}
+
+/// A second socket for each listener that stands for `localhost`, if the machine has IPv6.
+fn bind_ipv6_loopback(shared: &Shared) -> member::Sockets {
+    let config = &shared.config;
+    let twins = shared.listening.iter().filter_map(|(name, address)| {
+        let is_it =
+            |it: &kelda_config::Listener| *it.name == **name && config.is_default_loopback(it);
+        config.listeners.iter().any(is_it).then_some(())?;
+        let socket = host::bind("::1", address.port(), listener::socket_options(config));
+        Some((Arc::clone(name), socket.ok()?))
+    });
+    twins.collect()
 }
 
 /// The admin listener, unless `kelda.admin.listener` is empty. Without a word about it in the settings, a port that is taken

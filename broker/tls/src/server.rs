@@ -37,7 +37,7 @@ impl Server {
                  ssl.keystore.certificate.chain; `kelda security init` generates one",
             ));
         }
-        let mut stores = Stores::load(settings)?;
+        let stores = Stores::load(settings)?;
         let options = &settings.options;
         let provider = options.protocols.provider();
         let builder = ServerConfig::builder_with_provider(provider.clone())
@@ -47,15 +47,9 @@ impl Server {
             builder.with_no_client_auth()
         } else {
             if settings.trust.is_none() {
-                if let Some(setting) = settings.empty_trust {
-                    return Err(Error::new(
-                        setting,
-                        "is empty, but ssl.client.auth needs a trust store",
-                    ));
-                }
-                stores.warnings.push(format!(
-                    "{TRUSTSTORE} is not set, so any certificate from a CA that the system trusts \
-                     authenticates a client"
+                return Err(Error::new(
+                    TRUSTSTORE,
+                    "ssl.client.auth needs a trust store with the CAs whose certificates may log in",
                 ));
             }
             builder.with_client_cert_verifier(Arc::new(ClientVerifier {

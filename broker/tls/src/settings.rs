@@ -97,8 +97,6 @@ pub struct Settings {
     pub(crate) key: Option<Source>,
     pub(crate) chain: Option<Source>,
     pub(crate) trust: Option<Source>,
-    /// A trust store setting that is present but empty, as after an unset template variable.
-    pub(crate) empty_trust: Option<&'static str>,
     pub(crate) keystore_password: Option<Secret>,
     pub(crate) key_password: Option<Secret>,
     pub(crate) truststore_password: Option<Secret>,
@@ -185,14 +183,10 @@ impl Settings {
             truststore_password = java_property("javax.net.ssl.trustStorePassword");
             Some(Source { setting, content })
         });
-        let empty_trust = ["ssl.truststore.location", "ssl.truststore.certificates"]
-            .into_iter()
-            .find(|name| trust.is_none() && (lookup.0)(name).is_some());
         Ok(Self {
             key,
             chain,
             trust,
-            empty_trust,
             keystore_password: lookup.get("ssl.keystore.password"),
             key_password: lookup.get("ssl.key.password"),
             truststore_password,

@@ -25,6 +25,7 @@ use crate::error::RequestError;
 use crate::image::AclImage;
 use crate::records::MetadataRecord;
 use crate::records::metadata::{AccessControlEntryRecord, RemoveAccessControlEntryRecord};
+use crate::stated::Files;
 
 /// The most ACLs that one request may create or delete, as in Kafka.
 const CHANGES_MAX: usize = 10_000;
@@ -73,14 +74,26 @@ pub fn describe(acls: Option<&AclImage>, request: &DescribeAclsRequest) -> Descr
     DescribeAclsResponse::default().with_resources(resources.collect())
 }
 
+/// Why the cluster could not enforce a new ACL.
+pub(crate) fn missing_authorizer(context: &Context<'_>) -> Option<String> {
+    if !context.settings.has_authorizer() {
+        return Some(NO_AUTHORIZER.to_owned());
+    }
+    let files = Files::new(context.image, &context.settings.static_configs);
+    files
+        .broker_without_authorizer()
+        .map(|id| format!("No Authorizer is configured on broker {id}."))
+}
+
 /// Creates the valid ACLs that do not exist yet.
 pub(crate) fn create(
     context: &mut Context<'_>,
     request: &CreateAclsRequest,
 ) -> Decision<CreateAclsResponse> {
-    let fail = |code, message| Decision::answer(create_failed(request, code, message));
-    if !context.settings.has_authorizer() {
-        return fail(ErrorCode::SecurityDisabled, Some(NO_AUTHORIZER));
+    let fail =
+        |code, message: Option<&str>| Decision::answer(create_failed(request, code, message));
+    if let Some(message) = missing_authorizer(context) {
+        return fail(ErrorCode::SecurityDisabled, Some(&message));
     }
     if request.creations.iter().any(has_filter_value) {
         return fail(ErrorCode::UnknownServerError, None);

@@ -7,6 +7,8 @@ use std::sync::LazyLock;
 
 use kelda_sasl::{ClientConfig, JaasFile, Mechanism, PrincipalRules, ServerConfig, ServerStep};
 
+use crate::harness::UNSECURED_VALIDATOR;
+
 const JAAS: &str = r#"KafkaServer { /* users */
     org.apache.kafka.common.security.plain.PlainLoginModule required user_a="b\101${/}"; // a
     org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule required; };"#;
@@ -17,8 +19,11 @@ const BEARER: &str =
 const SCRAM_FIRST: &str = "n,a=a=2C,n=a=2C,r=nonce,tokenauth=true";
 
 static SERVER: LazyLock<ServerConfig> = LazyLock::new(|| {
-    let mechanisms = "PLAIN,SCRAM-SHA-256,OAUTHBEARER";
-    let get = |key: &str| (key == "sasl.enabled.mechanisms").then(|| mechanisms.to_owned());
+    let get = |key: &str| match key {
+        "sasl.enabled.mechanisms" => Some("PLAIN,SCRAM-SHA-256,OAUTHBEARER".to_owned()),
+        "oauthbearer.sasl.server.callback.handler.class" => Some(UNSECURED_VALIDATOR.to_owned()),
+        _ => None,
+    };
     let file = JaasFile::parse(JAAS).expect("valid JAAS text");
     ServerConfig::new("fuzz", &get, Some(&file)).expect("a valid listener")
 });

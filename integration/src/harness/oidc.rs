@@ -11,6 +11,9 @@ use tempfile::TempDir;
 use super::broker::temporary;
 use super::{free_port_pair, repository, spawn_bound, wait_for};
 
+/// The callback handler with which a listener accepts unsigned tokens.
+pub const UNSECURED_VALIDATOR: &str = "org.apache.kafka.common.security.oauthbearer.internals.\
+    unsecured.OAuthBearerUnsecuredValidatorCallbackHandler";
 /// Includes the first installation.
 const LIMIT: Duration = Duration::from_secs(300);
 const PACKAGE: &str = "org.apache.kafka.common.security.oauthbearer";

@@ -15,10 +15,10 @@ use super::{repository, run};
 pub struct Release(pub &'static str);
 
 impl Release {
-    /// Whether `KELDA_RECORD_RELEASE` names this release. A test then writes its files first.
+    /// Whether `KELDA_TEST_RECORD_RELEASE` names this release. A test then writes its files first.
     #[must_use]
     pub fn is_recording(self) -> bool {
-        std::env::var_os("KELDA_RECORD_RELEASE").is_some_and(|commit| commit == self.0)
+        std::env::var_os("KELDA_TEST_RECORD_RELEASE").is_some_and(|commit| commit == self.0)
     }
 
     /// The path of a recorded file.

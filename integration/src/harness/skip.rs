@@ -12,7 +12,8 @@ pub fn skip(reason: &str) {
 }
 
 /// Whether the process is root and the probe succeeds. Root in a container may lack capabilities.
-pub(super) fn root_can(program: &str, arguments: &[&str]) -> bool {
+#[must_use]
+pub fn root_can(program: &str, arguments: &[&str]) -> bool {
     rustix::process::geteuid().is_root()
         && Command::new(program).args(arguments).output().is_ok_and(|it| it.status.success())
 }

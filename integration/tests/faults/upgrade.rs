@@ -1,7 +1,7 @@
 //! Log directories that each release wrote open whole.
 //!
 //! Each archive holds a log directory and the state that the released broker served from it.
-//! `KELDA_RECORD_RELEASE=COMMIT KELDA_BIN=<released kelda>` writes the archives of one release.
+//! `KELDA_TEST_RECORD_RELEASE=COMMIT KELDA_BIN=<released kelda>` writes the archives of one release.
 
 use std::fs;
 use std::process::Command;

@@ -1,6 +1,6 @@
 //! Stock applications move from Apache Kafka to Kelda under load, and back.
 //!
-//! `KELDA_MIRROR_SOURCES` lists the releases. Those before 4.0 run with ZooKeeper.
+//! `KELDA_TEST_MIRROR_SOURCES` lists the releases. Those before 4.0 run with ZooKeeper.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -313,7 +313,9 @@ fn move_and_return(version: &str, load: &Load) {
 
 #[test]
 fn applications_move_with_exact_results_and_return() {
-    for version in std::env::var("KELDA_MIRROR_SOURCES").as_deref().unwrap_or("2.8.2").split(' ') {
+    for version in
+        std::env::var("KELDA_TEST_MIRROR_SOURCES").as_deref().unwrap_or("2.8.2").split(' ')
+    {
         let load = Load::default();
         std::thread::scope(|scope| {
             let _ending = Ending(&load);

@@ -1,6 +1,6 @@
 //! A migration from three Kafka brokers in three waves, and a return during their rolling restart.
 //!
-//! `KELDA_MIRROR_TOPICS` and `KELDA_MIRROR_ACLS` set the size.
+//! `KELDA_TEST_MIRROR_TOPICS` and `KELDA_TEST_MIRROR_ACLS` set the size.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
@@ -206,7 +206,7 @@ fn return_during_restarts(
 
 #[test]
 fn three_waves_are_exact_and_return_while_kafka_restarts() -> Result<()> {
-    let (start, count) = (Instant::now(), size("KELDA_MIRROR_TOPICS", 12));
+    let (start, count) = (Instant::now(), size("KELDA_TEST_MIRROR_TOPICS", 12));
     let report = |step: &str| println!("{:>4} s: {step}", start.elapsed().as_secs());
     let topics = Vec::from_iter((0..count).map(|it| format!("{}{:04}", WAVES[it % 3], it / 3)));
     let topics_of = |waves: &[&str]| {
@@ -217,7 +217,7 @@ fn three_waves_are_exact_and_return_while_kafka_restarts() -> Result<()> {
     let here = mirror.router();
     mirror.point_at(&Vec::from_iter(nodes.iter().map(Broker::address)).join(","), "");
     let partitions = create_topics(&kafka, &topics)?;
-    let acls = source_acls(&topics, size("KELDA_MIRROR_ACLS", 240));
+    let acls = source_acls(&topics, size("KELDA_TEST_MIRROR_ACLS", 240));
     create_acls(&kafka, &acls)?;
     await_acls(&kafka, &acls);
     work(&kafka, &topics_of(&WAVES), "first");

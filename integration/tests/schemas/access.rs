@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD, Engine};
 use integration::harness::registry::{PASSWORD, Registry};
-use integration::harness::{eventually, retry_write};
+use integration::harness::{UNSECURED_VALIDATOR, eventually, retry_write};
 use integration::wire::batch::now_ms;
 use kafka_protocol::messages::CreateDelegationTokenRequest;
 use kelda_client::client::Client;
@@ -26,6 +26,10 @@ fn passwords_tokens_and_certificates_name_the_same_user() -> Result<()> {
     let settings = [
         ("sasl.enabled.mechanisms", "SCRAM-SHA-256,SCRAM-SHA-512,OAUTHBEARER"),
         ("listener.name.sasl_ssl.oauthbearer.sasl.jaas.config", module),
+        (
+            "listener.name.sasl_ssl.oauthbearer.sasl.server.callback.handler.class",
+            UNSECURED_VALIDATOR,
+        ),
         ("listener.name.kelda_schema_registry.ssl.client.auth", "requested"),
         ("kelda.schema.registry.security.protocol", "SSL"),
         ("delegation.token.secret.key", "key"),

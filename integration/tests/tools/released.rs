@@ -1,6 +1,6 @@
 //! Every name of each release still exists. Additions need no change here.
 //!
-//! `KELDA_RECORD_RELEASE=COMMIT`, run in the tree of a release, writes the lists in
+//! `KELDA_TEST_RECORD_RELEASE=COMMIT`, run in the tree of a release, writes the lists in
 //! `data/released/COMMIT`.
 
 use std::collections::BTreeSet;
@@ -33,7 +33,7 @@ fn includes_released(list: &str, current: impl IntoIterator<Item = String>) -> R
     let current: BTreeSet<_> = current.into_iter().collect();
     let (releases, file) =
         (repository().join("integration/tests/data/released"), format!("{list}.txt"));
-    if let Some(release) = std::env::var_os("KELDA_RECORD_RELEASE") {
+    if let Some(release) = std::env::var_os("KELDA_TEST_RECORD_RELEASE") {
         let text = current.iter().fold(String::new(), |text, name| text + name + "\n");
         fs::write(releases.join(release).join(&file), text)?;
     }

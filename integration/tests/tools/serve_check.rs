@@ -33,7 +33,8 @@ fn errors_and_warnings_are_reported_and_nothing_is_created() -> Result<()> {
     for (settings, code, text) in [
         (format!("kelda.audit.log.file={root}/audit.log"), 0, ""),
         (format!("kelda.remote.storage.url=file://{root}/bucket"), 0, ""),
-        ("log.retention.hour=1".to_owned(), 0, "log.retention.hours"),
+        ("log.message.format.version=2.8".to_owned(), 0, "not a known config"),
+        ("log.retention.hour=1".to_owned(), 1, "log.retention.hours"),
         ("log.retention.hours=7d".to_owned(), 1, "log.retention.hours"),
         (format!("listeners=SSL://{address} ssl.keystore.location={root}/lost.p12"), 1, "lost.p12"),
         (format!("kelda.audit.log.file={root}/lost/audit.log"), 1, "kelda.audit.log.file"),

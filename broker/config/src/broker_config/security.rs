@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 use super::{Network, Reader, Roles};
 use crate::Listener;
 use crate::listener::{SecurityProtocol, is_loopback};
-use crate::security::{PRINCIPAL_BUILDER, is_default_principal_builder, prefixed, super_users};
+use crate::security::{
+    PRINCIPAL_BUILDER, has_authorizer, is_default_principal_builder, prefixed, super_users,
+};
 
 const NAME: &str = "inter.broker.listener.name";
 const PROTOCOL: &str = "security.inter.broker.protocol";
@@ -80,7 +82,7 @@ impl Reader<'_> {
 
     pub(super) fn security(&mut self, network: &Network) {
         let settings = self.settings;
-        let has_authorizer = !settings.text("authorizer.class.name").is_empty();
+        let has_authorizer = has_authorizer(settings);
         if has_authorizer && super_users(settings).any(|user| !user.contains(':')) {
             self.refuse("super.users", "expected principals separated by ';', such as User:admin");
         }
@@ -118,13 +120,8 @@ impl Reader<'_> {
 
 #[cfg(test)]
 mod tests {
-    use crate::{BrokerConfig, SecurityProtocol, Settings};
-
-    fn load(values: &[&str]) -> Result<BrokerConfig, String> {
-        let values: Vec<_> = values.iter().map(|text| (*text).to_owned()).collect();
-        let settings = Settings::load(None, [], &values).map_err(|error| error.to_string())?;
-        BrokerConfig::of(settings).map_err(|error| error.to_string())
-    }
+    use crate::SecurityProtocol;
+    use crate::broker_config::tests::load;
 
     const BOTH: &str = "listeners=SSL://:9093,PLAINTEXT://:9092";
     const AUTHORIZER: &str =
@@ -215,15 +212,10 @@ mod tests {
     }
 
     #[test]
-    fn ignored_security_settings_cause_warnings() {
-        let config = load(&[
-            "listeners=SASL_SSL://:1",
-            "ssl.client.auth=required",
-            "listener.name.SASL_SSL.ssl.keystore.location=/x",
-        ])
-        .expect("valid");
+    fn the_settings_of_another_nodes_listener_cause_a_warning() {
+        let name = "listener.name.other.ssl.keystore.location";
+        let config = load(&["listeners=SASL_SSL://:1", &format!("{name}=/x")]).expect("valid");
         let warnings = config.security_warnings().join("\n");
-        assert!(warnings.contains("listener.name.sasl_ssl.ssl.client.auth"), "{warnings}");
-        assert!(warnings.contains("listener.name.SASL_SSL.ssl.keystore.location"), "{warnings}");
+        assert!(warnings.contains(name), "{warnings}");
     }
 }

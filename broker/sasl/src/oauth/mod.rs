@@ -13,7 +13,7 @@ use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
 use crate::error::{bounded, quoted};
-use crate::login::{Login, SERVER_HANDLER};
+use crate::login::{Login, PACKAGE, SERVER_HANDLER, UNSECURED_VALIDATOR};
 use crate::settings::Settings;
 use crate::{AuthError, ClientError, ConfigError, Identity, Mechanism, gs2};
 
@@ -49,22 +49,26 @@ enum Validator {
 pub(crate) struct Server(Validator);
 
 impl Server {
-    /// As in Kafka, the callback handler decides whether tokens must be signed.
+    /// Tokens must be signed unless the callback handler is the unsecured one, which is Kafka's default.
     pub(crate) fn new(
         handler: Option<&str>,
         settings: &Settings,
         login: &Login,
         warnings: &mut Vec<String>,
     ) -> Result<Self, ConfigError> {
-        if handler.is_some_and(|class| !class.contains("Unsecured")) {
+        if handler != Some(UNSECURED_VALIDATOR) {
+            if handler.is_none() && settings.find(jwks::URL).is_none() {
+                let reason = format!(
+                    "must be set to validate tokens. To let any client log in as any user with an \
+                     unsigned token, set {}={PACKAGE}{UNSECURED_VALIDATOR}",
+                    settings.full_name(SERVER_HANDLER),
+                );
+                return Err(ConfigError::new(jwks::URL, reason));
+            }
             return Ok(Self(Validator::Signed(signed::Validator::new(settings, login, warnings)?)));
         }
-        let ignored = settings.find(jwks::URL).map(|url| format!(", and {} is ignored", url.key));
         warnings.push(format!(
-            "OAUTHBEARER accepts unsigned tokens, so any client can log in as any user{}. Outside \
-             development, set {}=org.apache.kafka.common.security.oauthbearer.\
-             OAuthBearerValidatorCallbackHandler",
-            ignored.unwrap_or_default(),
+            "{} accepts unsigned tokens, so any client can log in as any user",
             settings.full_name(SERVER_HANDLER),
         ));
         Ok(Self(Validator::Unsecured(unsecured::Validator::new(login)?)))

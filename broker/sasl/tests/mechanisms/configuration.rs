@@ -78,8 +78,8 @@ fn a_listener_setting_that_cannot_be_honoured_is_named() {
     }
     let default = server("", "").unwrap_err();
     assert_eq!(default.setting, "listener.name.secure.gssapi.sasl.jaas.config");
-    let unsecured = server("sasl.enabled.mechanisms=OAUTHBEARER", "").unwrap_err();
-    assert_eq!(unsecured.setting, "listener.name.secure.oauthbearer.sasl.jaas.config");
+    let keyless = server("sasl.enabled.mechanisms=OAUTHBEARER", &file).unwrap_err();
+    assert_eq!(keyless.setting, "sasl.oauthbearer.jwks.endpoint.url");
 }
 
 #[test]

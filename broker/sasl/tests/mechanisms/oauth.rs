@@ -85,9 +85,10 @@ fn with_keys(keys: &[Value], properties: &str) -> ServerConfig {
 }
 
 #[test]
-fn unsigned_tokens_are_the_default_and_cause_a_warning() {
+fn the_unsecured_validator_accepts_unsigned_tokens_and_causes_a_warning() {
     let file = format!("KafkaServer {{ {OAUTH} unsecuredValidatorRequiredScope='a b'; }};");
-    let server = server("sasl.enabled.mechanisms=OAUTHBEARER", &file).unwrap();
+    let class = "internals.unsecured.OAuthBearerUnsecuredValidator";
+    let server = server(&SIGNED.replace("OAuthBearerValidator", class), &file).unwrap();
     assert!(server.warnings()[0].contains("any client can log in as any user"));
     let attempt = |options| {
         let entry = format!("{OAUTH} unsecuredLoginStringClaim_sub=alice {options};");

@@ -3,7 +3,7 @@
 //! A case sets non-default values, and its probe observes the result. Each case runs once for every
 //! way to set its values: in the file, as a dynamic config, and on the topic or group.
 //!
-//! `KELDA_SETTINGS=A,B` selects the runs whose label contains A or B. `KELDA_SETTINGS_CONTROL=1`
+//! `KELDA_TEST_SETTINGS=A,B` selects the runs whose label contains A or B. `KELDA_TEST_SETTINGS_CONTROL=1`
 //! checks the probes themselves: it omits each value in turn and expects the probe to fail.
 //! That needs an idle machine, because load can satisfy a lower bound on time.
 
@@ -194,8 +194,8 @@ fn every_working_setting_has_a_case() {
 
 #[test]
 fn every_setting_has_its_effect() {
-    let filter = env::var("KELDA_SETTINGS").unwrap_or_default();
-    let is_control = env::var_os("KELDA_SETTINGS_CONTROL").is_some();
+    let filter = env::var("KELDA_TEST_SETTINGS").unwrap_or_default();
+    let is_control = env::var_os("KELDA_TEST_SETTINGS_CONTROL").is_some();
     let mut runs = Vec::new();
     for case in cases() {
         let labels = case.tested.iter().map(|it| format!("{:?}:{}", it.scope, it.name));
@@ -206,7 +206,7 @@ fn every_setting_has_its_effect() {
         }
     }
     runs.retain(|(label, ..)| filter.split(',').any(|part| label.contains(part)));
-    assert!(!runs.is_empty(), "KELDA_SETTINGS selects nothing");
+    assert!(!runs.is_empty(), "KELDA_TEST_SETTINGS selects nothing");
     let queue = Mutex::new(runs.into_iter());
     let work = || {
         let runs = std::iter::from_fn(|| queue.lock().ok()?.next());

@@ -429,9 +429,8 @@ fn denials_and_changes_are_logged_without_secrets() -> Result<()> {
 }
 
 #[test]
-fn stored_acls_without_an_authorizer_cause_a_warning() -> Result<()> {
+fn stored_acls_stop_a_node_without_an_authorizer() -> Result<()> {
     let mut node = start(&["a"], &[allow("bob", Read, Topic, "a")], &[])?;
-    ensure!(!node.broker.has_logged("ACLS ARE NOT ENFORCED"));
     // A restarted node enforces its ACLs from the first request on.
     node.broker.kill();
     node.broker.start_again();
@@ -439,8 +438,40 @@ fn stored_acls_without_an_authorizer_cause_a_warning() -> Result<()> {
     assert_eq!(topic_names(&mut node.login("bob")?)?, ["a"]);
     node.broker.stop();
     node.broker.set("authorizer.class.name", "");
+    node.broker.unset("super.users");
+    node.broker.spawn();
+    assert!(!node.broker.wait().success());
+    ensure!(node.broker.has_logged("the cluster has ACLs, but this node has no authorizer"));
+    node.broker.set("kelda.ignore.acls", "true");
     node.broker.start_again();
-    node.broker.await_logged("ACLS ARE NOT ENFORCED");
+    assert_eq!(topic_names(&mut node.login("alice")?)?, ["a"]);
+    Ok(())
+}
+
+#[test]
+fn a_cluster_gets_no_acl_while_a_broker_lacks_an_authorizer() -> Result<()> {
+    let (mut cluster, addresses) = unstarted_cluster();
+    cluster.start_all();
+    let other = cluster.controller() % 3 + 1;
+    let address = &addresses[other as usize % 3];
+    let create = || {
+        let grant = json!({"Creations": [allow("bob", Read, Topic, "a")]});
+        let response = Session::open(address, ADMIN, "test")?.call("CreateAcls", 3, &grant)?;
+        anyhow::Ok(response.to_string())
+    };
+    cluster.node(other).stop();
+    cluster.node(other).unset("authorizer.class.name");
+    cluster.node(other).unset("super.users");
+    cluster.node(other).start_again();
+    let refusal = create()?;
+    ensure!(
+        refusal.contains(&format!("No Authorizer is configured on broker {other}")),
+        "{refusal}"
+    );
+    cluster.node(other).stop();
+    ensure!(!create()?.contains("No Authorizer"));
+    cluster.node(other).spawn();
+    assert!(!cluster.node(other).wait().success());
     Ok(())
 }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use integration::compat::{Results, Said};
-use integration::harness::{Kdc, Kind, Oidc, repository, run};
+use integration::harness::{Kdc, Kind, Oidc, UNSECURED_VALIDATOR, repository, run};
 use serde_json::{Value, json};
 
 use super::rig::{PACKAGE, PASSWORD, Rig, Settings, login, outcome, properties, settings};
@@ -234,8 +234,13 @@ fn unsecured_jwt() -> Result<()> {
         let module = format!("{PACKAGE}.oauthbearer.OAuthBearerLoginModule");
         format!(r#"{module} required unsecuredLoginStringClaim_sub="{user}";"#)
     };
-    let listener =
-        settings(&[("listener.name.secure.oauthbearer.sasl.jaas.config", &jaas("kafka"))]);
+    let listener = settings(&[
+        ("listener.name.secure.oauthbearer.sasl.jaas.config", &jaas("kafka")),
+        (
+            "listener.name.secure.oauthbearer.sasl.server.callback.handler.class",
+            UNSECURED_VALIDATOR,
+        ),
+    ]);
     let mut mode = Mode::with_mechanism("OAUTHBEARER", listener, &[])?;
     mode.java.extend(settings(&[("sasl.jaas.config", &jaas("alice"))]));
     mode.librdkafka.extend(settings(&[

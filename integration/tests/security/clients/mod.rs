@@ -7,5 +7,5 @@ mod applications;
 mod commands;
 mod matrix;
 mod operations;
-mod rig;
+pub(super) mod rig;
 mod users;

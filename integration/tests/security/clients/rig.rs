@@ -104,6 +104,7 @@ impl Rig {
             ("ssl.truststore.type", "PEM"),
             ("ssl.truststore.location", &ca),
             ("ssl.principal.mapping.rules", "RULE:^CN=(.*)$/$1/"),
+            ("listener.name.ssl.ssl.client.auth", "none"),
             ("listener.name.mtls.ssl.client.auth", "required"),
             ("sasl.enabled.mechanisms", "PLAIN,SCRAM-SHA-256,SCRAM-SHA-512"),
         ]);

@@ -3,6 +3,7 @@
 mod admin;
 mod audit;
 mod cluster;
+mod defaults;
 pub(crate) mod node;
 mod sasl;
 mod secrets;

@@ -126,6 +126,7 @@ impl Node {
             ("listener.name.sasl_plaintext.plain.sasl.jaas.config", PLAIN_JAAS),
             ("listener.name.sasl_ssl.plain.sasl.jaas.config", PLAIN_JAAS),
             ("listener.name.secure.plain.sasl.jaas.config", PLAIN_JAAS),
+            ("ssl.client.auth", "none"),
             ("listener.name.mutual.ssl.client.auth", "required"),
             ("offsets.topic.num.partitions", "1"),
             ("transaction.state.log.num.partitions", "1"),
@@ -161,6 +162,11 @@ impl Node {
         self.settings
             .extend(settings.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())));
         self.settings.retain(|_, value| !value.is_empty());
+    }
+
+    /// Removes all settings for the next start.
+    pub(crate) fn clear(&mut self) {
+        self.settings.clear();
     }
 
     fn write_settings(&self) -> Result<PathBuf> {

@@ -1,6 +1,7 @@
 //! GSSAPI and OAUTHBEARER against a real KDC and a real OpenID Connect provider.
 
 mod brokers;
+mod incomplete;
 mod kerberos;
 mod oauth;
 
