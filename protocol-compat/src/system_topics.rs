@@ -113,6 +113,8 @@ pub struct TopicRules {
     pub is_always_synced: bool,
     /// When retention applies.
     pub retention: Retention,
+    /// The highest `max.compaction.lag.ms` that takes effect while the topic's owner is enabled.
+    pub max_compaction_lag_ms: i64,
     /// Whether `remote.storage.enable` has an effect.
     pub may_be_tiered: bool,
     /// Whether the backup has the records.
@@ -145,6 +147,7 @@ pub const ORDINARY: TopicRules = TopicRules {
     has_loss_record: false,
     is_always_synced: false,
     retention: Retention::UnlessPaused,
+    max_compaction_lag_ms: i64::MAX,
     may_be_tiered: true,
     backup: Backup::ByConfig,
     factor_setting: None,
@@ -259,6 +262,8 @@ pub const SCHEMAS: TopicRules = TopicRules {
     // The records of other topics are unreadable without these.
     is_always_synced: true,
     retention: Retention::WhileDisabled,
+    // Only compaction erases a permanently deleted schema.
+    max_compaction_lag_ms: 3_600_000,
     configs: &[
         ("cleanup.policy", "compact"),
         ("compression.type", "producer"),

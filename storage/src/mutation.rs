@@ -74,6 +74,8 @@ pub enum Safeguard {
     RewriteAfterFullDisk,
     /// A log changes its journal only after its segment has all that the first one holds.
     JournalHandover,
+    /// A journal overwrites a frame with zeros only after a durable mark has passed it.
+    JournalErasure,
     /// A broker that a peer reports as fenced sends its clients away.
     StaleBrokers,
     /// A follower that holds the high watermark in silence leaves the ISR early.

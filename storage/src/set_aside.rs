@@ -2,13 +2,15 @@
 //! removal. The broker's gauges and `kelda log set-aside` both use this module.
 
 mod entry;
+mod erasure;
 
 use std::io;
 use std::path::{Path, PathBuf};
 
-use protocol_compat::ids::{TopicPartition, Uuid};
+use protocol_compat::ids::{TopicId, TopicPartition, Uuid};
 
 pub use self::entry::{Entry, ReplicaEnd, list, names, purge};
+pub use self::erasure::erase_below;
 use crate::disk::{FileRef, FileSystem, OpenMode};
 use crate::format::names::{self, PartitionDirKind, PartitionDirName, SET_ASIDE_NOTE};
 use crate::format::{checked_line, journal};
@@ -86,7 +88,18 @@ impl Reason {
 /// Durably records why a directory is set aside. A failure loses only the explanation, and must not
 /// keep data from being set aside on a full disk.
 pub fn note(fs: &dyn FileSystem, dir: &Path, reason: Reason) {
-    let line = checked_line::encode(reason.row().1).into_bytes();
+    note_with_topic(fs, dir, reason, None);
+}
+
+/// As [`note`], for a directory in which no other file has the topic's id.
+pub(crate) fn note_with_topic(
+    fs: &dyn FileSystem,
+    dir: &Path,
+    reason: Reason,
+    topic_id: Option<TopicId>,
+) {
+    let topic_id = topic_id.map(|id| format!(" {id}")).unwrap_or_default();
+    let line = checked_line::encode(&format!("{}{topic_id}", reason.row().1)).into_bytes();
     let written = small_files::write_new(fs, &dir.join(SET_ASIDE_NOTE), line);
     if let Err(error) = written.and_then(|()| fs.sync_dir(dir)) {
         tracing::debug!(dir = %dir.display(), %error, "failed to record why data is set aside");
@@ -105,17 +118,22 @@ pub(crate) fn create_for_entries(
     let unique = Uuid::from_u64_pair(first.generation, first.position.into());
     let dir = log_dir.join(names::stray_partition_dir(topic, first.partition, unique));
     small_files::create_dir(fs, &dir)?;
-    note(fs, &dir, reason);
+    note_with_topic(fs, &dir, reason, Some(first.topic_id));
     let path = dir.join(names::file_name(first.segment, names::LOG_SUFFIX));
     let file = fs.open(&path, OpenMode::Truncate)?;
     fs.sync_dir(&dir).map(|()| (path, file))
 }
 
-pub(crate) fn reason(fs: &dyn FileSystem, dir: &Path) -> Result<Reason, DirectoryFailed> {
+/// The reason in a directory's note, and the topic id if the note has one.
+pub(crate) fn read_note(
+    fs: &dyn FileSystem,
+    dir: &Path,
+) -> Result<(Reason, Option<TopicId>), DirectoryFailed> {
     let bytes = evidence::read(fs, &dir.join(SET_ASIDE_NOTE))?.unwrap_or_default();
-    let name = checked_line::parse(&bytes).next().and_then(|mut it| it.take::<String>());
+    let fields = checked_line::parse(&bytes).next().map(|mut it| (it.take::<String>(), it.take()));
+    let (name, topic_id) = fields.unwrap_or_default();
     let row = REASONS.into_iter().find(|row| Some(row.1) == name.as_deref());
-    Ok(row.map_or(Reason::Unknown, |row| row.0))
+    Ok((row.map_or(Reason::Unknown, |row| row.0), topic_id))
 }
 
 pub(crate) fn is_stray(name: &str) -> bool {

@@ -148,6 +148,11 @@ impl TopicConfig {
         if rules.retention == Retention::WhileDisabled && broker.runs_owner_of(rules) {
             config.log.cleanup_policy.delete = false;
         }
+        if rules.max_compaction_lag_ms < config.log.max_compaction_lag_ms
+            && broker.runs_owner_of(rules)
+        {
+            config.log.max_compaction_lag_ms = rules.max_compaction_lag_ms;
+        }
         if rules.is_always_synced {
             config.log.durability = Durability::Fsync;
         }
@@ -398,6 +403,20 @@ mod tests {
         let of = |topic| TopicConfig::effective(&broker, &ConfigsImage::default(), topic).log;
         assert_eq!(of("other").durability, Durability::PageCache);
         assert_eq!(of("__remote_log_metadata").durability, Durability::Fsync);
+    }
+
+    #[test]
+    fn the_registrys_topic_is_compacted_within_an_hour() {
+        let lag_ms = |values: &[&str], topic| {
+            let broker = BrokerConfig::of(settings(values)).expect("valid");
+            TopicConfig::effective(&broker, &ConfigsImage::default(), topic)
+                .log
+                .max_compaction_lag_ms
+        };
+        let registry = "kelda.schema.registry.listener=localhost:8081";
+        assert_eq!(lag_ms(&[registry], "_schemas"), 3_600_000);
+        assert_eq!(lag_ms(&[registry, "log.cleaner.max.compaction.lag.ms=5"], "_schemas"), 5);
+        assert_eq!([lag_ms(&[registry], "other"), lag_ms(&[], "_schemas")], [i64::MAX; 2]);
     }
 
     #[test]

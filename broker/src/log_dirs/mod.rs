@@ -5,6 +5,7 @@
 pub(crate) mod confirm;
 mod cordon;
 pub(crate) mod descriptors;
+mod erasure;
 mod full;
 pub(crate) mod journals;
 pub(crate) mod maintenance;

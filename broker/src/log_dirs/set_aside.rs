@@ -1,5 +1,5 @@
 //! Sets replicas aside, measures what is set aside, and deletes a reassigned replica once the
-//! partition's leader has confirmed that it holds the replica's records.
+//! partition's leader has confirmed that it holds the replica's records. [`Erasure`] gets the others.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -16,6 +16,7 @@ use uuid::Uuid;
 
 use super::Directories;
 use super::confirm::{Budget, Confirmation};
+use super::erasure::Erasure;
 use crate::core::Core;
 use crate::runtime::background::Background;
 use crate::runtime::tasks;
@@ -44,14 +45,14 @@ impl Directories {
         self.set_aside.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Updates the usage. Returns the measured replicas that await the leader's confirmation.
+    /// Updates the usage. Returns the entries that it has measured.
     fn measure(
         &self,
         fs: &dyn FileSystem,
         known: &mut BTreeMap<PathBuf, Sizes>,
         pass: u64,
     ) -> Vec<Entry> {
-        let mut reassigned = Vec::new();
+        let mut measured = Vec::new();
         for dir in self.set_aside_usage().into_keys() {
             if self.all().any(|it| it.path() == dir && it.is_offline()) {
                 continue;
@@ -64,13 +65,13 @@ impl Directories {
             for name in names.into_iter().take(MEASURED_MAX) {
                 let entry = Entry::read(fs, &dir, name.clone()).ok().flatten();
                 sizes.insert(name, (entry.as_ref().map_or(0, |it| it.size_bytes), pass));
-                reassigned.extend(entry.filter(|it| it.reason == Reason::Reassigned));
+                measured.extend(entry);
             }
             let usage = Usage { bytes: sizes.values().map(|it| it.0).sum(), entries: sizes.len() };
             known.insert(dir.clone(), sizes);
             self.set_aside.lock().unwrap_or_else(PoisonError::into_inner).insert(dir, usage);
         }
-        reassigned
+        measured
     }
 }
 
@@ -104,18 +105,21 @@ pub(crate) async fn keep(
 pub(super) async fn run(core: Rc<Core>) {
     let mut known = BTreeMap::new();
     let mut confirmations = BTreeMap::<PathBuf, Confirmation>::new();
+    let mut erasure = Erasure::default();
     for pass in 1.. {
         if core.shared.is_stopping() {
             return;
         }
         let (directories, fs) = (Arc::clone(&core.shared.directories), Arc::clone(&core.shared.fs));
         let measure = move || (directories.measure(&*fs, &mut known, pass), known);
-        let Ok((reassigned, sizes)) = core.shared.pool.call_in(Background::Scan, measure).await
-        else {
+        let Ok((entries, sizes)) = core.shared.pool.call_in(Background::Scan, measure).await else {
             return;
         };
         known = sizes;
         confirmations.retain(|path, _| is_listed(&known, path));
+        let (reassigned, others): (Vec<_>, _) =
+            entries.into_iter().partition(|it| it.reason == Reason::Reassigned);
+        erasure.run(&core, others, |path| is_listed(&known, path)).await;
         let mut budget = Budget::of(CONFIRMED_BYTES_MAX);
         for entry in reassigned {
             let confirmation = confirmations.entry(entry.path.clone()).or_default();

@@ -32,6 +32,8 @@ const BACKOFF_MAX: Duration = Duration::from_secs(30);
 const FAILURES_MAX: usize = 8;
 /// The task intervals for which a segment lingers: ten minutes by default.
 const LINGER_INTERVALS: u32 = 20;
+/// The cache's file is replaced this often, because its free blocks keep deleted records too.
+const CACHE_FILE_LIFETIME: Duration = Duration::from_secs(3_600);
 
 /// Segments whose objects were deleted while a former leader may still have been putting them.
 /// They stay in DELETE_SEGMENT_STARTED until a second deletion, so that no object is orphaned.
@@ -167,11 +169,17 @@ fn deleted_topics(image: &MetadataImage) -> BTreeSet<TopicId> {
 }
 
 /// Runs on the first core until the broker stops. No pass is the last one, because a leader that
-/// learns of a deletion late can append records at any time. Also trims the metadata topic.
+/// learns of a deletion late can append records at any time. Also trims the metadata topic, and
+/// erases the cache.
 pub(crate) async fn clean_up_deleted_topics(core: Rc<Core>) {
     let Some(storage) = core.shared.remote_storage.clone() else { return tasks::retire() };
     let (mut failures, mut trimmer) = (0_u32, metadata::Trimmer::default());
+    let mut erased = monotonic();
     while !core.shared.is_stopping() {
+        if monotonic() - erased >= CACHE_FILE_LIFETIME {
+            erased = monotonic();
+            storage.cache().erase_file();
+        }
         let interval = storage.config().task_interval.min(CHECK_INTERVAL_MAX);
         tasks::pause((interval * (1 << failures.min(10))).min(BACKOFF_MAX)).await;
         let before = failures;

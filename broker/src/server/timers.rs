@@ -161,6 +161,9 @@ fn tick_partitions(core: &Rc<Core>) {
     core.partitions.tick(|partition| {
         partition.check_clock(core);
         partition.replica.borrow_mut().log_mut().tick(core.wall_clock());
+        if core.shared.state.has_recovered() && !partition.space.is_tight() {
+            partition.replica.borrow_mut().log_mut().roll_for_compaction(core.wall_clock());
+        }
         if partition.space.is_at_last_reserve() {
             partition.replica.borrow_mut().log_mut().postpone_stalled_work();
         }

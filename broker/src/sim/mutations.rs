@@ -55,6 +55,7 @@ const TABLE: &[Row] = &[
     (JournalAcknowledgement, PowerFailure, Always, &["is lost", "below the high watermark", "is damaged"]),
     (DirectAcknowledgement, CrashModel, Always, &["record is lost"]),
     (JournalHandover, CrashModel, Always, &["record is lost"]),
+    (JournalErasure, CrashModel, Always, &["record is lost"]),
     (UniqueIds, RandomFaults, OnRequest, &["Restore: issued twice", "LostMetadata: issued twice"]),
     (UniqueIds, Registry, Always, &["has two schemas"]),
     (ProofOfDeletion, RandomFaults, OnRequest, &["ForeignDirectory: deleted without proof"]),

@@ -29,7 +29,7 @@ mod silence;
 mod state;
 mod stock_clients;
 mod stored_size;
-mod support;
+pub(crate) mod support;
 mod upgrade;
 mod volumes;
 mod workload;

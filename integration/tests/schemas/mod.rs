@@ -1,7 +1,7 @@
 //! The schema registry, its stock clients, and the commands that use it.
 
 mod access;
-mod api;
+pub(crate) mod api;
 mod avro;
 mod clients;
 mod commands;

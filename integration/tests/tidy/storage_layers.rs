@@ -13,7 +13,7 @@ use super::{has_word, read, repository, tracked};
 /// in that directory that are not listed, which may import each other.
 const LOG_LAYERS: [&str; 7] = [
     // Re-exports, and users of a log that is not open.
-    "mod patch/ patch",
+    "mod patch/ patch salvage",
     // The methods of `Log`.
     "upload/reader upload lookup scrub beginnings epoch_holders read work writing deferred append \
         full_disk clean/mod retention tiered",

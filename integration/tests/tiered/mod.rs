@@ -1,6 +1,7 @@
 //! Tiered storage, object stores and the restore of a cluster.
 
 mod cluster;
+mod erasure;
 mod log;
 mod operator;
 mod restore;

@@ -6,6 +6,7 @@
 
 mod backlog;
 mod drain;
+mod eraser;
 mod frame;
 pub(crate) mod list;
 mod regions;
@@ -22,6 +23,7 @@ use protocol_compat::ids::Uuid;
 
 use self::backlog::{Activity, Backlog};
 pub use self::drain::STEP;
+use self::eraser::Eraser;
 use self::frame::{FrameBuilder, Spare};
 use self::regions::Regions;
 pub use self::regions::{GrowJob, Grown};
@@ -48,8 +50,8 @@ const BUFFERS_BYTES: usize = 64 << 20;
 const BUSY_DIVISOR: u64 = 1024;
 /// A burst that also exceeds this size does not wait for the end of the tick.
 const BURST_BYTES_MIN: u64 = 1 << 20;
-/// The write id of a mark. Frames use their sequence.
-const MARK: u64 = 0;
+/// The write id of a mark or of zeros, of which one is in flight at most. Frames use their sequence.
+const UPKEEP: u64 = 0;
 
 /// Work for the shell. `O` identifies a log.
 #[derive(Debug)]
@@ -107,6 +109,7 @@ struct Stall {
 pub struct Journal<O> {
     regions: Regions,
     backlog: Backlog<O>,
+    eraser: Eraser,
     /// The first sequence that is not durable. The frames in flight and the queued ones follow.
     durable: u64,
     in_flight: VecDeque<InFlight<O>>,
@@ -138,6 +141,7 @@ impl<O> Journal<O> {
         Self {
             regions: Regions::new(dir, max_bytes, random),
             backlog: Backlog::default(),
+            eraser: Eraser::default(),
             durable: 1,
             in_flight: VecDeque::new(),
             queued: VecDeque::new(),
@@ -318,6 +322,7 @@ impl<O> Journal<O> {
             .or_else(|| self.next_frame())
             .map(|(id, write)| JournalIo::Write(id, write))
             .or_else(|| self.next_mark())
+            .or_else(|| self.next_zeros())
             .or_else(|| self.regions.next_job(zeroes).map(JournalIo::Grow))
             .or_else(|| {
                 let owner = self.backlog.next(consumed, capacity, activity)?;
@@ -353,7 +358,8 @@ impl<O> Journal<O> {
             return None;
         }
         let (header, file) = (self.header(), self.regions.file()?);
-        let Queued { position, builder, owners } = self.queued.pop_front()?;
+        let Queued { position, builder, owners } =
+            self.queued.pop_front_if(|frame| self.eraser.admit_frame(frame.position, size))?;
         let bytes = self.spare.finish_frame(builder, self.regions.salt(), header);
         self.in_flight.push_back(InFlight { write: Some((position, bytes.clone())), owners });
         self.mean_frame_bytes = (self.mean_frame_bytes * 7 + size) / 8;
@@ -363,21 +369,33 @@ impl<O> Journal<O> {
         Some((header.sequence, Op::Write { file, pos: position, chunks: vec![bytes] }))
     }
 
-    /// A mark must be durable before a region is reused, or replay would miss the region's frames
-    /// and report damage.
+    fn may_start_upkeep(&self) -> bool {
+        self.marking.is_none() && !self.eraser.is_writing() && self.stall.is_none()
+    }
+
+    /// A mark must be durable before a region is reused or erased, or replay would miss the region's
+    /// frames and report damage.
     fn next_mark(&mut self) -> Option<JournalIo<O>> {
         let header = self.header();
         let is_empty = self.is_idle && header.needed == self.durable && self.marked < self.durable;
-        if self.marking.is_some()
-            || self.stall.is_some()
-            || !(is_empty || self.regions.can_free(header.needed))
+        let is_awaited =
+            self.eraser.awaited().is_some_and(|it| self.marked < it && it <= header.needed);
+        if !self.may_start_upkeep()
+            || !(is_empty || is_awaited || self.regions.can_free(header.needed))
         {
             return None;
         }
         let (file, pos) = (self.regions.file()?, (self.marks_written % MARKS * BLOCK) as u64);
         self.marking = Some(header.needed);
         let bytes = FrameBuilder::new(0, BLOCK).finish(self.regions.salt(), header);
-        Some(JournalIo::Write(MARK, Op::Write { file, pos, chunks: vec![bytes] }))
+        Some(JournalIo::Write(UPKEEP, Op::Write { file, pos, chunks: vec![bytes] }))
+    }
+
+    fn next_zeros(&mut self) -> Option<JournalIo<O>> {
+        let marked = if Safeguard::JournalErasure.is_disabled() { u64::MAX } else { self.marked };
+        let (pos, size) = self.may_start_upkeep().then(|| self.eraser.next_write(marked))??;
+        let (file, chunks) = (self.regions.file()?, vec![regions::zeros(size)]);
+        Some(JournalIo::Write(UPKEEP, Op::Write { file, pos, chunks }))
     }
 
     /// Takes the result of a write. Returns the logs to pass to [`Journal::acknowledge`].
@@ -389,13 +407,16 @@ impl<O> Journal<O> {
         id: u64,
         result: io::Result<()>,
     ) -> Result<Vec<O>, DirectoryFailed> {
+        if id == UPKEEP {
+            self.eraser.write_done(result.is_ok());
+        }
         if let Err(cause) = result {
             return self.write_failed(id, failed("write to", self.regions.path(), cause));
         }
         if self.has_failed {
             return Ok(Vec::new());
         }
-        if let Some(needed) = self.marking.take_if(|_| id == MARK) {
+        if let Some(needed) = self.marking.take_if(|_| id == UPKEEP) {
             (self.marked, self.marks_written) = (needed, self.marks_written + 1);
             self.regions.free_before(needed);
         }
@@ -419,7 +440,7 @@ impl<O> Journal<O> {
         let stall = self.stall.get_or_insert_default();
         (stall.is_paused, stall.unreported) = (true, Some(error));
         match id {
-            MARK => self.marking = None,
+            UPKEEP => self.marking = None,
             frame => stall.frames.push(frame),
         }
         self.backlog.force(true);
@@ -443,7 +464,8 @@ impl<O> Journal<O> {
 
     /// Call every [`STEP`]. Returns whether [`Journal::next_io`] may have new work.
     pub fn step(&mut self) -> bool {
-        self.backlog.step(self.regions.consumed_bytes(), self.regions.capacity_bytes())
+        self.eraser.step(self.marked)
+            | self.backlog.step(self.regions.consumed_bytes(), self.regions.capacity_bytes())
     }
 
     /// Call about once a second.
@@ -453,6 +475,7 @@ impl<O> Journal<O> {
         self.stall.iter_mut().for_each(|stall| stall.is_paused = false);
         self.backlog.tick();
         self.regions.tick();
+        self.eraser.tick(self.header().sequence);
         std::mem::take(&mut self.stats)
     }
 }

@@ -22,7 +22,13 @@ const SPARE_REGIONS: u64 = 4;
 /// A journal grows only while the free disk space is this many times its size.
 const FREE_SPACE_FACTOR: u64 = 20;
 /// A frame waits for at most one such write of zeros.
-const ZEROS_BYTES: usize = 256 << 10;
+pub(super) const ZEROS_BYTES: usize = 256 << 10;
+
+/// Zeros in memory that `O_DIRECT` accepts.
+pub(super) fn zeros(size: usize) -> Bytes {
+    let memory = Bytes::from(vec![0; size + BLOCK]);
+    memory.slice(aligned_start(&memory)..).slice(..size)
+}
 
 fn free_bytes_needed(journal_bytes: u64) -> u64 {
     journal_bytes.saturating_mul(FREE_SPACE_FACTOR)
@@ -265,8 +271,7 @@ impl GrowJob {
         let is_reserved = file.reserve(start, end - start).is_ok();
         file.set_len(end)?;
         if zeroes || !is_reserved {
-            let zeros = Bytes::from(vec![0; ZEROS_BYTES + BLOCK]);
-            let zeros = zeros.slice(aligned_start(&zeros)..);
+            let zeros = zeros(ZEROS_BYTES);
             for position in (start..end).step_by(ZEROS_BYTES) {
                 let left = usize::try_from(end - position).unwrap_or(ZEROS_BYTES);
                 file.write_all_at(&[zeros.slice(..left.min(ZEROS_BYTES))], position)?;

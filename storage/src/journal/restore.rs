@@ -331,7 +331,7 @@ pub(super) fn resume(
         let stray = log_dir.join(&entry.name);
         let is_waiting = entry.is_dir
             && set_aside::is_stray(&entry.name)
-            && set_aside::reason(fs, &stray).is_ok_and(|it| it == Reason::Unreplayed);
+            && set_aside::read_note(fs, &stray).is_ok_and(|it| it.0 == Reason::Unreplayed);
         let Some(name) = PartitionDirName::parse(&entry.name).filter(|_| is_waiting) else {
             continue;
         };

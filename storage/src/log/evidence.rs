@@ -15,7 +15,7 @@ use crate::format::manifest::{HeaderRules, Manifest, Offsets, SegmentEntry, is_l
 use crate::format::names::{
     self, DAMAGE_MARKER, LOG_SUFFIX, MANIFEST, PartitionDirKind, PartitionDirName,
 };
-use crate::format::{checked_line, partition_metadata};
+use crate::format::{FormatError, checked_line, partition_metadata};
 use crate::mutation::Safeguard;
 use crate::small_files::{self, if_present};
 
@@ -275,17 +275,26 @@ pub(crate) fn topic_id(
     fs: &dyn FileSystem,
     dir: &Path,
 ) -> Result<Option<TopicId>, DirectoryFailed> {
-    if let Some(manifest) = read(fs, &dir.join(MANIFEST))?.and_then(|it| Manifest::parse(&it)) {
-        return Ok(Some(manifest.topic_id));
-    }
     let path = dir.join(names::PARTITION_METADATA);
-    Ok(read(fs, &path)?.and_then(|bytes| match partition_metadata::parse(&bytes) {
-        Ok(id) => Some(id),
-        Err(error) => {
-            tracing::warn!(path = %path.display(), %error, "unreadable topic id");
-            None
-        }
-    }))
+    let warn =
+        |error: &FormatError| tracing::warn!(path = %path.display(), %error, "unreadable topic id");
+    Ok(read_topic_id(fs, dir)?.and_then(|id| id.inspect_err(warn).ok()))
+}
+
+/// As [`topic_id`], and silent about any failure.
+pub(crate) fn intact_topic_id(fs: &dyn FileSystem, dir: &Path) -> Option<TopicId> {
+    read_topic_id(fs, dir).ok()??.ok()
+}
+
+fn read_topic_id(
+    fs: &dyn FileSystem,
+    dir: &Path,
+) -> Result<Option<Result<TopicId, FormatError>>, DirectoryFailed> {
+    if let Some(manifest) = read(fs, &dir.join(MANIFEST))?.and_then(|it| Manifest::parse(&it)) {
+        return Ok(Some(Ok(manifest.topic_id)));
+    }
+    let bytes = read(fs, &dir.join(names::PARTITION_METADATA))?;
+    Ok(bytes.map(|bytes| partition_metadata::parse(&bytes)))
 }
 
 pub(crate) fn name_crc(dir_name: &str) -> u32 {

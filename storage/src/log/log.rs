@@ -173,7 +173,7 @@ impl Log {
             read_ahead: None,
             producers,
             restore_epoch: None,
-            compaction: Compaction::loaded(side_files.contiguous_from(), end),
+            compaction: Compaction::loaded(side_files.contiguous_from(), end, now),
             side_files,
             starts: StartOffsets::new(starts),
             high_watermark: starts.local,

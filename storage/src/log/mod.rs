@@ -39,6 +39,7 @@ mod recovery_point;
 mod reindex;
 pub(crate) mod remote_part;
 mod retention;
+pub(crate) mod salvage;
 pub(crate) mod scan;
 mod scrub;
 mod sealed;
@@ -63,7 +64,9 @@ mod write;
 mod writing;
 
 pub use beginnings::Beginning;
-pub use clean::{Cleanable, CleaningOrder, CleaningOutcome, CleaningReport, Pace, RemovedDeletes};
+pub use clean::{
+    Cleanable, CleaningOrder, CleaningOutcome, CleaningReport, Pace, RemovedDeletes, records_from,
+};
 pub use cold::{Cold, ColdFile};
 pub use config::{CleanupPolicy, Durability, LogConfig};
 pub use error::{AppendError, LogError, ReadError};

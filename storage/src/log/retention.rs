@@ -35,9 +35,23 @@ impl Log {
     }
 
     /// As [`Log::start_retention`]. The active segment stays unless `may_roll` finds space for a roll.
-    pub fn start_retention_with(&mut self, now: Timestamp, may_roll: impl FnOnce() -> bool) {
+    pub fn start_retention_with(&mut self, now: Timestamp, may_roll: impl Fn() -> bool) {
         self.graveyard.is_urgent = false;
-        self.run_retention(now, may_roll);
+        self.run_retention(now, &may_roll);
+        // Further appends would keep the expired records of the active segment alive.
+        let retention_ms = self.config.retention_ms.filter(|_| self.config.cleanup_policy.delete);
+        let has_expired = retention_ms.is_some_and(|ms| self.is_active_older_than(ms, now));
+        let has_deleted = self.note_trim_pass();
+        if (has_expired || has_deleted) && may_roll() {
+            self.roll_active_segment(now);
+        }
+    }
+
+    /// Whether the active segment got its first record more than `age_ms` ago.
+    pub(super) fn is_active_older_than(&self, age_ms: i64, now: Timestamp) -> bool {
+        let active = self.segments.last().filter(|segment| segment.size > 0);
+        active
+            .is_some_and(|it| self.expiry_time(now).0.saturating_sub(it.first_append().0) > age_ms)
     }
 
     pub(super) fn run_retention(&mut self, now: Timestamp, may_roll: impl FnOnce() -> bool) {

@@ -60,7 +60,8 @@ impl Home {
             id = id.wrapping_add(1);
         };
         let path = create().map_err(|cause| failed("creation of a directory in", parent, cause))?;
-        set_aside::note(&**fs, &path, Reason::Truncated);
+        let topic_id = evidence::intact_topic_id(&**fs, dir);
+        set_aside::note_with_topic(&**fs, &path, Reason::Truncated, topic_id);
         Ok(path)
     }
 }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use protocol_compat::ids::{LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId};
 
-use super::{JOURNAL_SUFFIX, Reason, is_stray, reason};
+use super::{JOURNAL_SUFFIX, Reason, is_stray, read_note};
 use crate::dirs::Lock;
 use crate::disk::{FileSystem, OpenMode};
 use crate::failure::failed;
@@ -32,6 +32,8 @@ pub struct Entry {
     pub since: Timestamp,
     /// Why it was set aside.
     pub reason: Reason,
+    /// The partition of its records, if its files tell.
+    pub partition: Option<(TopicId, PartitionIndex)>,
     log_dir: PathBuf,
     is_dir: bool,
 }
@@ -90,12 +92,15 @@ impl Entry {
         name: String,
     ) -> Result<Option<Self>, DirectoryFailed> {
         let (path, is_dir) = (log_dir.join(&name), is_stray(&name));
-        let reason = match name.strip_prefix(METADATA_DIR) {
-            _ if is_dir => reason(fs, &path)?,
-            Some(file) if file.ends_with(".damaged") => Reason::Metadata,
-            None if is_journal(&name) => Reason::OrphanJournal,
+        let (reason, noted_id) = match name.strip_prefix(METADATA_DIR) {
+            _ if is_dir => read_note(fs, &path)?,
+            Some(file) if file.ends_with(".damaged") => (Reason::Metadata, None),
+            None if is_journal(&name) => (Reason::OrphanJournal, None),
             _ => return Ok(None),
         };
+        let index = PartitionDirName::parse(&name).filter(|_| is_dir).map(|it| it.partition);
+        let topic_id = || noted_id.or_else(|| evidence::intact_topic_id(fs, &path));
+        let partition = index.and_then(|index| Some((topic_id()?, index)));
         let measure = || -> io::Result<(u64, Timestamp)> {
             if !is_dir {
                 return Ok((fs.open(&path, OpenMode::Read)?.size()?, fs.modified(&path)?));
@@ -107,7 +112,7 @@ impl Entry {
         let measured = if_present(measure()).map_err(|cause| failed("reading of", &path, cause))?;
         let Some((size_bytes, since)) = measured else { return Ok(None) };
         let log_dir = log_dir.to_owned();
-        Ok(Some(Self { name, path, size_bytes, since, reason, log_dir, is_dir }))
+        Ok(Some(Self { name, path, size_bytes, since, reason, partition, log_dir, is_dir }))
     }
 
     /// The offsets from the first to the last readable batch header, if there is any.
@@ -138,7 +143,14 @@ impl Entry {
         Ok(Some(ReplicaEnd { topic_id, partition, start, last }))
     }
 
-    fn is_settled(&self, fs: &dyn FileSystem, now: Timestamp) -> Result<bool, DirectoryFailed> {
+    /// Whether no running broker can still be filling it.
+    ///
+    /// # Errors
+    /// A failing disk.
+    pub fn is_settled(&self, fs: &dyn FileSystem, now: Timestamp) -> Result<bool, DirectoryFailed> {
+        if !self.is_dir || !self.reason.is_gradual() {
+            return Ok(true);
+        }
         let files = evidence::list(fs, &self.path)?.into_iter().map(|it| self.path.join(it.name));
         let mut times = files.chain([self.path.clone()]).filter_map(|it| fs.modified(&it).ok());
         Ok(times.all(|time| now.0.saturating_sub(time.0) >= SETTLED_AFTER_MS))
@@ -150,14 +162,19 @@ impl Entry {
 /// # Errors
 /// A running broker may still be writing to the entry, or the disk fails.
 pub fn purge(fs: &dyn FileSystem, entry: &Entry, now: Timestamp) -> Result<(), DirectoryFailed> {
-    let Entry { path, log_dir, is_dir, reason, .. } = entry;
+    let Entry { path, log_dir, .. } = entry;
     let mut _lock = None;
-    if *is_dir && reason.is_gradual() && !entry.is_settled(fs, now)? {
+    if !entry.is_settled(fs, now)? {
         _lock = Some(Lock::take(fs, log_dir).map_err(|error| {
             let advice = format!("it changed in the last minute, and {error}: try again later");
             failed("removal of", path, io::Error::other(advice))
         })?);
     }
+    purge_settled(fs, entry)
+}
+
+pub(super) fn purge_settled(fs: &dyn FileSystem, entry: &Entry) -> Result<(), DirectoryFailed> {
+    let Entry { path, is_dir, .. } = entry;
     let removed = if *is_dir { fs.remove_dir_all(path) } else { fs.remove_file(path) };
     let synced = if_present(removed.and_then(|()| small_files::sync_parent(fs, path)));
     synced.map(drop).map_err(|cause| failed("removal of", path, cause))

@@ -14,6 +14,8 @@ use crate::Error;
 const CHUNK_COST_MIN: u64 = 256 << 10;
 /// A chain may cost this much more than twice the size of the log.
 const SLACK_BYTES: u64 = 8 << 20;
+/// The most time that a running restore gets to read a chunk which a trim has replaced.
+const REPLACED_MS_MAX: i64 = 6 * 3_600_000;
 
 structures! {
     /// An object with the record batches of `start..end`.
@@ -56,6 +58,13 @@ structures! {
         @2 has_lost_records: bool,
         /// The transactions that are open at `end`. Absent if format 3 wrote a part of the chain.
         @3 open: Option<Transactions>,
+        /// When the chain began, and how far compaction had cleaned the log then. The offset becomes
+        /// -1 when tombstones expire.
+        @4 began: Timestamp,
+        @5 cleaned: Offset,
+        /// A log start within a chunk, and since when that chunk has waited for its trim.
+        @6 trimmed_to: Offset,
+        @7 trimmed: Timestamp,
     }
 
     pub(crate) struct Index {
@@ -65,6 +74,8 @@ structures! {
         @0 retired: Vec<Chain>,
         /// The leader whose packs may continue the first chain.
         @1 packer: Option<(BrokerId, LeaderEpoch)>,
+        /// The chunks that a trim has replaced, and when.
+        @2 replaced: Vec<(String, Timestamp)>,
     }
 
     /// What the only chain of a large index has gained since that index was written.
@@ -135,6 +146,8 @@ impl Index {
         let first = self.chains.iter().filter_map(|it| it.chunks.first());
         self.retired.iter().any(|it| !it.has_lost_records)
             || first.into_iter().any(|it| it.expired.0 != 0)
+            || self.chains.iter().any(|it| it.trimmed.0 != 0)
+            || !self.replaced.is_empty()
     }
 
     pub(super) fn retire_first(&mut self, now: Timestamp) {
@@ -144,12 +157,14 @@ impl Index {
 
     /// Drops what neither the log nor a state after `since` needs. Returns whether anything changed.
     pub(super) fn expire(&mut self, log_start: Offset, now: Timestamp, since: Timestamp) -> bool {
-        let count = self.retired.len();
+        let count = self.retired.len() + self.replaced.len();
+        let replaced_since = since.max(Timestamp(now.0.saturating_sub(REPLACED_MS_MAX)));
+        self.replaced.retain(|(_, time)| *time > replaced_since);
         self.retired.retain(|it| {
             !it.chunks.is_empty()
                 && (it.retired > since || it.has_lost_records && it.end > log_start)
         });
-        let mut has_changed = self.retired.len() != count;
+        let mut has_changed = self.retired.len() + self.replaced.len() != count;
         for chain in self.chains.iter_mut().filter(|it| !it.has_lost_records) {
             // The restore of an earlier state moves the log start back.
             let is_outdated = |it: &&mut Chunk| (it.end <= log_start) != (it.expired.0 != 0);
@@ -167,7 +182,9 @@ impl Index {
 
 impl Chain {
     pub(super) fn new(log: &Log, now: Timestamp) -> Self {
-        Self { end: floor(log), open: Some(Transactions::new()), synced: now, ..Self::default() }
+        let (open, cleaned) =
+            (Some(Transactions::new()), log.first_dirty_offset().unwrap_or_default());
+        Self { end: floor(log), open, synced: now, began: now, cleaned, ..Self::default() }
     }
 
     /// The chain with only these chunks.
@@ -225,6 +242,13 @@ impl Chain {
         !self.chunks.is_empty()
             && last >= log.log_start_offset()
             && (last >= log.written() || log.leader_epoch_at(last) != self.epoch)
+    }
+
+    /// Whether the chain began before a time, and may have records that compaction has removed since.
+    pub(super) fn outlives_compaction(&self, log: &Log, began_before: Timestamp) -> bool {
+        self.began < began_before
+            && !self.chunks.is_empty()
+            && log.first_dirty_offset().is_some_and(|cleaned| cleaned > self.cleaned)
     }
 
     /// Whether a new copy would save more than it costs.

@@ -12,6 +12,7 @@ mod chain;
 mod contents;
 mod objects;
 mod packed;
+mod trim;
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -61,6 +62,9 @@ pub trait Source {
     fn retained_since(&self) -> Timestamp {
         self.now()
     }
+
+    /// A copy that began before this time starts again if compaction has removed records since.
+    fn renews_before(&self) -> Timestamp;
 
     /// Waits until the bucket has what the records that were read so far depend on.
     fn await_dependencies(&self) -> impl Future<Output = ()> {
@@ -207,12 +211,15 @@ impl Copier {
     /// # Errors
     /// A request or a read failed.
     pub async fn step(&mut self, source: &impl Source) -> Result<bool, Error> {
-        let now = source.now();
+        let (now, renews_before) = (source.now(), source.renews_before());
         self.close_outdated(source)?;
         let target = source.with_log(|log| {
             let chains = &mut self.index.chains;
             chains.truncate(if chains.get(1).is_some_and(|it| it.is_closed) { 1 } else { 2 });
-            if chains.len() < 2 && chains.iter().all(|it| it.is_closed || it.is_wasteful(log)) {
+            let has_ended = |it: &Chain| {
+                it.is_closed || it.is_wasteful(log) || it.outlives_compaction(log, renews_before)
+            };
+            if chains.len() < 2 && chains.iter().all(has_ended) {
                 chains.push(Chain { generation: self.generation, ..Chain::new(log, now) });
                 self.objects.forget_base();
             }
@@ -234,6 +241,7 @@ impl Copier {
         if self.index.chains.first().is_some_and(is_complete) {
             self.name_packer(self.packer);
         }
+        self.trim(source).await?;
         self.expire_and_save(source).await?;
         Ok(self.index.chains.iter().all(is_complete))
     }
@@ -276,7 +284,11 @@ impl Copier {
 
     fn close_outdated(&mut self, source: &impl Source) -> Result<(), Error> {
         source.with_log(|log| {
+            let has_removed = self.removals.is_some_and(|it| it != log.removed_deletes().count);
             for chain in &mut self.index.chains {
+                if has_removed && chain.cleaned >= Offset(0) {
+                    (chain.cleaned, self.is_saved) = (Offset(-1), false);
+                }
                 if chain.is_ahead_of(log) {
                     chain.has_lost_records = chain.generation >= self.branch;
                 } else if !chain.has_lost_records {

@@ -199,6 +199,9 @@ impl Objects {
                 chain.is_closed |= size != Some(chunk.size.unsigned_abs());
             }
         }
+        for (replaced, _) in &index.replaced {
+            unused.remove(&key(replaced));
+        }
         (self.witness, self.unlisted_saves) = (Some(name), unlisted_saves);
         // The index before this one stays, in case this one gets damaged.
         let (indexes, mut keys): (Vec<_>, Vec<_>) =

@@ -105,6 +105,7 @@ impl Copier {
             tip.skip_to_floor(log);
             let known = removals.replace(log.removed_deletes().count);
             tip.continues(log, known, source.now())
+                && !tip.outlives_compaction(log, source.renews_before())
         };
         let (continues, target) =
             source.with_log(|log| (follow(&mut tip, log), source.end(log)))?;

@@ -36,6 +36,7 @@ impl Drop for Place {
 
 /// A part that was written.
 pub(super) struct Slot {
+    file: Arc<File>,
     place: Place,
     length: usize,
     checksums: Box<[u32]>,
@@ -53,6 +54,11 @@ pub(super) struct Slots {
 impl Slots {
     pub(super) fn new(capacity: u64) -> Self {
         Self { capacity, created: 0, free: Arc::default(), parts: Parts::new() }
+    }
+
+    /// Forgets all parts, for a new file.
+    pub(super) fn take(&mut self) -> Self {
+        std::mem::replace(self, Self::new(self.capacity))
     }
 
     /// Takes free blocks, new ones, or those of the parts that are next to leave.
@@ -93,6 +99,11 @@ impl Disk {
         }
     }
 
+    /// Makes the next write create a new file. This one disappears with its last part.
+    pub(super) fn take_file(&self) -> Option<Arc<File>> {
+        lock(&self.file).take()
+    }
+
     fn create(&self) -> io::Result<File> {
         DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(&self.directory)?;
         let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
@@ -107,8 +118,8 @@ impl Disk {
     }
 
     /// Whether the file may take more space from the logs that share its disk.
-    pub(super) fn may_grow(&self) -> io::Result<bool> {
-        let disk = rustix::fs::fstatvfs(&*self.file()?)?;
+    pub(super) fn may_grow(file: &File) -> io::Result<bool> {
+        let disk = rustix::fs::fstatvfs(file)?;
         let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
         Ok(bytes(disk.f_bavail) >= RESERVED_BYTES.min(bytes(disk.f_blocks) / 10))
     }
@@ -117,18 +128,17 @@ impl Disk {
         part.len().div_ceil(self.block_bytes)
     }
 
-    pub(super) fn write(&self, place: Place, part: &[u8]) -> io::Result<Slot> {
-        let file = self.file()?;
+    pub(super) fn write(&self, file: Arc<File>, place: Place, part: &[u8]) -> io::Result<Slot> {
         for (bytes, block) in part.chunks(self.block_bytes).zip(&place.blocks) {
             file.write_all_at(bytes, block * self.block_bytes as u64)?;
         }
         let checksums = part.chunks(self.block_bytes).map(crc32c::crc32c).collect();
-        Ok(Slot { place, length: part.len(), checksums })
+        Ok(Slot { file, place, length: part.len(), checksums })
     }
 
     /// Reads and verifies the blocks around a range of a part.
     pub(super) fn read(&self, slot: &Slot, range: Range<usize>) -> io::Result<Bytes> {
-        let (file, size) = (self.file()?, self.block_bytes);
+        let (file, size) = (&slot.file, self.block_bytes);
         let first = range.start / size;
         let mut bytes = vec![0; range.end.next_multiple_of(size).min(slot.length) - first * size];
         let stored = slot.place.blocks.iter().zip(&slot.checksums).skip(first);

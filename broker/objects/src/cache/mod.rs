@@ -240,6 +240,26 @@ impl Cache {
         state.spilling.extract_if(PartId::all(key), |_, _| true).for_each(drop);
     }
 
+    /// Starts to replace the cache's file with an empty one. Parts in memory could reach the new
+    /// file, so they go too.
+    pub fn erase_file(&self) {
+        if self.0.disk.is_none() {
+            return;
+        }
+        let shared = self.0.clone();
+        self.0.store.runtime().spawn_blocking(move || {
+            let mut state = lock(&shared.state);
+            state.downloads.clear();
+            state.spilling.clear();
+            let memory = std::mem::replace(&mut state.memory, Parts::new());
+            let erased =
+                (memory, state.slots.take(), shared.disk.as_ref().and_then(Disk::take_file));
+            // Closing a large file takes long.
+            drop(state);
+            drop(erased);
+        });
+    }
+
     /// The current counters and sizes.
     #[must_use]
     pub fn stats(&self) -> CacheStats {
@@ -392,15 +412,20 @@ impl Cache {
 
     /// Writes an evicted part to disk. Blocks.
     fn spill(&self, id: PartId, part: &Bytes) {
+        // After `invalidate` or `erase_file`, the entry is absent or belongs to a newer part.
+        let is_current =
+            |state: &State| state.spilling.get(&id).is_some_and(|it| it.as_ptr() == part.as_ptr());
         let written = self.0.disk.as_ref().map_or(Ok(None), |disk| {
-            let may_grow = disk.may_grow()?;
-            let place = lock(&self.0.state).slots.allocate(disk.blocks_for(part), may_grow);
-            place.map(|place| disk.write(place, part)).transpose()
+            let file = disk.file()?;
+            let (may_grow, mut state) = (Disk::may_grow(&file)?, lock(&self.0.state));
+            let place =
+                is_current(&state).then(|| state.slots.allocate(disk.blocks_for(part), may_grow));
+            drop(state);
+            place.flatten().map(|place| disk.write(file, place, part)).transpose()
         });
         let mut state = lock(&self.0.state);
         state.writes -= self.units(&id);
-        // After `invalidate`, the entry is absent or belongs to a newer part.
-        let is_current = state.spilling.get(&id).is_some_and(|it| it.as_ptr() == part.as_ptr());
+        let is_current = is_current(&state);
         if is_current {
             state.spilling.remove(&id);
         }

@@ -235,6 +235,25 @@ async fn invalidation_forgets_memory_disk_and_running_downloads() {
 }
 
 #[tokio::test]
+async fn an_erased_file_is_closed_and_none_of_the_cached_parts_reaches_the_next() {
+    let directory = tempfile::tempdir().unwrap();
+    let rig = Rig::new(directory.path(), 100);
+    let disk = rig.cache.0.disk.as_ref().unwrap();
+    rig.touch(0..40).await;
+    let old = Arc::downgrade(&disk.file().unwrap());
+    assert!(rig.cache.stats().disk_bytes > 0);
+    rig.cache.erase_file();
+    while old.strong_count() > 0 {
+        tokio::task::yield_now().await;
+    }
+    assert_eq!((rig.cache.stats().memory_bytes, rig.cache.stats().disk_bytes), (0, 0));
+    assert_eq!(disk.file().unwrap().metadata().unwrap().len(), 0);
+    rig.touch(0..40).await;
+    rig.touch(0..40).await;
+    assert_eq!((rig.gets(), rig.cache.stats().disk_errors), (80, 0));
+}
+
+#[tokio::test]
 async fn errors_name_the_object_and_are_not_cached() {
     let rig = Rig::new("", 0);
     for attempt in 1..3 {

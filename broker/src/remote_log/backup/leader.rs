@@ -23,6 +23,8 @@ use crate::runtime::device::Priority;
 
 const CHUNK_BYTES: usize = 2 << 20;
 const READ_BYTES: u32 = 1 << 20;
+/// Compaction renews a copy at most once in the backup's retention, and in this many intervals.
+const RENEWAL_INTERVALS: u32 = 30;
 
 pub(super) type Term = (Key, LeaderEpoch);
 
@@ -151,6 +153,13 @@ impl Source for Leader<'_> {
 
     fn retained_since(&self) -> Timestamp {
         held_since(self.core, self.storage)
+    }
+
+    fn renews_before(&self) -> Timestamp {
+        let config = self.storage.config();
+        let least = config.backup_interval.unwrap_or_default().saturating_mul(RENEWAL_INTERVALS);
+        let least_ms = i64::try_from(least.as_millis()).unwrap_or(i64::MAX);
+        Timestamp(self.now().0.saturating_sub(config.backup_retention_ms.max(least_ms)))
     }
 
     async fn await_dependencies(&self) {

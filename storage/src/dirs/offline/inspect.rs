@@ -10,7 +10,6 @@ use protocol_compat::batch::BatchHeader;
 use protocol_compat::ids::Offset;
 
 use super::filler::Filler;
-use super::salvage::{Found, Salvager};
 use crate::disk::{DirEntry, File, FileSystem};
 use crate::failure::failed;
 use crate::format::manifest::HeaderRules;
@@ -22,6 +21,7 @@ use crate::log::epochs::Epochs;
 use crate::log::evidence::{self, Doubt, Evidence};
 use crate::log::files::IndexKind;
 use crate::log::provenance::{self, Outdated};
+use crate::log::salvage::{Found, Salvager};
 use crate::log::{Damage, DirectoryFailed, verify};
 
 /// The state of a partition directory.

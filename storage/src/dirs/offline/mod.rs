@@ -2,7 +2,6 @@
 
 mod filler;
 mod inspect;
-mod salvage;
 
 use std::fmt::Debug;
 use std::io;

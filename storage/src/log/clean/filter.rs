@@ -19,9 +19,9 @@ use protocol_compat::batch::{
 use protocol_compat::compression::{Codec, decompress};
 use protocol_compat::ids::{Offset, Timestamp};
 
-use super::CleaningReport;
 use super::keys::{KeyHash, KeyMap};
 use super::transactions::Transactions;
+use super::{CleaningReport, trim};
 use crate::format::txn_index::AbortedTxn;
 use crate::log::producers::LastBatches;
 
@@ -72,6 +72,10 @@ pub(in crate::log) struct Filter {
     pub(super) expiry_time: Option<Timestamp>,
     /// The offset after the last one that was removed from this group.
     pub(super) removed_deletes_end: Option<Offset>,
+    /// The earliest delete horizon of the tombstones that stay.
+    pub(super) first_horizon: Option<Timestamp>,
+    /// With this, only the records below that offset go.
+    pub(super) trims_below: Option<Offset>,
     pub(super) report: CleaningReport,
     pub(super) scratch: Scratch,
 }
@@ -135,6 +139,9 @@ impl Filter {
         } else {
             self.transactions.data(header)
         };
+        if let Some(start) = self.trims_below {
+            return trim::judge(header, batch, start, out);
+        }
         let stays_empty = header.next_offset() == self.upto
             || is_last(header, producers)
             || self.epoch_changes.first() == Some(&header.next_offset())
@@ -168,11 +175,13 @@ impl Filter {
                 && !is_unmapped
                 && self.skipped.is_none()
                 && (has_tombstones || ends_nothing);
+            let new = Timestamp(self.now.0.saturating_add(self.delete_retention_ms));
+            let horizon = if sets_horizon { Some(new) } else { horizon };
+            let own = horizon.filter(|_| has_tombstones);
+            self.first_horizon = self.first_horizon.into_iter().chain(own).min();
             if kept.len() == total && !sets_horizon {
                 return Ok(Verdict::Same);
             }
-            let new = Timestamp(self.now.0.saturating_add(self.delete_retention_ms));
-            let horizon = if sets_horizon { Some(new) } else { horizon };
             retain(header, &body, kept, horizon, out).map_err(|error| error.to_string())?;
         }
         if out[start..] == *batch {

@@ -8,6 +8,8 @@
 //! Appends and reads go on meanwhile: new segments are written beside the old ones, slices hold their files open, and offsets
 //! that were compacted away read on at the next record. Retention deletes nothing during a cleaning; a truncation or a stop
 //! ends it. What can be cleaned is decided in `plan.rs`, what stays in `filter.rs`; reading and writing is in `work.rs`.
+//!
+//! A log of any cleanup policy takes the same steps to rid its first segment of deleted records (`trim.rs`).
 
 mod filter;
 mod keys;
@@ -17,6 +19,7 @@ mod report;
 mod state;
 mod swap;
 mod transactions;
+mod trim;
 mod work;
 
 use std::collections::VecDeque;
@@ -30,6 +33,7 @@ use self::filter::Filter;
 use self::output::Cleaned;
 use self::plan::{Dirty, Facts};
 use self::state::{Phase, Running};
+use self::trim::Trim;
 use self::work::{AbortedIn, Cleaning, Halt, Mapping, Rest, Source};
 use super::hints::Hints;
 use super::io::{Outcome, Slot};
@@ -43,8 +47,14 @@ use crate::format::manifest::SegmentEntry;
 pub use self::report::{Cleanable, CleaningOutcome, CleaningReport, RemovedDeletes};
 pub(super) use self::state::Compaction;
 pub(crate) use self::swap::recover;
+pub use self::trim::records_from;
 pub(super) use self::work::Cleaner;
 pub use self::work::{CleaningOrder, Pace};
+
+/// An expired tombstone that a cleaning had to keep causes the next one no sooner than this.
+const RETRY_MS: i64 = 1_000;
+/// A shorter `segment.ms` takes effect only on an append, as in Kafka: users set one to force a roll.
+const IDLE_SEGMENT_MS_MIN: i64 = 60_000;
 
 impl Log {
     /// Offset before which everything was cleaned, for `cleaner-offset-checkpoint`.
@@ -91,16 +101,62 @@ impl Log {
         plan::dirty(&facts, from, self.last_stable_offset(), &self.config, self.expiry_time(now))
     }
 
-    /// How much the log wants to be cleaned; `None` when it is not compacted, cannot be, or is being cleaned.
+    /// Rolls the active segment of a compacted log by its age, so that its records are cleaned without
+    /// a further append. Call after a tick, unless the disk is short of space.
+    pub fn roll_for_compaction(&mut self, now: Timestamp) {
+        let segment_ms = self.config.segment_ms.max(IDLE_SEGMENT_MS_MIN);
+        let age_ms = segment_ms.min(self.config.max_compaction_lag_ms);
+        if self.config.cleanup_policy.compact && self.is_active_older_than(age_ms, now) {
+            self.roll_active_segment(now);
+        }
+    }
+
+    /// Whether expired tombstones have waited for `max.compaction.lag.ms`, and a cleaning can remove them.
+    fn has_overdue_tombstones(&self, dirty: &Dirty, now: Timestamp) -> bool {
+        let lag_ms = self.config.max_compaction_lag_ms;
+        let is_overdue = |time: Timestamp| self.expiry_time(now).0.saturating_sub(time.0) > lag_ms;
+        // A larger minimum lag pauses compaction.
+        self.config.min_compaction_lag_ms <= lag_ms
+            && self.compaction.tombstones_expire.is_some_and(is_overdue)
+            && (dirty.dirty_bytes > 0 || (dirty.clean_bytes > 0 && dirty.from == dirty.upto))
+    }
+
+    /// Counts a retention pass. Returns whether the active segment must roll to be trimmed.
+    pub(super) fn note_trim_pass(&mut self) -> bool {
+        // The metadata log rolls only by its own rules, and the bucket has a tiered log's segments too.
+        if self.tracker().is_none() || self.is_tiered() {
+            return false;
+        }
+        let (first, start) = (self.first_segment_offset(), self.durable_log_start());
+        self.compaction.trims.note_pass(first, start);
+        self.compaction.trims.is_due(first) && self.segments.len() == 1
+    }
+
+    fn due_trim(&self, now: Timestamp) -> Option<Trim> {
+        let first = self.segments.first().filter(|it| self.compaction.trims.is_due(it.base))?;
+        let start = self.durable_log_start();
+        let retention_ms = self.config.retention_ms.filter(|_| self.config.cleanup_policy.delete);
+        let expired_before =
+            retention_ms.map(|ms| Timestamp(self.expiry_time(now).0.saturating_sub(ms)));
+        let is_ready = Facts::of(first).is_sealed && first.end <= self.high_watermark;
+        (is_ready && start < first.end && !self.is_tiered())
+            .then_some(Trim { start, expired_before })
+    }
+
+    /// How much the log wants to be cleaned; `None` when it has no use for that, cannot be, or is being cleaned.
     #[must_use]
     pub fn cleanable(&self, now: Timestamp) -> Option<Cleanable> {
-        let compacts = self.config.cleanup_policy.compact && !self.compaction.is_uncleanable;
-        if !compacts || self.is_cleaning() || self.is_cutting() || self.dead.is_some() {
+        let is_busy = self.is_cleaning() || self.is_cutting();
+        if is_busy || self.compaction.is_uncleanable || self.dead.is_some() {
             return None;
+        }
+        let trims = self.due_trim(now).is_some();
+        if !self.config.cleanup_policy.compact {
+            return trims.then(|| Cleanable { is_due: true, ..Cleanable::default() });
         }
         let dirty = self.dirty(now);
         Some(Cleanable {
-            is_due: dirty.is_due(&self.config),
+            is_due: trims || dirty.is_due(&self.config) || self.has_overdue_tombstones(&dirty, now),
             dirty_ratio: dirty.ratio(),
             dirty_bytes: dirty.dirty_bytes,
             delay_ms: dirty.delay_ms,
@@ -117,10 +173,12 @@ impl Log {
     pub fn start_cleaning(&mut self, order: CleaningOrder) -> bool {
         // An idle log is ticked rarely, and the removal of replaced files counts from this time.
         self.now = order.now;
-        if self.cleanable(order.now).is_none_or(|cleanable| cleanable.dirty_bytes == 0) {
+        if self.cleanable(order.now).is_none_or(|it| !it.is_due && it.dirty_bytes == 0) {
             return false;
         }
-        let Dirty { from, upto, .. } = self.dirty(order.now);
+        let (trim, Dirty { from, upto, .. }) = (self.due_trim(order.now), self.dirty(order.now));
+        let (from, upto) =
+            trim.map_or((from, upto), |_| (self.segments[0].end, self.segments[0].end));
         self.compaction.outcome = None;
         self.compaction.running = Some(Box::new(Running {
             order,
@@ -128,6 +186,7 @@ impl Log {
             phase: Phase::Map,
             from,
             upto,
+            trim,
             groups: VecDeque::new(),
             freed_bytes: 0,
         }));
@@ -211,6 +270,7 @@ impl Log {
             Index::Files { .. } if !segment.has_aborted_file() => None,
             Index::Files { .. } => Some(AbortedIn::File(Arc::clone(&segment.files))),
         });
+        let first = self.sources(std::iter::once(self.first_segment_offset())).pop();
         let work = Mapping {
             order: running.order.clone(),
             stop: Arc::clone(&running.stop),
@@ -219,9 +279,10 @@ impl Log {
             from,
             upto,
             delete_retention_ms: self.config.delete_retention_ms,
-            expiry_time: (!self.compaction.keeps_deletes)
+            expiry_time: (!self.compaction.keeps_deletes && running.trim.is_none())
                 .then(|| self.expiry_time(running.order.now.min(self.now))),
             epoch_changes: self.leader_epochs().iter().skip(1).map(|it| it.start_offset).collect(),
+            trim: running.trim.zip(first),
         };
         LogJob::slow("map keys", Slot::Clean, move || outcome(work.run()))
     }
@@ -336,8 +397,14 @@ impl Log {
                 self.compaction.needed_bytes = skipped.needed_bytes;
                 self.cleaning_ended(CleaningOutcome::NoRoom(skipped.why));
             }
-            Rest::Done { mut report, is_prefix_dirty, skipped } => {
+            Rest::Done { mut report, .. } if running.trim.is_some() => {
+                (report.from, report.freed_bytes) = (self.segments[0].base, running.freed_bytes);
+                self.cleaning_ended(CleaningOutcome::Done(report));
+            }
+            Rest::Done { mut report, is_prefix_dirty, skipped, first_horizon } => {
                 (report.from, report.freed_bytes) = (running.from, running.freed_bytes);
+                let retry = Timestamp(running.order.now.0.saturating_add(RETRY_MS));
+                self.compaction.tombstones_expire = first_horizon.map(|it| it.max(retry));
                 if skipped.is_some() {
                     report.upto = report.from;
                 }
@@ -351,7 +418,10 @@ impl Log {
     }
 
     fn cleaning_ended(&mut self, outcome: CleaningOutcome) {
-        self.compaction.running = None;
+        let trim = self.compaction.running.take().and_then(|running| running.trim);
+        if let (Some(trim), CleaningOutcome::Done(_)) = (trim, &outcome) {
+            self.compaction.trims.note_done(trim.start);
+        }
         self.compaction.is_uncleanable |= matches!(outcome, CleaningOutcome::Uncleanable(_));
         self.compaction.outcome = Some(outcome);
         if std::mem::take(&mut self.compaction.retention_waits) {

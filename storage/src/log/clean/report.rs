@@ -3,7 +3,7 @@
 use protocol_compat::ids::Offset;
 
 /// How much a log wants to be cleaned.
-#[derive(Clone, Copy, PartialEq, Debug)]
+#[derive(Clone, Copy, PartialEq, Debug, Default)]
 pub struct Cleanable {
     /// Whether it is to be cleaned now.
     pub is_due: bool,

@@ -4,10 +4,11 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use protocol_compat::ids::Offset;
+use protocol_compat::ids::{Offset, Timestamp};
 
 use super::filter::Filter;
 use super::output::Cleaned;
+use super::trim::{Trim, Trims};
 use super::work::Rest;
 use super::{CleaningOrder, CleaningOutcome, RemovedDeletes};
 
@@ -29,6 +30,7 @@ pub(super) struct Running {
     pub(super) phase: Phase,
     pub(super) from: Offset,
     pub(super) upto: Offset,
+    pub(super) trim: Option<Trim>,
     /// Bases of the segments of each group, the one in work first.
     pub(super) groups: VecDeque<Vec<Offset>>,
     pub(super) freed_bytes: u64,
@@ -53,14 +55,18 @@ pub(in crate::log) struct Compaction {
     pub(in crate::log) copied_end: Offset,
     /// Expired tombstones and markers stay for now.
     pub(super) keeps_deletes: bool,
+    /// From when on a cleaning may find an expired tombstone in the cleaned part.
+    pub(super) tombstones_expire: Option<Timestamp>,
+    pub(super) trims: Trims,
 }
 
 impl Compaction {
     /// Anything may have been removed from the compacted part of a log that was just opened.
-    pub(in crate::log) fn loaded(compacted_end: Offset, log_end: Offset) -> Self {
+    pub(in crate::log) fn loaded(compacted_end: Offset, log_end: Offset, now: Timestamp) -> Self {
         let markers_end = if compacted_end > Offset(0) { log_end } else { Offset(0) };
         let removed = RemovedDeletes { end: compacted_end, count: 0 };
-        Self { removed, markers_end, copied_end: markers_end, ..Self::default() }
+        let tombstones_expire = (compacted_end > Offset(0)).then_some(now);
+        Self { removed, markers_end, copied_end: markers_end, tombstones_expire, ..Self::default() }
     }
 
     /// Notes that a tombstone or a marker below `end` is, or may be, missing.
@@ -73,6 +79,6 @@ impl Compaction {
     pub(in crate::log) fn cut(self, end: Offset) -> Self {
         let removed = RemovedDeletes { end: self.removed.end.min(end), ..self.removed };
         let first_dirty = self.first_dirty.map(|offset| offset.min(end));
-        Self { first_dirty, removed, ..Self::default() }
+        Self { first_dirty, removed, tombstones_expire: self.tombstones_expire, ..Self::default() }
     }
 }

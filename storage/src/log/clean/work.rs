@@ -14,6 +14,7 @@ use super::filter::{Filter, Scratch, Skipped, Verdict, plain_records};
 use super::keys::{KeyHash, KeyMap};
 use super::output::{self, Cleaned, Output};
 use super::transactions::Transactions;
+use super::trim::Trim;
 use super::{CleaningOutcome, CleaningReport};
 use crate::disk::FileRef;
 use crate::failure::{cannot_grow, failed};
@@ -125,7 +126,12 @@ pub(in crate::log) enum Cleaner {
 #[derive(Debug)]
 pub(in crate::log) enum Rest {
     More(Box<Filter>),
-    Done { report: Box<CleaningReport>, is_prefix_dirty: bool, skipped: Option<Skipped> },
+    Done {
+        report: Box<CleaningReport>,
+        is_prefix_dirty: bool,
+        skipped: Option<Skipped>,
+        first_horizon: Option<Timestamp>,
+    },
 }
 
 /// Counts bytes, keeps the pace, and notices when to stop.
@@ -257,10 +263,33 @@ pub(in crate::log) struct Mapping {
     pub(in crate::log) delete_retention_ms: i64,
     pub(in crate::log) expiry_time: Option<Timestamp>,
     pub(in crate::log) epoch_changes: Vec<Offset>,
+    /// The first segment, if the cleaning is to trim it. The dirty part is empty then.
+    pub(in crate::log) trim: Option<(Trim, Source)>,
 }
 
 impl Mapping {
+    /// Whether the last records below the log start have expired.
+    fn trims_expired_records(&self) -> Result<bool, Halt> {
+        let Some((Trim { start, expired_before: Some(time) }, source)) = &self.trim else {
+            return Ok(false);
+        };
+        let (mut meter, mut newest) = (Meter::new(&self.order, Arc::clone(&self.stop)), None);
+        source.each_batch(
+            source.start(*start)?,
+            self.order.buffer_bytes,
+            &mut meter,
+            |it, _, _| {
+                newest = newest.max((it.base_offset < *start).then_some(it.max_timestamp));
+                Ok(it.next_offset() < *start)
+            },
+        )?;
+        Ok(newest.is_some_and(|newest| (0..time.0).contains(&newest.0)))
+    }
+
     pub(super) fn run(self) -> Result<Cleaner, Halt> {
+        if self.trims_expired_records()? {
+            return Ok(Cleaner::Ended(CleaningOutcome::Done(Box::default())));
+        }
         let Self { order, from, upto, .. } = &self;
         let mut aborted = Vec::new();
         for part in &self.aborted {
@@ -335,6 +364,8 @@ impl Mapping {
             delete_retention_ms: self.delete_retention_ms,
             expiry_time: self.expiry_time,
             removed_deletes_end: None,
+            first_horizon: None,
+            trims_below: self.trim.as_ref().map(|(trim, _)| trim.start),
             report,
             scratch: Scratch::default(),
         })))
@@ -389,8 +420,8 @@ impl Cleaning {
         filter.report.written_bytes += meter.written_bytes;
         // Here, and not on a core: the memory of the map takes a while to be given back.
         let rest = if self.is_last {
-            let Filter { report, is_prefix_dirty, skipped, .. } = *filter;
-            Rest::Done { report: Box::new(report), is_prefix_dirty, skipped }
+            let Filter { report, is_prefix_dirty, skipped, first_horizon, .. } = *filter;
+            Rest::Done { report: Box::new(report), is_prefix_dirty, skipped, first_horizon }
         } else {
             Rest::More(filter)
         };

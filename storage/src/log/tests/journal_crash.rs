@@ -7,6 +7,7 @@
 
 mod deferred;
 mod direct_buffer;
+mod erasure;
 mod full_disk;
 mod shared;
 mod write_ahead;

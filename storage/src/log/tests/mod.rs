@@ -8,6 +8,7 @@ mod copy_model;
 mod damage;
 mod direct;
 mod directory_crash;
+mod erasure;
 mod first_use;
 mod full_disk;
 mod growth;

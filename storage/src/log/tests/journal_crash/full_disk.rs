@@ -9,7 +9,7 @@ impl Process<'_> {
     }
 
     fn tick(&mut self) {
-        self.journals.iter_mut().for_each(|journal| _ = journal.tick());
+        self.journals.iter_mut().for_each(|journal| _ = (journal.tick(), journal.step()));
         self.logs.iter_mut().for_each(|log| log.tick(NOW));
     }
 

@@ -9,9 +9,9 @@ use protocol_compat::batch::{
 };
 use protocol_compat::ids::Offset;
 
+use super::scan::{Scanner, Step};
 use crate::disk::File;
 use crate::format::manifest::HeaderRules;
-use crate::log::scan::{Scanner, Step};
 
 /// Bytes read at a time in the search for the next intact batch.
 const SEARCH_BYTES: usize = 256 << 10;
@@ -19,7 +19,7 @@ const SEARCH_BYTES: usize = 256 << 10;
 const RESTORED_BYTES_MAX: u64 = 128 << 20;
 
 /// What follows in a segment.
-pub(super) enum Found {
+pub(crate) enum Found {
     Intact(BatchHeader),
     /// Only fields outside the CRC were damaged, and their values are known.
     Restored {
@@ -37,7 +37,7 @@ pub(super) enum Found {
 }
 
 /// A cursor that continues after damage.
-pub(super) struct Salvager<'a> {
+pub(crate) struct Salvager<'a> {
     file: &'a dyn File,
     size: u64,
     rules: &'a HeaderRules,
@@ -48,7 +48,7 @@ pub(super) struct Salvager<'a> {
 }
 
 impl<'a> Salvager<'a> {
-    pub(super) fn new(
+    pub(crate) fn new(
         file: &'a dyn File,
         size: u64,
         rules: &'a HeaderRules,
@@ -57,11 +57,11 @@ impl<'a> Salvager<'a> {
         Self { file, size, rules, next: span.start, span, scanner: Scanner::whole(file, 0, size) }
     }
 
-    pub(super) fn position(&self) -> u64 {
+    pub(crate) fn position(&self) -> u64 {
         self.scanner.position()
     }
 
-    pub(super) fn step(&mut self) -> io::Result<Option<Found>> {
+    pub(crate) fn step(&mut self) -> io::Result<Option<Found>> {
         let position = self.position();
         let reason = match self.scanner.step()? {
             Step::End => return Ok(None),
