@@ -533,7 +533,7 @@ impl Core {
         Ok(decision.response)
     }
 
-    /// As [`Core::decide`], for a delegation token request, with the wall clock time.
+    /// As [`Core::decide`], for a request that concerns delegation tokens, with the wall clock time.
     pub(crate) fn decide_token<R>(
         &mut self,
         decide: impl FnOnce(&mut Tokens, &mut Context<'_>, i64) -> Decision<R>,

@@ -113,7 +113,7 @@ requests! {
         core.decide(|context, _, _| quotas::alter(context, r, &asked.unknown_hosts))
     };
     51 AlterUserScramCredentialsRequest = |core, _asked, r| {
-        core.decide(|context, _, _| scram::alter(context.image, r))
+        core.decide_token(|tokens, context, now_ms| scram::alter(context.image, tokens, r, now_ms))
     };
     55 DescribeQuorumRequest = |core, asked, r| {
         let view = core.quorum_view();

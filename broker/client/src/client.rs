@@ -233,6 +233,12 @@ impl Client {
         Self { reconnects_to: Some(servers.to_owned()), ..self }
     }
 
+    /// The SASL mechanism of this client's login.
+    #[must_use]
+    pub fn mechanism(&self) -> Option<kelda_sasl::Mechanism> {
+        self.security.sasl().map(kelda_sasl::ClientConfig::mechanism)
+    }
+
     /// The server that this client is connected to.
     #[must_use]
     pub fn address(&self) -> &str {

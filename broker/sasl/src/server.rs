@@ -15,8 +15,8 @@ use crate::{
 pub struct Identity {
     /// The principal's name, without `User:`. For a delegation token, this is the owner.
     pub name: String,
-    /// Whether the client used a delegation token.
-    pub token_authenticated: bool,
+    /// The id of the delegation token, if the client used one.
+    pub token_id: Option<String>,
     /// When the credential expires, in milliseconds since the epoch. The session must not outlive
     /// it (KIP-368). It can be in the past by up to the allowed clock skew.
     pub expires_ms: Option<i64>,
@@ -24,7 +24,7 @@ pub struct Identity {
 
 impl Identity {
     pub(crate) fn user(name: impl Into<String>) -> Self {
-        Self { name: name.into(), token_authenticated: false, expires_ms: None }
+        Self { name: name.into(), token_id: None, expires_ms: None }
     }
 }
 

@@ -12,7 +12,9 @@ use bytes::Bytes;
 use controller::MetadataImage;
 use controller::image::ScramImage;
 use kelda_client::clock::wall_clock;
-use kelda_sasl::{Credentials, Decoy, DelegationToken, Mechanism, SaltForms, ScramCredential};
+use kelda_sasl::{
+    Credentials, Decoy, DelegationToken, Identity, Mechanism, SaltForms, ScramCredential,
+};
 use kelda_tls::Side;
 use protocol_compat::frame::other_protocol;
 use tokio::sync::{Mutex, oneshot};
@@ -27,6 +29,7 @@ use crate::security::events::{Attempt, Counter};
 use crate::security::listener::ListenerSecurity;
 use crate::security::login::{Action, Evaluated, Login, Token};
 use crate::security::pending::{SMALL_FRAME_BYTES, Ticket};
+use crate::security::sessions::{Access, Credential, Session, Sessions};
 
 thread_local! {
     static TURN: Arc<Mutex<()>> = Arc::default();
@@ -73,6 +76,8 @@ pub(crate) struct Authenticator {
     login: Option<Login>,
     /// Held until the first authentication succeeds.
     ticket: Option<Ticket>,
+    /// Set by a login with a credential from the cluster metadata.
+    session: Option<Session>,
 }
 
 fn rejected() -> CloseReason {
@@ -89,7 +94,8 @@ pub(crate) fn accept(
     let tls = session.transpose().map_err(io::Error::other)?.map(Tls::new);
     let login = listener.sasl.clone().map(Login::new);
     let authenticator = (tls.is_some() || login.is_some()).then(|| {
-        Box::new(Authenticator { listener: Arc::clone(listener), address, login, ticket: None })
+        let listener = Arc::clone(listener);
+        Box::new(Authenticator { listener, address, login, ticket: None, session: None })
     });
     let (reader, writer) = transport::split(stream, tls);
     Ok((reader, writer, authenticator))
@@ -177,8 +183,18 @@ impl Authenticator {
         self.fail(None, &cause).await
     }
 
+    /// `None` unless a change of the cluster metadata can end the connection's access.
+    pub(crate) fn access(&self) -> Option<Access> {
+        self.session.as_ref().map(Session::access)
+    }
+
     /// `image` has the SCRAM credentials and delegation tokens.
-    pub(crate) async fn receive(&mut self, frame: Bytes, image: Arc<MetadataImage>) -> Verdict {
+    pub(crate) async fn receive(
+        &mut self,
+        frame: Bytes,
+        image: Arc<MetadataImage>,
+        sessions: &Arc<Sessions>,
+    ) -> Verdict {
         let Some(login) = &mut self.login else { return Verdict::Serve(frame) };
         let is_reauthentication = login.has_session();
         let mut action = login.receive(frame, monotonic());
@@ -193,7 +209,10 @@ impl Authenticator {
                     }
                 }
                 Action::Authenticated { response, identity, can_reauthenticate } => {
-                    let has_token = identity.token_authenticated;
+                    let credential = credential_of(&identity, login.mechanism());
+                    self.session =
+                        credential.map(|it| sessions.open(it, &image, self.session.take()));
+                    let has_token = identity.token_id.is_some();
                     let principal = Principal::user(&identity.name).with_token(has_token);
                     let attempt = Attempt { is_reauthentication, ..self.attempt() };
                     self.listener.events.succeeded(attempt, &principal, has_token);
@@ -308,6 +327,13 @@ impl Credentials for Stored<'_> {
             Some(forms)
         })
     }
+}
+
+fn credential_of(identity: &Identity, mechanism: Option<Mechanism>) -> Option<Credential> {
+    Some(match &identity.token_id {
+        Some(id) => Credential::Token(id.as_str().into()),
+        None => Credential::User(scram_code(mechanism?)?, identity.name.as_str().into()),
+    })
 }
 
 /// The number of a SCRAM mechanism in the metadata.

@@ -4,6 +4,7 @@
 //! answered later, from the owner of its partitions, while the next requests are read. Sending is the turn's: answers of
 //! one turn leave in one system call. A task of its own waits where the socket is full.
 
+mod revocation;
 mod sending;
 
 use std::cell::{Cell, OnceCell, RefCell};
@@ -19,7 +20,7 @@ use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 
 use super::authenticator::{self, Authenticator, Verdict};
-use super::context::is_produce;
+use super::context::{is_fetch, is_produce};
 use super::coordinator_use::CoordinatorUse;
 use super::grants::Grants;
 use super::limits::Admitted;
@@ -69,6 +70,9 @@ pub(crate) enum CloseReason {
     /// Nothing came for `connections.max.idle.ms`, or the broker stops.
     #[error("closed by the broker: idle timeout or shutdown")]
     Closed,
+    /// The credential of the login is gone.
+    #[error("its user was deleted, or its delegation token has expired")]
+    Revoked,
 }
 
 impl CloseReason {
@@ -84,6 +88,7 @@ impl CloseReason {
             Self::FrameLength(_) => "frame_length",
             Self::BadRequest(_) => "bad_request",
             Self::Closed => "idle_or_stopping",
+            Self::Revoked => "revoked",
         }
     }
 }
@@ -181,6 +186,10 @@ pub(crate) struct Connection {
     has_more: Cell<bool>,
     /// A Fetch request waits for records.
     is_polling: Cell<bool>,
+    /// The last request was a Fetch or a ShareFetch.
+    is_fetching: Cell<bool>,
+    /// No further request is handled.
+    is_revoked: Cell<bool>,
     task: RefCell<Option<AbortHandle>>,
 }
 
@@ -247,6 +256,8 @@ impl Connection {
             has_more: Cell::default(),
             coordinator_use: CoordinatorUse::default(),
             is_polling: Cell::default(),
+            is_fetching: Cell::default(),
+            is_revoked: Cell::default(),
             task: RefCell::default(),
         });
         core.connections.borrow_mut().insert(number, Rc::clone(&connection));
@@ -255,8 +266,15 @@ impl Connection {
         let task = tasks::spawn(Task::Request, async move {
             let Served { core, connection } = &served;
             let reason = connection.serve(core, reader, authenticator).await;
+            if connection.is_revoked.get() {
+                connection.wait_for_responses().await;
+                return connection.flush_last();
+            }
             match &reason {
-                CloseReason::Eof | CloseReason::Closed | CloseReason::Io(_) => {
+                CloseReason::Eof
+                | CloseReason::Closed
+                | CloseReason::Io(_)
+                | CloseReason::Revoked => {
                     tracing::debug!(peer = %connection.peer.address, %reason, "connection ended");
                 }
                 CloseReason::FrameLength(_) | CloseReason::BadRequest(_) => {
@@ -357,6 +375,10 @@ impl Connection {
                 if is_produce(&frame) && self.memory.needs_admission(frame.len(), self.kind.get()) {
                     self.memory.admit_produce(frame.len()).await;
                 }
+                if self.is_revoked.get() {
+                    return CloseReason::Revoked;
+                }
+                self.is_fetching.set(is_fetch(&frame));
                 if let Err(reason) = core.handle_request(self, frame).await {
                     return reason;
                 }
@@ -412,16 +434,17 @@ impl Connection {
         frame: Bytes,
     ) -> Result<Option<Bytes>, CloseReason> {
         self.wait_for_room().await;
-        let (response, result) =
-            match authenticator.receive(frame, core.shared.controller.image()).await {
-                Verdict::Serve(frame) => (None, Ok(Some(frame))),
-                Verdict::Respond(response) => (Some(response), Ok(None)),
-                Verdict::Authenticated(principal, response) => {
-                    self.authenticated(principal);
-                    (response, Ok(None))
-                }
-                Verdict::Close(reason, response) => (response, Err(reason)),
-            };
+        let (image, sessions) = (core.shared.controller.image(), &core.shared.security.sessions);
+        let (response, result) = match authenticator.receive(frame, image, sessions).await {
+            Verdict::Serve(frame) => (None, Ok(Some(frame))),
+            Verdict::Respond(response) => (Some(response), Ok(None)),
+            Verdict::Authenticated(principal, response) => {
+                self.authenticated(principal);
+                authenticator.access().into_iter().for_each(|it| self.close_after(core, it));
+                (response, Ok(None))
+            }
+            Verdict::Close(reason, response) => (response, Err(reason)),
+        };
         if let Some(response) = response {
             self.complete(core, self.reserve(), |queue| queue.push_bytes(response));
         }

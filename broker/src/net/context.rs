@@ -101,3 +101,9 @@ pub(crate) const FETCH: i16 = 1;
 pub(crate) fn is_produce(frame: &[u8]) -> bool {
     frame.starts_with(&PRODUCE.to_be_bytes())
 }
+
+/// Whether a frame is a Fetch or ShareFetch request, whose response may wait for new records.
+#[must_use]
+pub(crate) fn is_fetch(frame: &[u8]) -> bool {
+    matches!(frame, [0, 1 | 78, ..])
+}

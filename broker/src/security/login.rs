@@ -239,8 +239,7 @@ impl Login {
         (now, now_ms): (Instant, i64),
     ) -> Result<Action, String> {
         if let Some(Session { identity: old, .. }) = &self.session
-            && (old.name != identity.name
-                || old.token_authenticated != identity.token_authenticated)
+            && (old.name != identity.name || old.token_id.is_some() != identity.token_id.is_some())
         {
             let message = format!(
                 "Cannot change principals during re-authentication from User.{}: User.{}",

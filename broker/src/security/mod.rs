@@ -11,6 +11,7 @@ pub(crate) mod login;
 mod password;
 pub(crate) mod pending;
 pub(crate) mod secrets;
+pub(crate) mod sessions;
 mod steps;
 mod update;
 
@@ -30,6 +31,7 @@ use protocol_compat::ids::BrokerId;
 
 use self::dialer::{Dialer, Target};
 use self::listener::{ListenerSecurity, Sources};
+use self::sessions::Sessions;
 use crate::runtime::lock;
 use crate::runtime::tasks::{self, Task};
 
@@ -49,6 +51,7 @@ pub(crate) struct Security {
     listeners: Mutex<Listeners>,
     pub(crate) to_brokers: Arc<Dialer>,
     pub(crate) to_controllers: Arc<Dialer>,
+    pub(crate) sessions: Arc<Sessions>,
     /// The broker listeners that are bound.
     open: Mutex<Vec<Listener>>,
     /// The static settings, with the stores of the last SIGHUP. Changed only under `wanted`.
@@ -147,6 +150,7 @@ impl Security {
             listeners: Mutex::new(listeners.collect()),
             to_brokers: Arc::new(Dialer::new(Target::brokers(config))),
             to_controllers: Arc::new(Dialer::new(Target::controllers(config))),
+            sessions: Arc::default(),
             open: Mutex::new(
                 config.listeners.iter().filter(|it| is_of_broker(config, it)).cloned().collect(),
             ),

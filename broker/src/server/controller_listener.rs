@@ -15,6 +15,7 @@ use crate::api::controller::Session;
 use crate::kraft::{Links, failure_detector};
 use crate::net::CloseReason;
 use crate::net::authenticator::{self, Authenticator, Verdict};
+use crate::net::context::is_fetch;
 use crate::net::link::FRAME_BYTES_MAX;
 use crate::net::memory::{FREE_BYTES, FREE_LOGIN_BYTES, SILENCE_MAX};
 use crate::net::principal::Principal;
@@ -95,6 +96,7 @@ async fn serve(
         links: &links,
         responses: &responses,
         is_rejected: false,
+        is_fetching: false,
     };
     let reading = async {
         if let Some(authenticator) = &mut input.authenticator {
@@ -212,8 +214,10 @@ struct Input<'a> {
     owner: Owner,
     links: &'a Links,
     responses: &'a mpsc::Sender<Bytes>,
-    /// The response to a failed login is queued.
+    /// The response to a failed login, or to the last request before a revocation, may be queued.
     is_rejected: bool,
+    /// The last request was a Fetch, whose response may wait for new records.
+    is_fetching: bool,
 }
 
 impl Input<'_> {
@@ -249,16 +253,26 @@ impl Input<'_> {
                 read_request(&mut self.reader, admission, |_| FRAME_BYTES_MAX).await?;
             return session.handle(frame).await.map(|()| None);
         };
+        let access = authenticator.access();
         let limit = |size| authenticator.frame_limit(size, FRAME_BYTES_MAX);
-        let (frame, _charge) = match read_request(&mut self.reader, admission, limit).await {
+        let read = tokio::select! {
+            biased;
+            Some(true) = async { Some(access?.ends().await) } => {
+                self.is_rejected = !self.is_fetching;
+                return Err(CloseReason::Revoked);
+            }
+            read = read_request(&mut self.reader, admission, limit) => read,
+        };
+        let (frame, _charge) = match read {
             Ok(request) => request,
             Err(reason) => return Err(authenticator.invalid_frame(reason).await),
         };
+        self.is_fetching = is_fetch(&frame);
         let verdict = if authenticator.passes(&frame) {
             Verdict::Serve(frame)
         } else {
             let image = self.links.controller().map(|it| it.image()).unwrap_or_default();
-            authenticator.receive(frame, image).await
+            authenticator.receive(frame, image, &self.links.security().sessions).await
         };
         let (response, result) = match verdict {
             Verdict::Serve(frame) => return session.handle(frame).await.map(|()| None),

@@ -104,6 +104,7 @@ pub(super) fn join(
     let dynamic = Arc::clone(security);
     let publisher = move |image: Arc<MetadataImage>, delta: Arc<MetadataDelta>| {
         let _held = &lock;
+        dynamic.sessions.apply(&image, &delta);
         let of_broker = |it: &ConfigResource| it.kind == ConfigResourceKind::Broker;
         if delta.from_start || delta.changed_configs.iter().any(of_broker) {
             dynamic.want(&image);

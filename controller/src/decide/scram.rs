@@ -16,6 +16,7 @@ use kafka_protocol::messages::{
 };
 use protocol_compat::ErrorCode;
 
+use super::tokens::Tokens;
 use super::{Decision, text};
 use crate::image::{MetadataImage, ScramImage};
 use crate::records::MetadataRecord;
@@ -73,10 +74,13 @@ pub fn describe(
     DescribeUserScramCredentialsResponse::default().with_results(results.collect())
 }
 
-/// Deletes and stores credentials. A request may change one credential of each user.
+/// Deletes and stores credentials. A request may change one credential of each user. A user's
+/// delegation tokens go with its last credential.
 pub(crate) fn alter(
     image: &MetadataImage,
+    tokens: &mut Tokens,
     request: &AlterUserScramCredentialsRequest,
+    now_ms: i64,
 ) -> Decision<AlterUserScramCredentialsResponse> {
     let is_supported = image.features().metadata_version() >= SCRAM_SINCE;
     let deletions =
@@ -106,7 +110,20 @@ pub(crate) fn alter(
             .with_error_message(message.map(text))
     });
     let response = AlterUserScramCredentialsResponse::default().with_results(results.collect());
-    Decision { records: outcomes.into_values().flatten().collect(), response }
+    let deleted = outcomes.iter().filter(|(user, outcome)| {
+        let has = |mechanism| image.scram().get(mechanism, user).is_some();
+        matches!(outcome, Ok(MetadataRecord::RemoveUserScramCredential(_)))
+            && !(has(SHA_256) && has(SHA_512))
+    });
+    // A large batch is split, so the tokens go first.
+    let mut records = tokens.remove_of(image, deleted.map(|(user, _)| *user), now_ms);
+    records.extend(outcomes.into_values().flatten());
+    Decision { records, response }
+}
+
+/// Whether a user has any credential.
+pub(super) fn exists(scram: &ScramImage, user: &str) -> bool {
+    [SHA_256, SHA_512].into_iter().any(|mechanism| scram.get(mechanism, user).is_some())
 }
 
 fn check_user(user: &str, mechanism: i8) -> Result<(), Failure> {

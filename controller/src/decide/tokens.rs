@@ -19,7 +19,7 @@ use kafka_protocol::protocol::StrBytes;
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::to_base64;
 
-use super::{Context, Decision, Settings, text};
+use super::{Context, Decision, Settings, scram, text};
 use crate::image::security::DelegationToken;
 use crate::image::{DelegationTokenImage, MetadataImage};
 use crate::records::MetadataRecord;
@@ -36,6 +36,8 @@ const PRINCIPAL_BYTES_MAX: usize = i16::MAX as usize;
 const TOKEN_BYTES_MAX: usize = 1 << 20;
 /// Responses name the requester from this version on.
 const REQUESTER_SINCE: i16 = 3;
+/// How long a deleted user's request may still be on its way from a broker.
+const IN_FLIGHT_MS: i64 = 60_000;
 
 /// The token settings of a controller, and its index of HMACs.
 #[derive(Default)]
@@ -50,6 +52,8 @@ pub(crate) struct Tokens {
     /// The ids of the tokens in `indexed`. Hashing all ids for each request would stall the quorum.
     by_hmac: HashMap<[u8; 64], Arc<str>>,
     indexed: DelegationTokenImage,
+    /// The users that were deleted recently, each with the time until which it gets no token.
+    deleted: HashMap<String, i64>,
 }
 
 impl Tokens {
@@ -63,6 +67,7 @@ impl Tokens {
             next_sweep_ms: 0,
             by_hmac: HashMap::new(),
             indexed: DelegationTokenImage::default(),
+            deleted: HashMap::new(),
         }
     }
 
@@ -99,7 +104,10 @@ impl Tokens {
         now_ms: i64,
     ) -> Decision<CreateDelegationTokenResponse> {
         let response = naming_principals(asked);
-        let issued = self.secret(context.image).and_then(|it| Ok((it, self.issue(asked, now_ms)?)));
+        let issued = self.secret(context.image).and_then(|secret| {
+            self.check_requester(context.image, &asked.requester, now_ms)?;
+            Ok((secret, self.issue(asked, now_ms)?))
+        });
         let (secret, token) = match issued {
             Ok(issued) => issued,
             Err(code) => return Decision::answer(response.with_error_code(code.code())),
@@ -112,6 +120,40 @@ impl Tokens {
             .with_token_id(text(&id))
             .with_hmac(Bytes::copy_from_slice(&secret.hmac(&id)));
         Decision { records: vec![stored(&id, &token, token.expiration_timestamp_ms)], response }
+    }
+
+    /// The records that remove the tokens of users that are being deleted.
+    pub(super) fn remove_of<'a>(
+        &mut self,
+        image: &MetadataImage,
+        users: impl Iterator<Item = &'a str>,
+        now_ms: i64,
+    ) -> Vec<MetadataRecord> {
+        let users = BTreeSet::from_iter(users);
+        if users.is_empty() {
+            return Vec::new();
+        }
+        self.deleted.retain(|_, until_ms| now_ms < *until_ms);
+        let until_ms = now_ms.saturating_add(IN_FLIGHT_MS);
+        self.deleted.extend(users.iter().map(|user| ((*user).to_owned(), until_ms)));
+        let owned = image.delegation_tokens().iter().filter(|(_, token)| {
+            token.owner.strip_prefix("User:").is_some_and(|owner| users.contains(owner))
+        });
+        owned.map(|(id, _)| removed(id)).collect()
+    }
+
+    /// A request that was sent just before its user's deletion must not outlive that as a token.
+    fn check_requester(
+        &self,
+        image: &MetadataImage,
+        requester: &str,
+        now_ms: i64,
+    ) -> Result<(), ErrorCode> {
+        let is_deleted = requester.strip_prefix("User:").is_some_and(|user| {
+            self.deleted.get(user).is_some_and(|until_ms| now_ms < *until_ms)
+                && !scram::exists(image.scram(), user)
+        });
+        if is_deleted { Err(ErrorCode::DelegationTokenRequestNotAllowed) } else { Ok(()) }
     }
 
     fn issue(

@@ -35,8 +35,11 @@ pub struct MetadataDelta {
     pub acls_changed: bool,
     /// Whether SCRAM credentials changed.
     pub scram_changed: bool,
-    /// Whether delegation tokens changed.
-    pub delegation_tokens_changed: bool,
+    /// The SCRAM credentials that were removed, by mechanism and user, even if they exist again.
+    /// A snapshot cannot tell that from a new password, so there each changed one counts.
+    pub removed_credentials: BTreeSet<(i8, Arc<str>)>,
+    /// The ids of the delegation tokens that were created, changed or removed.
+    pub changed_tokens: BTreeSet<Arc<str>>,
     /// Whether the image was loaded from the start (a snapshot or the whole log): everything counts as new.
     pub from_start: bool,
 }
@@ -55,6 +58,9 @@ impl MetadataDelta {
         let configs = before.configs().iter().chain(now.configs().iter());
         let brokers = before.brokers().chain(now.brokers());
         let controllers = before.cluster().controllers().chain(now.cluster().controllers());
+        let credentials = before.scram.credentials.iter();
+        let removed = credentials.filter(|(key, it)| now.scram.credentials.get(*key) != Some(it));
+        let tokens = [before, now].into_iter().flat_map(|it| it.delegation_tokens.tokens.keys());
         Self {
             created_topics: new.iter().map(|topic| topic.id()).collect(),
             deleted_topics: gone.map(|topic| (topic.id(), Arc::clone(topic))).collect(),
@@ -67,7 +73,8 @@ impl MetadataDelta {
             client_quotas_changed: true,
             acls_changed: true,
             scram_changed: true,
-            delegation_tokens_changed: true,
+            removed_credentials: removed.map(|(key, _)| key.clone()).collect(),
+            changed_tokens: tokens.cloned().collect(),
             from_start: false,
         }
     }

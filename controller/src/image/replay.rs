@@ -156,6 +156,7 @@ impl Replay {
                     .remove(&key)
                     .ok_or_else(|| format!("no credential of {} to remove", record.name))?;
                 self.delta.scram_changed = true;
+                self.delta.removed_credentials.insert(key);
                 Ok(())
             }
             MetadataRecord::BeginTransaction(_) => self.begin_transaction(),
@@ -171,7 +172,7 @@ impl Replay {
                     .tokens
                     .remove(record.token_id.as_str())
                     .ok_or_else(|| format!("no delegation token {} to remove", record.token_id))?;
-                self.delta.delegation_tokens_changed = true;
+                self.delta.changed_tokens.insert(record.token_id.as_str().into());
                 Ok(())
             }
             MetadataRecord::RegisterController(record) => {
@@ -559,7 +560,7 @@ impl Replay {
         };
         let tokens = &mut self.image.delegation_tokens.tokens;
         tokens.insert(record.token_id.as_str().into(), Arc::new(token));
-        self.delta.delegation_tokens_changed = true;
+        self.delta.changed_tokens.insert(record.token_id.as_str().into());
     }
 }
 

@@ -154,7 +154,7 @@ impl Server {
             credential
         });
         let expires_ms = Some(token.expires_ms);
-        Ok((credential, Identity { name: token.owner, token_authenticated: true, expires_ms }))
+        Ok((credential, Identity { name: token.owner, token_id: Some(id.to_owned()), expires_ms }))
     }
 
     /// Verifies the client's proof, and that the credential has not changed since the challenge.

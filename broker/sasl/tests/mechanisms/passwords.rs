@@ -34,7 +34,7 @@ fn plain_follows_rfc_4616_with_kafkas_errors() {
     let file = format!("KafkaServer {{ {PLAIN} user_tim=tanstaaftanstaaf user_Kurt=xipj3plmq; }};");
     let server = server("sasl.enabled.mechanisms=PLAIN", &file).unwrap();
     let send = |text: &str| server.start(Mechanism::Plain).unwrap().step(text.as_bytes(), &(), 0);
-    let identity = Identity { name: "tim".into(), token_authenticated: false, expires_ms: None };
+    let identity = Identity { name: "tim".into(), token_id: None, expires_ms: None };
     let done = Ok(ServerStep::Done { response: Vec::new(), identity });
     assert_eq!(send("\0tim\0tanstaaftanstaaf"), done);
     assert_eq!(send("tim\0tim\0tanstaaftanstaaf"), done);
@@ -104,7 +104,7 @@ fn a_delegation_token_logs_in_as_its_owner() {
         let live = token("live", "secret", true);
         let identity = Identity {
             name: "owner".into(),
-            token_authenticated: true,
+            token_id: Some("live".into()),
             expires_ms: Some(i64::MAX),
         };
         assert_eq!(login(&live, &enabled, &Metadata(random_salt())), Ok(identity));

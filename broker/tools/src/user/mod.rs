@@ -57,7 +57,7 @@ enum Action {
     /// Change a user's password, for all of its mechanisms.
     #[command(visible_alias = "passwd")]
     Password(Credential),
-    /// Delete users. Their ACLs and open connections remain.
+    /// Delete users with their delegation tokens, and close their connections. Their ACLs remain.
     Delete {
         /// User names.
         #[arg(required = true)]
@@ -255,8 +255,11 @@ fn warn_of_node_acls(client: &mut Client, name: &str) {
 }
 
 fn delete(client: &mut Client, user: &User) -> Result<(), CliError> {
-    for (mechanism, _) in &user.credentials {
-        alter(client, &user.name, &[], &[*mechanism])?;
+    // A user that deletes itself loses its connection with the credential of its login.
+    let mut mechanisms = Vec::from_iter(user.credentials.iter().map(|(mechanism, _)| *mechanism));
+    mechanisms.sort_by_key(|it| Some(*it) == client.mechanism());
+    for mechanism in mechanisms {
+        alter(client, &user.name, &[], &[mechanism])?;
     }
     say!("deleted user {}", user.name);
     // A new user of the same name would inherit them.

@@ -2,6 +2,7 @@
 //! they store survives restarts, failovers and a change of broker.
 
 mod comparison;
+mod revocation;
 mod script;
 mod state;
 mod support;

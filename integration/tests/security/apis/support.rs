@@ -62,6 +62,26 @@ impl SaslListener {
         (broker, listener)
     }
 
+    /// As [`Self::start`], and the third value is a second controller listener with SCRAM.
+    pub(crate) fn start_two(settings: &[(&str, &str)]) -> (Broker, Self, Self) {
+        let mut broker = Broker::configured(Kind::Kelda, settings);
+        let listener = Self::add_to(&broker, true);
+        let second = Self(format!("127.0.0.1:{}", free_port_pair()));
+        for (name, value) in listener.settings(&broker.address(), Some(&broker.controller())) {
+            match name {
+                "listeners" => broker.set(name, &format!("{value},SECOND://{}", second.0)),
+                "listener.security.protocol.map" => {
+                    broker.set(name, &format!("{value},SECOND:SASL_PLAINTEXT"));
+                }
+                _ => {}
+            }
+        }
+        broker.set("controller.listener.names", "CONTROLLER,SECOND");
+        broker.set("listener.name.second.sasl.enabled.mechanisms", "SCRAM-SHA-256");
+        broker.start_again();
+        (broker, listener, second)
+    }
+
     /// Logs in as one of the PLAIN users.
     pub(crate) fn user(&self, name: &str) -> Client {
         let config = ClientConfig::with_password(Mechanism::Plain, name, name).expect("a login");

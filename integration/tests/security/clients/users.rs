@@ -45,6 +45,9 @@ fn users_are_created_changed_and_deleted() {
     assert!(!can_log_in(&rig, "SCRAM-SHA-512", "ann", "second"));
     rig.admin("user delete ann", "").fails(3, &["not found"]);
     rig.admin("user delete ann --if-exists", "").ok();
+    rig.add_user("own", &["-o alter --cluster"]);
+    let own = [rig.client("SASL"), login("SCRAM-SHA-256", "own", PASSWORD)].concat();
+    rig.run(&own, "kelda user delete own", "").ok();
     let listed: Value =
         serde_json::from_str(&rig.admin("user list --json", "").ok()).expect("JSON");
     let credentials = json!([{"mechanism": "SCRAM-SHA-256", "iterations": 5000}]);

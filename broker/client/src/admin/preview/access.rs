@@ -182,7 +182,7 @@ impl Cluster {
         let filter = AclFilter { principal: Some(&principal), ..AclFilter::ANY };
         let kept = BTreeSet::from_iter(acls::describe(client, &filter).unwrap_or_default());
         let text = format!(
-            "User `{name}` can no longer log in. Its open connections continue until they must re-authenticate."
+            "User `{name}` can no longer log in. Its connections close, and its delegation tokens are removed."
         );
         let preview = Preview::new(name).depends_on((user, &kept)).say(Weight::Loss, text);
         if kept.is_empty() {
