@@ -1,7 +1,6 @@
 //! AlterClientQuotas (49), v0 to v1. KIP-546, KIP-612. DescribeClientQuotas (48) reads the image alone.
 
 use std::collections::BTreeSet;
-use std::net::ToSocketAddrs;
 use std::rc::Rc;
 
 use controller::Asked;
@@ -9,6 +8,7 @@ use kafka_protocol::messages::{AlterClientQuotasRequest, AlterClientQuotasRespon
 
 use crate::core::Core;
 use crate::kraft::active::applied;
+use crate::quota::hosts::addresses_of;
 
 /// Answers when the quotas bind the clients of this broker.
 pub(crate) async fn alter(
@@ -35,6 +35,6 @@ pub(super) fn host_lookup(
         .filter(|part| part.entity_type.as_str() == "ip")
         .filter_map(|part| part.entity_name.as_ref().map(ToString::to_string))
         .collect();
-    let is_unknown = |host: &String| (host.as_str(), 0).to_socket_addrs().is_err();
+    let is_unknown = |host: &String| addresses_of(host).is_err();
     (!hosts.is_empty()).then_some(move || hosts.into_iter().filter(is_unknown).collect())
 }

@@ -9,7 +9,7 @@
 mod reserve;
 
 use std::collections::{BTreeMap, HashMap};
-use std::net::{IpAddr, ToSocketAddrs};
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -18,6 +18,7 @@ use tokio::sync::futures::Notified;
 use tokio::sync::{Notify, oneshot};
 
 use self::reserve::Reserve;
+use crate::quota::hosts::addresses_of;
 use crate::runtime::clock::monotonic;
 use crate::runtime::file_limit::FileLimit;
 use crate::runtime::placement::Placement;
@@ -81,9 +82,8 @@ impl LimitConfig {
         for item in settings.list("max.connections.per.ip.overrides") {
             let Some((host, limit)) = item.rsplit_once(':') else { continue };
             let (host, Ok(limit)) = (host.trim(), limit.trim().parse()) else { continue };
-            match (host, 0).to_socket_addrs() {
-                Ok(addresses) => per_ip_overrides
-                    .extend(addresses.map(|address| (address.ip().to_canonical(), limit))),
+            match addresses_of(host) {
+                Ok(found) => per_ip_overrides.extend(found.into_iter().map(|it| (it, limit))),
                 Err(error) => {
                     tracing::warn!(host, %error, "ignored max.connections.per.ip.overrides entry: unknown host");
                 }

@@ -11,6 +11,7 @@
 //! reads one number for each request.
 
 pub(crate) mod bucket;
+pub(crate) mod hosts;
 pub(crate) mod limit;
 pub(crate) mod replication;
 pub(crate) mod resizable;
@@ -19,7 +20,7 @@ pub(crate) mod window;
 
 use std::cell::Cell;
 use std::collections::HashMap;
-use std::net::{IpAddr, ToSocketAddrs};
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -368,10 +369,8 @@ impl Addresses {
             let Some(&limit) = values.get("connection_creation_rate") else { continue };
             match entity.get("ip") {
                 Some(None) => addresses.others = Some(limit),
-                Some(Some(host)) => match (host.as_str(), 0).to_socket_addrs() {
-                    Ok(found) => addresses
-                        .named
-                        .extend(found.map(|address| (address.ip().to_canonical(), limit))),
+                Some(Some(host)) => match hosts::addresses_of(host) {
+                    Ok(found) => addresses.named.extend(found.into_iter().map(|it| (it, limit))),
                     Err(error) => {
                         tracing::warn!(host, %error, "ignored connection_creation_rate quota: unknown host");
                     }

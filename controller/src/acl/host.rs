@@ -31,6 +31,17 @@ pub fn can_match_host(host: &str) -> bool {
     HostPattern::parse(host) != HostPattern::Never
 }
 
+/// The address that a text spells, as Java reads it. `None` for a range or a host name.
+#[must_use]
+pub fn host_address(host: &str) -> Option<IpAddr> {
+    let address = if host.contains(':') {
+        address_v6(host).map(IpAddr::V6)
+    } else {
+        address_v4(host).map(IpAddr::V4)
+    };
+    address.map(|address| address.to_canonical())
+}
+
 impl HostPattern {
     pub(crate) fn parse(host: &str) -> Self {
         if host == WILDCARD {
@@ -39,12 +50,7 @@ impl HostPattern {
         if host.contains('/') {
             return Self::range(host).unwrap_or(Self::Never);
         }
-        let address = if host.contains(':') {
-            address_v6(host).map(IpAddr::V6)
-        } else {
-            address_v4(host).map(IpAddr::V4)
-        };
-        address.map_or(Self::Never, |address| Self::Address(address.to_canonical()))
+        host_address(host).map_or(Self::Never, Self::Address)
     }
 
     /// Parses CIDR notation. The error is the reason that Kafka gives.
@@ -55,6 +61,28 @@ impl HostPattern {
         } else {
             range_v4(text, address, bits)
         }
+    }
+
+    /// The first address that matches, and the first one after those that match.
+    pub(crate) fn bounds(self) -> Option<[IpAddr; 2]> {
+        let (network, bits) = match self {
+            Self::Any | Self::Never => return None,
+            Self::Address(address) => (address, u32::MAX),
+            Self::Range(network, bits) => (network, bits),
+        };
+        Some(match network {
+            IpAddr::V4(network) => {
+                let (network, rest) = (network.to_bits(), u32::MAX.checked_shr(bits).unwrap_or(0));
+                let bounds = [network & !rest, (network | rest).saturating_add(1)];
+                // No client has the unspecified address.
+                bounds.map(|it| Ipv4Addr::from_bits(it.max(1)).into())
+            }
+            IpAddr::V6(network) => {
+                let (network, rest) = (network.to_bits(), u128::MAX.checked_shr(bits).unwrap_or(0));
+                let bounds = [network & !rest, (network | rest).saturating_add(1)];
+                bounds.map(|it| Ipv6Addr::from_bits(it).into())
+            }
+        })
     }
 
     pub(crate) fn matches(self, client: IpAddr) -> bool {

@@ -4,6 +4,7 @@
 //! [`AclImage::decide`](crate::image::AclImage::decide) evaluates a request against it. Super users
 //! and `allow.everyone.if.no.acl.found` are node settings, so the caller applies them.
 
+mod copies;
 mod filter;
 pub(crate) mod host;
 pub(crate) mod index;
@@ -13,8 +14,9 @@ use std::net::IpAddr;
 
 use protocol_compat::system_topics::{self, TopicRules};
 
+pub use copies::{Excess, TopicAccess};
 pub use filter::AclFilter;
-pub use host::{can_match_host, host_text};
+pub use host::{can_match_host, host_address, host_text};
 pub use kinds::{AclOperation, PatternType, Permission, ResourceType};
 
 pub use crate::image::security::AccessControlEntry;

@@ -4,12 +4,11 @@ mod explain;
 pub(crate) mod rules;
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
 
 use clap::{Args, Subcommand};
 use controller::acl::{
     AccessControlEntry, AclFilter, AclOperation, PatternType, Permission, ResourceType, WILDCARD,
-    WILDCARD_PRINCIPAL, host_text,
+    WILDCARD_PRINCIPAL, host_address, host_text,
 };
 pub(crate) use kelda_client::admin::acls as requests;
 use kelda_client::admin::acls::{fields, parse_principal as principal};
@@ -142,13 +141,11 @@ fn names<'a>(operations: impl Iterator<Item = &'a AclOperation>) -> String {
 
 /// An address gets Java's spelling, which every version of Kafka matches.
 fn host(text: &str) -> Result<String, String> {
-    match text.parse::<IpAddr>() {
-        Ok(address) => Ok(host_text(address)),
-        Err(_) if text.contains(',') => Err("repeat --host for each address or range".into()),
-        Err(_) if text == WILDCARD || text.contains('/') => Ok(text.to_owned()),
-        Err(_) => {
-            Err("expected an IP address or a CIDR range; ACLs do not match host names".into())
-        }
+    match host_address(text) {
+        Some(address) => Ok(host_text(address)),
+        None if text.contains(',') => Err("repeat --host for each address or range".into()),
+        None if text == WILDCARD || text.contains('/') => Ok(text.to_owned()),
+        None => Err("expected an IP address or a CIDR range; ACLs do not match host names".into()),
     }
 }
 
@@ -354,6 +351,17 @@ fn remove(
     filters: &[AclFilter<'_>],
     consent: Consent,
 ) -> Result<BTreeSet<AccessControlEntry>, CliError> {
+    // A broker compares a filter's host as text, and another tool may have spelled it otherwise.
+    let mut spellings = Vec::new();
+    for filter in filters {
+        let Some(address) = filter.host.and_then(host_address) else { continue };
+        let all = requests::describe(cluster.bootstrap()?, &AclFilter { host: None, ..*filter })?;
+        let hosts = BTreeSet::from_iter(all.into_iter().map(|acl| acl.host));
+        let equal = hosts.into_iter().filter(|host| host_address(host) == Some(address));
+        spellings.extend(equal.map(|host| (filter, host)));
+    }
+    let others = spellings.iter().map(|(it, host)| AclFilter { host: Some(host), ..**it });
+    let filters = &Vec::from_iter(filters.iter().copied().chain(others));
     let mut found = BTreeSet::new();
     let acts = consent.obtain(|| {
         found = matching(cluster.bootstrap()?, filters)?;

@@ -102,6 +102,8 @@ fn acls_that_may_match_nothing_cause_a_warning() {
         added.ok();
     }
     rig.admin("acl remove ann --deny -t a,b", "").ok();
+    rig.admin("acl remove ann --deny -t t --host 0::01", "").ok();
+    assert!(!rig.admin("acl list", "").ok().contains("::1"));
 }
 
 #[test]
