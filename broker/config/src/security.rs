@@ -53,6 +53,19 @@ impl BrokerConfig {
         !has_authorizer(&self.settings) && !self.settings.flag(controller::stated::IGNORE_ACLS)
     }
 
+    /// Whether a resource without ACLs is open to all clients. `has_no_acls` is of the whole cluster.
+    #[must_use]
+    pub fn opens_without_acls(&self, has_no_acls: bool) -> bool {
+        self.settings.flag("allow.everyone.if.no.acl.found")
+            || has_no_acls && !has_authorizer(&self.settings)
+    }
+
+    /// `principal` has the form `User:alice`.
+    #[must_use]
+    pub fn is_super_user(&self, principal: &str) -> bool {
+        super_users(&self.settings).any(|it| it == principal)
+    }
+
     /// The settings of delegation tokens, if `delegation.token.secret.key` is set.
     #[must_use]
     pub fn delegation_tokens(&self) -> Option<TokenConfig> {

@@ -11,6 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use controller::MetadataImage;
+use controller::acl::{AclOperation, TopicAccess};
 use controller::dead_letters::{AUTO_CREATE, PREFIX, Rules, Unusable};
 use kelda_config::dynamic;
 use kelda_coordinator::group::share::config::{copies_dead_letters, dead_letter_topic};
@@ -46,11 +48,13 @@ const REMOTE_PAUSE: Duration = Duration::from_millis(20);
 
 thread_local! {
     static RETRY_WARNINGS: Quiet = Quiet::new(5, Duration::from_secs(10));
+    static ACL_WARNINGS: Quiet = Quiet::new(1, Duration::from_secs(10));
 }
 
 /// The header that says why a letter lacks the key, value and headers of its record.
 const OMISSION: &str = "__dlq.errors.copy.omitted";
 const NOT_ENABLED: &str = "errors.deadletterqueue.copy.record.enable is not true.";
+const MORE_READERS: &str = "The dead letter topic has readers that the record's topic denies.";
 const DELETED: &str = "The record is no longer in its topic.";
 const UNDECODABLE: &str = "The record's batch cannot be decoded.";
 const TOO_LARGE: &str = "The copy exceeds max.message.bytes of the dead letter topic.";
@@ -197,7 +201,7 @@ async fn deliver(
         key: key.clone(),
         dead,
         batch_bytes_max: topic.config().max_message_bytes,
-        has_copies: copies_dead_letters(&image, &key.group),
+        omission: omission(core, &image, &key.group, (source.name(), &queue)),
         unfolded_bytes_max: core.config().socket_request_max_bytes,
         skips_unreadable: true,
     };
@@ -226,7 +230,7 @@ async fn deliver(
         }
         let (from, mut slice, mut letters) = (*next, None, letters.clone());
         // A range that ran out of deliveries can include transaction markers.
-        if letters.has_copies || dead.cause == Cause::Deliveries {
+        if letters.omission.is_none() || dead.cause == Cause::Deliveries {
             let read = read_from(core, key, from, READ_BYTES, false).await;
             // A replica that stays online, for example without a free descriptor, has no successor.
             let has_failed = || core.shared.replicas.offline((key.topic, key.partition)).is_some();
@@ -281,6 +285,35 @@ async fn deliver(
     }
 }
 
+/// Why a group's letters have no copies of a topic's records, if they have none. Whoever may
+/// configure the group chooses the `queue`, and must not gain the records by that.
+fn omission(
+    core: &Core,
+    image: &MetadataImage,
+    group: &str,
+    (topic, queue): (&str, &str),
+) -> Option<&'static str> {
+    if !copies_dead_letters(image, group) {
+        return Some(NOT_ENABLED);
+    }
+    let (config, acls) = (core.config(), image.acls());
+    let is_open = config.opens_without_acls(acls.is_empty());
+    let [copy, original] = [queue, topic].map(|name| TopicAccess { name, acls, is_open });
+    let excess =
+        copy.excess_over(original, &[AclOperation::Read], |it| config.is_super_user(it))?;
+    if let Some(suppressed) = ACL_WARNINGS.with(|it| it.line(monotonic())) {
+        tracing::warn!(
+            group,
+            topic,
+            queue,
+            suppressed,
+            "dead letters omit their records: the dead letter topic allows {excess}, which the \
+             records' topic denies"
+        );
+    }
+    Some(MORE_READERS)
+}
+
 /// The topic that takes the letters of a group.
 async fn queue(core: &Rc<Core>, group: &str) -> Result<String, Undelivered> {
     let image = core.image();
@@ -321,8 +354,8 @@ struct Letters {
     /// Whether a batch that cannot be decompressed gets letters without copies. Otherwise it is an
     /// error, and the caller retries with a higher limit.
     skips_unreadable: bool,
-    /// Whether a letter includes the key, value and headers of its record.
-    has_copies: bool,
+    /// Why no letter includes the key, value and headers of its record.
+    omission: Option<&'static str>,
 }
 
 impl Letters {
@@ -345,12 +378,11 @@ impl Letters {
             headers.filter(|it| it.attributes.is_control()).map(|it| it.base_offset.0).collect();
         for offset in (from..end).filter(|offset| markers.binary_search(offset).is_err()) {
             let (place, record) = (offset.to_string(), found.records.get(&offset));
-            let omission = match record {
+            let omission = self.omission.unwrap_or_else(|| match record {
                 Some(_) => TOO_LARGE,
-                None if !self.has_copies => NOT_ENABLED,
                 None if found.undecodable.iter().any(|it| it.contains(&offset)) => UNDECODABLE,
                 None => DELETED,
-            };
+            });
             let headers = [
                 ("__dlq.errors.topic", &*self.topic),
                 ("__dlq.errors.partition", &numbers[0]),
@@ -402,7 +434,7 @@ impl Letters {
             }
             found.end = Some(offsets.end).filter(|end| *end > from);
             let bytes = log.slice(batch.position..batch.position + batch.bytes.len());
-            if batch.header.attributes.is_control() || !self.has_copies {
+            if batch.header.attributes.is_control() || self.omission.is_some() {
                 continue;
             }
             let list = match records(&bytes, self.unfolded_bytes_max) {
@@ -461,7 +493,7 @@ mod tests {
             batch_bytes_max,
             unfolded_bytes_max: 1 << 20,
             skips_unreadable: true,
-            has_copies: true,
+            omission: None,
         }
     }
 
@@ -519,10 +551,10 @@ mod tests {
         let mut damaged = log(0, &[1]).to_vec();
         // The attributes claim gzip.
         damaged[22] = 1;
-        for (piece, has_copies, why) in
-            [(log(0, &[1]), false, NOT_ENABLED), (damaged.into(), true, UNDECODABLE)]
+        for (piece, omission, why) in
+            [(log(0, &[1]), Some(NOT_ENABLED), NOT_ENABLED), (damaged.into(), None, UNDECODABLE)]
         {
-            let letters = Letters { has_copies, ..letters(0, 0, 1 << 20) };
+            let letters = Letters { omission, ..letters(0, 0, 1 << 20) };
             let (batches, _) = letters.write(0, &piece, Timestamp(7)).expect("written");
             assert_eq!(header(&read(&batches)[0], OMISSION), why);
         }

@@ -7,7 +7,8 @@ use integration::wire::batch::{Batch, Record};
 use integration::wire::requests::text;
 use integration::wire::transactions::{Generation, Transactional};
 use integration::wire::{Client, create_named, create_topic, create_topic_with};
-use kafka_protocol::messages::FindCoordinatorRequest;
+use kafka_protocol::messages::create_acls_request::AclCreation;
+use kafka_protocol::messages::{CreateAclsRequest, FindCoordinatorRequest};
 use protocol_compat::batch::{BatchIter, records};
 
 use super::share_groups::{Member, configure, reader, records as plain};
@@ -168,7 +169,10 @@ fn letters_reach_a_queue_on_another_broker_even_after_its_outage() {
 
 /// A node of its own, and a member of the group `g` that holds three records of the topic `t`.
 fn holding_three(configs: &[(&str, &str)]) -> (Cluster, Member) {
-    let mut cluster = Cluster::unstarted(1, &[]);
+    holding_three_on(Cluster::unstarted(1, &[]), configs)
+}
+
+fn holding_three_on(mut cluster: Cluster, configs: &[(&str, &str)]) -> (Cluster, Member) {
     cluster.start_all();
     let mut a = Member::over(cluster.connect(), "g", &["t"]);
     create_named(&mut a.client, "t", 1, &[]);
@@ -218,6 +222,34 @@ fn records_wait_and_are_reported_until_their_queue_takes_letters_again() {
     await_metric(&cluster, "kelda_share_dead_letters_waiting", |it| it == 0.0);
     await_metric(&cluster, &format!("{METRIC}recordcount_count"), |it| it == 3.0);
     assert!(!diagnosis(&cluster).contains("dead_letters_blocked"));
+}
+
+#[test]
+fn a_letter_has_no_copy_for_a_reader_whom_the_records_topic_denies() {
+    if Kind::selected() == Kind::Kafka {
+        return skip("does not apply to Apache Kafka");
+    }
+    let authorizer = [
+        ("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer"),
+        ("super.users", "User:ANONYMOUS"),
+    ];
+    let cluster = Cluster::unstarted(1, &authorizer);
+    let (_cluster, mut a) = holding_three_on(cluster, &[(NAME, "dlq.t"), (COPY, "true")]);
+    for (offset, (topic, value)) in (0..).zip([("dlq.t", "null"), ("t", "1")]) {
+        let read = AclCreation::default()
+            .with_resource_type(2)
+            .with_resource_name(text(topic))
+            .with_resource_pattern_type(3)
+            .with_principal(text("User:operator"))
+            .with_host(text("*"))
+            .with_operation(3)
+            .with_permission_type(3);
+        let created = a.client.call(3, &CreateAclsRequest::default().with_creations(vec![read]));
+        assert_eq!(created.results[0].error_code, 0);
+        assert_eq!(a.say(&[(offset, offset, &[3])]), (0, None));
+        let index = usize::try_from(offset).expect("small");
+        assert_eq!(letters(&mut a.client, "dlq.t", 0, index + 1)[index].1, value);
+    }
 }
 
 #[test]
