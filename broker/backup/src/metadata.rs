@@ -29,10 +29,15 @@ structures! {
         owner: Claim,
         brokers: Vec<BrokerId>,
         defaults: BTreeMap<String, String>,
+        /// The records include the ACLs and the SCRAM credentials.
         has_security: bool,
         /// KRaft records, in the order of a snapshot.
         records: Vec<Bytes>,
         @0 has_all_topics: bool,
+        /// They include only the ACLs. An earlier release has saved both or neither.
+        @1 has_only_acls: bool,
+        /// The cluster denied a resource without ACLs. An earlier release has not recorded that.
+        @2 is_closed: bool,
     }
 }
 
@@ -45,6 +50,10 @@ impl Backup {
             _ => None,
         });
         topics.collect()
+    }
+
+    pub(crate) fn has_acls(&self) -> bool {
+        self.has_security || self.has_only_acls
     }
 
     pub(crate) fn former_defaults(&self) -> Defaults {
@@ -112,10 +121,9 @@ fn is_included(record: &MetadataRecord, has_security: bool) -> bool {
         MetadataRecord::Config(it) => {
             !it.name.ends_with(".replication.throttled.replicas") && it.name != PLAN_CONFIG
         }
-        MetadataRecord::AccessControlEntry(_) | MetadataRecord::UserScramCredential(_) => {
-            has_security
-        }
-        MetadataRecord::FeatureLevel(_)
+        MetadataRecord::UserScramCredential(_) => has_security,
+        MetadataRecord::AccessControlEntry(_)
+        | MetadataRecord::FeatureLevel(_)
         | MetadataRecord::Topic(_)
         | MetadataRecord::Partition(_)
         | MetadataRecord::ClientQuota(_)
@@ -124,7 +132,7 @@ fn is_included(record: &MetadataRecord, has_security: bool) -> bool {
     }
 }
 
-/// Whether a backup has all topics, and whether it has ACLs and users.
+/// Whether a backup has all topics, and whether it has the users.
 type Includes = (bool, bool);
 
 /// An encoded image.
@@ -215,6 +223,8 @@ impl Snapshot {
             brokers: image.brokers().map(|broker| broker.id).collect(),
             defaults: values,
             has_security,
+            has_only_acls: !has_security,
+            is_closed: !config.opens_without_acls(image.acls().is_empty()),
             records: records.map(|record| record.encode(version).into()).collect(),
         };
         format::encode(&backup)

@@ -197,7 +197,7 @@ impl Keeper {
         }
         if policy.includes_security && !own.includes_security {
             let is_set = self.own.includes_security.is_some();
-            add(SECURITY.to_owned(), is_set, "backs up ACLs and users", "false ends that");
+            add(SECURITY.to_owned(), is_set, "backs up the users", "false ends that");
         }
         lines
     }

@@ -4,6 +4,7 @@
 //! plan in the bucket. The other nodes find it there. A node keeps a copy of the plan until it has
 //! written everything. That file lets it resume, and keeps it from starting too early.
 
+mod access;
 pub(crate) mod cluster;
 mod copied;
 mod cut;
@@ -33,6 +34,7 @@ use protocol_compat::ids::{BrokerId, Timestamp};
 use storage::disk::FileSystem;
 use storage::disk::plain::PlainFs;
 
+pub use self::access::{Opening, Running, TopicRules};
 pub use self::cluster::BROKER_EPOCH;
 use self::cut::Ending;
 pub use self::downloads::Downloads;
@@ -81,6 +83,8 @@ pub struct Options {
     pub accepts_damage: bool,
     /// Continues although the plan lists missing records.
     pub accepts_missing: bool,
+    /// Continues although clients gain access.
+    pub accepts_access: bool,
     /// Replaces the plan of an unfinished restore.
     pub replans: bool,
     /// The brokers of the new cluster. Without any, it has those of the backup.
@@ -354,6 +358,12 @@ impl<'a> Restore<'a> {
                  --accept-damage to restore without them",
             ));
         }
+        if !findings.access.is_empty() && !self.options.accepts_access {
+            return Err(Error::failed(
+                "the restore would give access that the cluster's ACLs or users had ended, and \
+                 nothing was changed: pass --accept-access to restore all the same",
+            ));
+        }
         if let Some(reason) = ending.refusal {
             return Err(Error::failed(reason));
         }
@@ -428,11 +438,12 @@ impl<'a> Restore<'a> {
             true => "Open transactions to abort, which no partition has committed at the cut",
             false => "Open transactions to abort, which may have been committed",
         };
-        let sections: [(_, &[String]); 8] = [
+        let sections: [(_, &[String]); 9] = [
             ("Contents", summary),
             ("Partitions whose last backup is older", &findings.older),
             ("Missing or damaged objects", &findings.damage),
             (MISSING_RECORDS, &findings.missing),
+            ("Access that the restore opens", &findings.access),
             (aborted, &findings.aborted),
             ("Group offsets to move", &findings.groups),
             ("Notes", &findings.notes),

@@ -80,6 +80,8 @@ structures! {
         @1 choice: Vec<String>,
         /// Each transaction is whole or absent.
         @2 is_at_cut: bool,
+        /// What clients may do after the restore, and might not before.
+        @3 access: Vec<String>,
     }
 }
 

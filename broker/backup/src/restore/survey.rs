@@ -11,6 +11,7 @@ use kelda_tiered::{Record, State, TopicIdPartition};
 use protocol_compat::ids::{BrokerId, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId};
 use protocol_compat::system_topics;
 
+use super::access::Rules;
 use super::cut::{Cuts, Ending, Terms};
 use super::partitions::{self, Storage, Surveyed, Wanted};
 use super::plan::{Draft, Findings, Plan, Span};
@@ -105,8 +106,13 @@ impl Restore<'_> {
             return Err(no_state());
         }
         let brokers = self.choose_brokers(&backup, &mut findings.notes)?;
-        if at.is_some() && !self.tiered.is_read_only {
-            let newest = metadata::newest(store, &mut Vec::new()).await?;
+        let newest = match at {
+            Some(_) => metadata::newest(store, &mut Vec::new()).await?,
+            None => None,
+        };
+        let later_rules = newest.as_ref().map(|(_, it)| Rules::read(it)).transpose()?;
+        findings.access = Rules::new(&backup, &image).opened(self.config, later_rules.as_ref());
+        if !self.tiered.is_read_only {
             let later = newest.into_iter().flat_map(|(_, it)| it.topics());
             let later = later.filter(|(id, _)| image.topics().by_id(*id).is_none());
             findings.notes.extend(later.map(|(_, name)| {
@@ -130,7 +136,7 @@ impl Restore<'_> {
         let terms = self.terms(&backup, self.tiered.is_read_only);
         let ending = state.settle((&wanted, &mut all), terms, &mut findings).await?;
         self.report_unsaved(at, (&wanted, &all), &mut findings).await?;
-        let summary = summarize(&image, &all, backup.has_security);
+        let summary = summarize(&image, &all, &backup);
         let (backup_time, older) = partitions::date(&all, self.tolerance_ms());
         findings.older = older;
         // The new epochs must also be above those of later states.
@@ -294,7 +300,7 @@ pub(super) fn no_state() -> Error {
     )
 }
 
-fn summarize(image: &MetadataImage, all: &[Surveyed], has_security: bool) -> Vec<String> {
+fn summarize(image: &MetadataImage, all: &[Surveyed], backup: &Backup) -> Vec<String> {
     let topics = all.chunk_by(|a, b| a.draft.name.topic_id == b.draft.name.topic_id).map(|topic| {
         let size = |spans: &[Span]| spans.iter().map(|it| it.size).sum::<i64>();
         let remote: i64 =
@@ -304,9 +310,10 @@ fn summarize(image: &MetadataImage, all: &[Surveyed], has_security: bool) -> Vec
         format!("{name}: partitions {count}, remote bytes {remote}, bytes to download {local}")
     });
     let (acls, users) = (image.acls().iter().count(), image.scram().iter().count());
-    let security = match has_security {
-        true => format!("ACLs {acls}, SCRAM credentials {users}"),
-        false => "no ACLs or users: kelda.backup.include.security was not set".to_owned(),
+    let security = match (backup.has_security, backup.has_acls()) {
+        (true, _) => format!("ACLs {acls}, SCRAM credentials {users}"),
+        (_, true) => format!("ACLs {acls}, no users: kelda.backup.include.security was false"),
+        _ => "no ACLs or users: kelda.backup.include.security was not set".to_owned(),
     };
     topics.chain([security]).collect()
 }

@@ -13,10 +13,11 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use kelda_config::BrokerConfig;
 use kelda_coordinator::topics::OFFSETS_TOPIC;
 use kelda_objects::{ErrorKind, Store};
-use protocol_compat::ids::{LeaderEpoch, Offset, PartitionIndex, Timestamp, Uuid};
+use protocol_compat::ids::{LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, Uuid};
 use protocol_compat::wire::structures;
 use tokio::time::Instant;
 
+use super::access::{Rules, TopicRules};
 use super::fill::Fill;
 use super::partitions::{self, Storage};
 use super::plan::{Findings, LogPlan};
@@ -45,6 +46,10 @@ structures! {
 pub struct TopicPlan {
     /// The cluster of the backup.
     pub cluster_id: String,
+    /// The id of the original topic.
+    pub topic_id: TopicId,
+    /// Who may use the original.
+    pub access: TopicRules,
     /// The replicas of the first partition.
     pub replication_factor: usize,
     /// The topic's own configs.
@@ -161,6 +166,11 @@ pub async fn plan(
     }
     // The mistake that the restore undoes may have been a change of the cluster's defaults.
     let newest = metadata::newest(&restore.store, &mut Vec::new()).await?;
+    let access = TopicRules {
+        name: topic.to_owned(),
+        restored: Rules::new(&backup, &image),
+        newest: Rules::read(newest.as_ref().map_or(&backup, |(_, it)| it))?,
+    };
     for new in [new].into_iter().chain(newest.map(|(_, it)| it.former_defaults())) {
         let kept = cluster::keep_defaults(&image, (&former, &new), &mut findings.notes);
         image = cluster::apply(image, &kept)?;
@@ -178,6 +188,8 @@ pub async fn plan(
     let first = image.topics().partition(wanted[0].name.topic_id, PartitionIndex(0));
     Ok(TopicPlan {
         cluster_id: backup.owner.cluster_id,
+        topic_id: wanted[0].name.topic_id,
+        access,
         replication_factor: first.map_or(1, |it| it.replicas.len() - it.adding_replicas.len()),
         configs: configs.filter(|it| it.0 != PLAN_CONFIG).collect(),
         groups,

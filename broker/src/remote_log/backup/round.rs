@@ -180,6 +180,14 @@ impl Job {
             || self.is_unfinished
             || self.known.pruner.has_work(&self.core)
             || self.topics_have_changed()
+            || self.access_has_changed()
+    }
+
+    /// A restore must not bring back a user or an ACL that was removed most of an interval before.
+    fn access_has_changed(&self) -> bool {
+        let (old, new) = (&self.image, self.core.image());
+        old.offset() != new.offset()
+            && (old.acls().version() != new.acls().version() || old.scram() != new.scram())
     }
 
     fn topics_have_changed(&self) -> bool {

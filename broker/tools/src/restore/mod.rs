@@ -51,6 +51,9 @@ pub struct Restore {
     /// Restore although the plan lists missing records, such as the last ones before a crash.
     #[arg(long, conflicts_with_all = ["list", "take_over", "reclaim"])]
     accept_missing: bool,
+    /// Restore although clients gain access that ACLs, or the deletion of a user, had ended.
+    #[arg(long, conflicts_with_all = ["list", "take_over", "reclaim"])]
+    accept_access: bool,
     /// End at the newest complete cut, where each transaction is whole or absent, although the bucket
     /// has later records.
     #[arg(long, conflicts_with_all = ["all_records", "list", "take_over", "reclaim"])]
@@ -150,6 +153,7 @@ impl Restore {
         options.checks = if checks_all { Checks::All } else { Checks::Backup };
         options.accepts_damage = self.accept_damage;
         options.accepts_missing = self.accept_missing;
+        options.accepts_access = self.accept_access;
         options.choice = (self.consistent.then_some(Choice::Consistent))
             .or_else(|| self.all_records.then_some(Choice::AllRecords));
         options.replans = self.new_plan;
@@ -181,7 +185,8 @@ impl Restore {
             let plan = block_on(restore::topic::plan(&config, name, &options, now, &observer))?;
             if checks_all {
                 let mut cluster = Cluster::connect(&self.connect.load()?)?;
-                if let (brokers, None) = topic::check_cluster(&mut cluster, &plan, new_name)? {
+                let checked = topic::check_cluster(&mut cluster, &plan, new_name, &options)?;
+                if let (brokers, None) = checked {
                     topic::warn_of_fewer_replicas(&plan, brokers);
                 }
             }
@@ -192,7 +197,7 @@ impl Restore {
                 );
                 return Ok(());
             }
-            return topic::restore(plan, new_name, &self.connect.load()?);
+            return topic::restore(plan, new_name, &options, &self.connect.load()?);
         }
 
         let task = match (self.take_over, self.reclaim) {

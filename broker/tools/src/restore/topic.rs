@@ -4,16 +4,19 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use controller::acl::AclFilter;
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use kafka_protocol::messages::{MetadataRequest, TopicName};
 use kelda_backup::restore::topic::{FINISHED, PLAN_CONFIG, TopicPlan};
-use kelda_client::admin::{Cluster, Committer, Resource};
+use kelda_backup::restore::{Options, Running};
+use kelda_client::admin::{Cluster, Committer, Resource, acls};
 use kelda_client::client::text;
-use kelda_client::connect::Connect;
+use kelda_client::connect::{Connect, topics};
 use kelda_client::consumer::LATEST;
 use kelda_client::error::CliError;
 use kelda_client::escape;
-use kelda_client::refusal::check;
+use kelda_client::refusal::{Refusal, check};
+use protocol_compat::ErrorCode;
 use tokio::time::sleep;
 
 use super::block_on;
@@ -30,6 +33,7 @@ pub(super) fn check_cluster(
     cluster: &mut Cluster,
     plan: &TopicPlan,
     name: &str,
+    options: &Options,
 ) -> Result<(usize, Option<String>), CliError> {
     let request = MetadataRequest::default().with_topics(Some(Vec::new()));
     let metadata = cluster.call_any(&request)?;
@@ -46,7 +50,33 @@ pub(super) fn check_cluster(
             CliError::Failed(format!("topic {name} exists: pass --as with another name"))
         })
     });
+    if id.is_none() && !options.accepts_access {
+        check_access(cluster, plan, name)?;
+    }
     Ok((cluster.brokers()?.len(), id.transpose()?))
+}
+
+/// Fails if the new topic would give more access than its original.
+fn check_access(cluster: &mut Cluster, plan: &TopicPlan, name: &str) -> Result<(), CliError> {
+    let client = cluster.bootstrap()?;
+    let running = match acls::describe(client, &AclFilter::ANY) {
+        Ok(all) => Running::Acls(all.into_iter().collect()),
+        Err(Refusal::Broker(code, _)) if code == ErrorCode::SecurityDisabled.code() => {
+            Running::Open
+        }
+        Err(Refusal::Broker(code, _)) if code == ErrorCode::ClusterAuthorizationFailed.code() => {
+            Running::Hidden
+        }
+        Err(error) => return Err(error.into()),
+    };
+    let found = topics(client, std::slice::from_ref(&plan.access.name))?;
+    let exists = found.iter().any(|it| it.topic_id == plan.topic_id.0);
+    plan.access.check(name, &running, exists).map_err(|opening| {
+        CliError::Failed(format!(
+            "topic {name} was not restored, because {opening}: give the name {name} the ACLs that \
+             it should have, or pass --accept-access"
+        ))
+    })
 }
 
 pub(super) fn warn_of_fewer_replicas(plan: &TopicPlan, brokers: usize) {
@@ -58,9 +88,14 @@ pub(super) fn warn_of_fewer_replicas(plan: &TopicPlan, brokers: usize) {
 }
 
 /// Can be repeated after an interruption.
-pub(super) fn restore(mut plan: TopicPlan, name: &str, connect: &Connect) -> Result<(), CliError> {
+pub(super) fn restore(
+    mut plan: TopicPlan,
+    name: &str,
+    options: &Options,
+    connect: &Connect,
+) -> Result<(), CliError> {
     let mut cluster = Cluster::connect(connect)?;
-    let id = match check_cluster(&mut cluster, &plan, name)? {
+    let id = match check_cluster(&mut cluster, &plan, name, options)? {
         (_, Some(id)) => {
             errln!(
                 "continuing the restore in progress with its first plan: for another plan, such as \
@@ -113,7 +148,7 @@ fn create(
     let result = create_topic(cluster.bootstrap()?, topic, CREATE_TIMEOUT_MS)?;
     if let Err(error) = check(result.error_code, result.error_message.as_deref()) {
         // After a timeout the topic may exist, and need its plan.
-        if result.error_code != protocol_compat::ErrorCode::RequestTimedOut.code() {
+        if result.error_code != ErrorCode::RequestTimedOut.code() {
             block_on(plan.withdraw(&id))?;
         }
         return Err(error.into());

@@ -7,7 +7,7 @@ use std::fs;
 use integration::harness::repository;
 
 /// For each file, lines of the form `TEST: SETTING...`.
-const TESTS: [(&str, &[&str]); 27] = [
+const TESTS: [(&str, &[&str]); 28] = [
 ("integration/tests/console/actions.rs", &["an_action_needs_the_setting_this_origin_and_the_acls: kelda.console.actions"]),
 ("integration/tests/tiered/restore/schemas.rs", &["schemas_keep_their_ids_and_new_ones_skip_what_may_be_lost:
             kelda.schema.registry.listener"]),
@@ -58,12 +58,14 @@ const TESTS: [(&str, &[&str]); 27] = [
         ],
     ),
     (
+        "integration/tests/tiered/restore/access.rs",
+        &["acls_always_come_back_and_users_unless_they_are_left_out: kelda.backup.include.security"],
+    ),
+    (
         "integration/tests/tiered/restore/node.rs",
         &[
             "a_restore_keeps_deletions_and_retention_and_reports_what_is_missing:
                 kelda.backup.include.all.topics",
-            "acls_and_users_are_restored_only_if_the_backup_included_them:
-                kelda.backup.include.security",
             "a_copy_of_many_small_objects_is_replaced_by_a_few_large_ones:
                 kelda.backup.interval.ms",
         ],

@@ -1,5 +1,6 @@
 //! The backup in the bucket and `kelda restore`, by the procedure of `docs/backup.md`.
 
+mod access;
 mod consent;
 mod coverage;
 mod cuts;

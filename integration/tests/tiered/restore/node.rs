@@ -16,7 +16,7 @@ use kafka_protocol::messages::{AlterShareGroupOffsetsRequest, DescribeShareGroup
 
 use super::{
     ACCEPT, COMPACTED, FREQUENT, PARTIAL, Single, assert_has, await_backup, await_uploads, destroy,
-    kelda, put, refusal, restore, router, values,
+    put, refusal, restore, router, values,
 };
 use crate::tiered::tiers::{
     Bucket, EARLIEST, LATEST_TIERED, NO_STATES, TIERED, expect, fill, offset,
@@ -255,29 +255,6 @@ fn deletions_do_not_wait_for_the_interval_and_a_plain_broker_is_restored() -> Re
     restore(cluster.node(1), &["--apply"])?;
     cluster.start_all();
     expect(&mut cluster.node(2).connect(), "events", 4..100)
-}
-
-#[test]
-fn acls_and_users_are_restored_only_if_the_backup_included_them() -> Result<()> {
-    let mut it = Single::start(&[
-        ("kelda.backup.include.security", "true"),
-        ("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer"),
-        ("super.users", "User:ANONYMOUS"),
-    ]);
-    kelda(it.node(), "user create reporting --generate")?;
-    kelda(it.node(), "acl allow User:reporting --producer --topic events")?;
-    it.back_up_and_destroy()?;
-    it.node().set("kelda.backup.include.security", "false");
-    it.restore(&[])?;
-    assert_has(&kelda(it.node(), "user list")?, "reporting");
-    assert_has(&kelda(it.node(), "acl list")?, "User:reporting");
-
-    it.back_up_and_destroy()?;
-    let report = it.restore(&["--add-scram", "SCRAM-SHA-256=[name=operator,password=secret]"])?;
-    assert_has(&report, "no ACLs or users");
-    let listed = kelda(it.node(), "user list")? + &kelda(it.node(), "acl list")?;
-    assert!(listed.contains("operator") && !listed.contains("reporting"), "{listed}");
-    Ok(())
 }
 
 #[test]
