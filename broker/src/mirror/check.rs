@@ -47,9 +47,6 @@ fn check_settings(core: &Core, settings: &LinkSettings, findings: &mut Findings)
     if settings.replication_factor.is_some_and(|it| usize::from(it.unsigned_abs()) > brokers) {
         findings.errors.insert("the replication factor exceeds the number of brokers".to_owned());
     }
-    if settings.acls && core.config().authorizer().is_none() {
-        findings.errors.insert("--acls needs an authorizer on this cluster".to_owned());
-    }
 }
 
 async fn check_source(
@@ -95,7 +92,8 @@ async fn check_source(
     let (new_topics, groups) = (topics.clone(), findings.groups.clone());
     let new_groups = groups.clone();
     let resources = Resources { topics, groups, new_topics, new_groups, ..Resources::default() };
-    check_acls(&client, (via, &sides), &resources, findings).await
+    check_acls(&client, (via, &sides), &resources, findings).await;
+    Ok(())
 }
 
 async fn check_groups(
@@ -178,18 +176,32 @@ async fn check_acls(
     (via, sides): (&Address, &Sides<'_>),
     resources: &Resources,
     findings: &mut Findings,
-) -> Result<(), Failure> {
-    let is_selected = sides.link.1.settings.acls;
-    let theirs = match client.acls(via).await {
-        Err(failure) if is_selected => return Err(failure.of(Subject::Acls)),
-        acls => acls.unwrap_or_default(),
+) {
+    let (name, mut link) = (sides.link.0, sides.link.1.clone());
+    let theirs = client.acls(via).await;
+    findings.needs_acls =
+        link.settings.awaits_authorizer && !theirs.as_ref().is_err_and(Failure::lacks_authorizer);
+    link.settings.acls |= findings.needs_acls;
+    let obstacle = match &theirs {
+        Err(failure) => Some(failure.to_string()),
+        Ok(_) if sides.core.config().authorizer().is_none() => {
+            Some("this cluster has no authorizer".to_owned())
+        }
+        Ok(_) => None,
     };
+    if let Some(obstacle) = obstacle.filter(|_| link.settings.acls) {
+        findings.errors.insert(format!(
+            "{}: {obstacle}. With --acls=false, only this cluster's own ACLs protect the copy",
+            Subject::Acls
+        ));
+        return;
+    }
+    let theirs = theirs.unwrap_or_default();
     let users = theirs.iter().map(|it| &it.principal).filter(|it| it.starts_with("User:"));
     findings.principals = users.filter(|it| *it != WILDCARD_PRINCIPAL).cloned().collect();
     let plan =
-        facts::compare_acls((sides.core, client), sides.link, (resources, sides.view), &theirs);
+        facts::compare_acls((sides.core, client), (name, &link), (resources, sides.view), &theirs);
     findings
         .differences
         .extend(plan.differences.into_iter().filter(|it| it.cause.severity() != Severity::Pending));
-    Ok(())
 }

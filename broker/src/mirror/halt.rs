@@ -281,6 +281,11 @@ impl Failure {
         ErrorCode::from_code(*code)
     }
 
+    /// Whether the source has said that it has no authorizer.
+    pub(crate) fn lacks_authorizer(&self) -> bool {
+        self.source_code() == Some(ErrorCode::SecurityDisabled)
+    }
+
     /// Whether only outdated metadata, or an operator at the source, could end the failure.
     pub(crate) fn is_lasting(&self) -> bool {
         match self.cause() {

@@ -172,6 +172,7 @@ impl SettingsChange {
             topics: self.topics.unwrap_or(before.topics),
             groups: self.groups.unwrap_or(before.groups),
             acls: self.acls.unwrap_or(before.acls),
+            awaits_authorizer: before.awaits_authorizer && self.acls.is_none(),
             schemas: self.schemas.unwrap_or(before.schemas),
             keep: self.keep.unwrap_or(before.keep),
             rate: self.rate.unwrap_or(before.rate),

@@ -126,6 +126,10 @@ pub enum Cause {
     StaleAcls,
     #[error("the ACLs are not copied, so the records wait too: {reason}")]
     FailedAcls { reason: String },
+    #[error(
+        "the source has an authorizer, but this cluster cannot take its ACLs ({reason}): `alter --acls=false` gives them up"
+    )]
+    RefusedAcls { reason: String },
     #[error("has ACLs at the source, which only --acls copies")]
     UnselectedAcls,
     #[error("has ACLs here that the source lacks")]
@@ -228,6 +232,7 @@ impl Cause {
         match self {
             NotCreated | StaleConfigs | StaleAcls | StaleOffsets => Severity::Pending,
             StaleSchemas => Severity::Pending,
+            RefusedAcls { .. } => Severity::Loss,
             NoSchemas | NoSubjects | FailedSchemas { .. } | HeldAcls { .. } => Severity::Loss,
             LatePartitions | LateRecords { .. } | UnreadableConfigs { .. } => Severity::Problem,
             CommitsAtSource | Circular | Unknown => Severity::Problem,

@@ -93,6 +93,9 @@ pub struct LinkSettings {
     pub groups: String,
     /// Whether the ACLs of the selected topics and groups are copied.
     pub acls: bool,
+    /// Nobody has chosen `acls`, which is then turned on as soon as the source has an authorizer.
+    #[serde(skip_serializing_if = "is_default")]
+    pub awaits_authorizer: bool,
     /// Whether the schemas are copied, through their topic or from a registry in the link's file.
     pub schemas: bool,
     /// Whether local retention replaces the source's log start offset.
@@ -107,6 +110,14 @@ pub struct LinkSettings {
     pub paused: bool,
     /// The source's cluster id, from the first contact on.
     pub cluster_id: Option<String>,
+}
+
+impl LinkSettings {
+    /// The settings of a new link, before the operator's choices.
+    #[must_use]
+    pub fn initial() -> Self {
+        Self { awaits_authorizer: true, ..Self::default() }
+    }
 }
 
 /// A link to a source cluster.

@@ -1,4 +1,4 @@
-//! `--acls` grants nothing beyond the source, and nothing on this cluster's own topics and groups.
+//! A mirror grants nothing beyond the source, and nothing on this cluster's own topics and groups.
 
 use integration::harness::wait_for;
 use integration::wire::create_named;
@@ -37,7 +37,7 @@ fn a_denial_for_a_role_holds_back_the_grants_that_it_limits() {
     source.run("acl allow User:* --operation read --topic orders");
     source.run("acl allow shop --operation write --topic orders");
     source.run("acl deny RedpandaRole:interns --operation read --topic orders");
-    let said = mirror.run("mirror create old --acls");
+    let said = mirror.run("mirror create old");
     assert!(said.contains("DENY for RedpandaRole:interns"), "{said}");
     assert!(mirror.fail("mirror status old --wait", 6).contains("ALLOW for User:* is not copied"));
     assert_eq!(acls(&mirror), ["User:shop orders"]);
@@ -52,7 +52,7 @@ fn neither_a_group_with_the_wildcards_name_nor_a_local_group_gets_acls() {
     }
     create_named(&mut mirror.client(), "payroll", 1, &[]);
     commit(&mirror.router(), "hr", [(first_of("payroll"), 0)]);
-    mirror.run("mirror create old --acls");
+    mirror.run("mirror create old");
     mirror.await_copy();
     mirror.await_status("its name is the wildcard");
     assert_eq!(acls(&mirror), ["User:shop billing", "User:shop orders"]);
@@ -61,7 +61,7 @@ fn neither_a_group_with_the_wildcards_name_nor_a_local_group_gets_acls() {
 #[test]
 fn a_copy_without_acls_is_closed_on_an_open_cluster() {
     let (source, mirror) = secured(&[("allow.everyone.if.no.acl.found", "true")]);
-    mirror.run("mirror create old --acls");
+    mirror.run("mirror create old");
     mirror.await_copy();
     assert_eq!(acls(&mirror), ["Mirror:nobody orders"]);
     source.run("acl allow shop --operation read --topic orders");
@@ -76,7 +76,7 @@ fn a_group_that_the_mirror_gives_up_loses_its_acls() {
     for group in ["", "billing", "gone"] {
         commit(&source.router(), group, [(first_of("orders"), 1)]);
     }
-    mirror.run("mirror create old --acls");
+    mirror.run("mirror create old");
     mirror.await_copy();
     assert_eq!(acls(&mirror), ["User:shop billing", "User:shop gone"]);
     mirror.run("mirror alter old --groups billing");
@@ -87,7 +87,7 @@ fn a_group_that_the_mirror_gives_up_loses_its_acls() {
 fn records_wait_while_the_source_refuses_to_show_its_acls() {
     let (source, mirror) = secured(&[]);
     let service = Service::between(&source, &mirror);
-    mirror.run("mirror create old --acls");
+    mirror.run("mirror create old");
     mirror.await_copy();
     service.adopt(|response| {
         response.change(ApiKey::DescribeAcls, |it: &mut DescribeAclsResponse| {
@@ -101,4 +101,33 @@ fn records_wait_while_the_source_refuses_to_show_its_acls() {
     service.adopt(|_| {});
     mirror.await_copy();
     assert_eq!(committed(&mut mirror.client(), "orders", 0).len(), 4);
+}
+
+#[test]
+fn a_mirror_that_cannot_take_the_acls_is_created_only_without_them_by_name() {
+    let (source, mirror) = (Site::start(&AUTHORIZER), Site::start(&[]));
+    mirror.point_at(&source.address(), "");
+    assert!(mirror.fail("mirror create old", 1).contains("--acls=false"));
+    mirror.run("mirror create old --acls=false");
+}
+
+#[test]
+fn a_source_that_gets_an_authorizer_passes_its_acls_on_or_stops_the_promotion() {
+    let (mut source, secured, open) =
+        (Site::start(&[]), Site::start(&AUTHORIZER), Site::start(&[]));
+    create_named(&mut source.client(), "orders", 1, &[]);
+    for mirror in [&secured, &open] {
+        mirror.point_at(&source.address(), "");
+        mirror.run("mirror create old");
+    }
+    source.broker.stop();
+    AUTHORIZER.iter().for_each(|(name, value)| source.broker.set(name, value));
+    source.broker.start_again();
+    source.run("acl allow shop --operation read --topic orders");
+    secured.await_copy();
+    assert_eq!(acls(&secured), ["User:shop orders"]);
+    let promote = "mirror promote old --quiet 0.1s";
+    assert!(open.fail(&format!("{promote} --give-up-after 2s"), 1).contains("--acls=false"));
+    open.run("mirror alter old --acls=false");
+    open.run(promote);
 }

@@ -108,7 +108,7 @@ fn a_mirror_from_kfake_is_exact_there_and_back() -> Result<()> {
     let sides = [source, &own];
     mirror.point_at(&kfake.addresses, "");
     work(source, "before", 7)?;
-    let said = mirror.run("mirror create old");
+    let said = mirror.run("mirror create old --acls=false");
     assert!(said.contains("Source: cluster kfake, 3 brokers"), "{said}");
     mirror.await_copy();
     assert_exact(sides, 1, 7)?;

@@ -88,6 +88,9 @@ pub struct Findings {
     pub groups: BTreeSet<String>,
     /// The principals of the source's ACLs. No client can read their credentials.
     pub principals: BTreeSet<String>,
+    /// The source has an authorizer, or may have one, and the settings leave the choice to that.
+    #[serde(skip_serializing_if = "is_default")]
+    pub needs_acls: bool,
     /// The link would not work.
     pub errors: BTreeSet<String>,
     /// They include the lines of the `differences` that need an operator.

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use controller::mirror::{self, Cause, Change, GroupHome, MirroredTopic, SourceTopic};
+use controller::mirror::{
+    self, Cause, Change, GroupHome, MirroredTopic, SettingsChange, SourceTopic,
+};
 use controller::stated::Files;
 use protocol_compat::ErrorCode;
 use tokio::time::Instant;
@@ -188,6 +190,11 @@ impl Surveyor {
             self.of_acls.retain(|it| matches!(it.cause, Cause::OtherAcls { .. }));
             return Ok(());
         }
+        if definition.settings.awaits_authorizer {
+            let cause = select_acls(core, link, via).await?;
+            self.of_acls = Vec::from_iter(cause.map(Cause::of_link));
+            return Ok(());
+        }
         // The source logs each request that it denies.
         if is_selected || depth == Depth::Asked || self.acls.is_none() {
             self.acls = match link.client.acls(via).await {
@@ -265,5 +272,25 @@ impl Surveyor {
         let has_changed = !plan.create.is_empty() || !plan.remove.is_empty();
         self.of_acls = if has_changed { compare().differences } else { plan.differences };
         Ok(())
+    }
+}
+
+/// Turns the copy of ACLs on once the source has an authorizer. Returns what the copy lacks then.
+async fn select_acls(
+    core: &Core,
+    link: &LocalLink,
+    via: &Address,
+) -> Result<Option<Cause>, Failure> {
+    match link.client.acls(via).await {
+        Err(failure) if failure.lacks_authorizer() => return Ok(None),
+        Err(failure) if !failure.is_lasting() => return Err(failure.of(Subject::Acls)),
+        _ => {}
+    }
+    let settings = SettingsChange { acls: Some(true), ..SettingsChange::default() };
+    match link.submit(core, &Change::Alter { settings }).await {
+        Err(failure) if is_refusal(&failure) => {
+            Ok(Some(Cause::RefusedAcls { reason: failure.to_string() }))
+        }
+        outcome => outcome.map(|()| Some(Cause::StaleAcls)),
     }
 }

@@ -168,9 +168,10 @@ impl Site {
         self.create_named_link(LINK, settings).await;
     }
 
-    /// By default, the link selects all groups.
+    /// By default, the link selects all groups, and no ACLs.
     pub(super) async fn create_named_link(&self, link: &str, mut settings: SettingsChange) {
         settings.groups.get_or_insert_with(|| ".*".to_owned());
+        settings.acls.get_or_insert(false);
         let change = Change::Create { settings };
         eventually("no link", async || {
             let created = self.change_link(link, &change).await;

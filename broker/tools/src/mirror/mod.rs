@@ -202,7 +202,7 @@ struct Definition {
     /// The groups whose offsets to copy. Default: all; '' selects none.
     #[arg(long, value_name = "REGEX")]
     groups: Option<String>,
-    /// Copy the ACLs of those topics and groups.
+    /// Copy the ACLs of those topics and groups. Default: true if the source has an authorizer.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     acls: Option<bool>,
     /// Copy the schemas: from schema.registry.url in the mirror's file, or else the registry's topic.
@@ -317,11 +317,12 @@ impl Session {
         self.status_of(&Query::Status { name: Some(self.name.clone()), refresh })
     }
 
-    /// Prints what the brokers find, and fails if one of them could not copy.
-    fn check(&mut self, settings: &SettingsChange) -> Result<(), CliError> {
+    /// Prints what the brokers find, and fails if one of them could not copy. Returns whether the
+    /// source calls for `--acls`.
+    fn check(&mut self, settings: &SettingsChange) -> Result<bool, CliError> {
         controller::mirror::name_error(&self.name)
             .map_or(Ok(()), |it| Err(CliError::Usage(it.to_owned())))?;
-        let settings = settings.clone().applied_to(LinkSettings::default());
+        let settings = settings.clone().applied_to(LinkSettings::initial());
         let (query, mut findings) =
             (Query::Check { name: self.name.clone(), settings }, BTreeMap::new());
         for broker in self.cluster.brokers()?.into_iter().filter(|it| !it.is_fenced) {
@@ -334,11 +335,13 @@ impl Session {
             };
             findings.insert(broker.id, found.ok_or_else(denied)?);
         }
-        print::findings(&findings)
+        print::findings(&findings).map(|()| findings.values().any(|it| it.needs_acls))
     }
 
-    fn create(&mut self, settings: SettingsChange) -> Result<(), CliError> {
-        self.check(&settings)?;
+    fn create(&mut self, mut settings: SettingsChange) -> Result<(), CliError> {
+        if self.check(&settings)? {
+            settings.acls = Some(true);
+        }
         self.change(&Change::Create { settings })?;
         let name = &self.name;
         if self.consent.is_dry_run() {
@@ -429,7 +432,7 @@ impl Mirror {
             Ok::<_, CliError>(Session { cluster, name: name.to_owned(), consent, validates })
         };
         match self.action {
-            Action::Check(it) => open(&it.named.name)?.check(&it.settings(true)?),
+            Action::Check(it) => open(&it.named.name)?.check(&it.settings(true)?).map(drop),
             Action::Create { definition, .. } => {
                 let settings = definition.settings(true)?;
                 open(&definition.named.name)?.create(settings)

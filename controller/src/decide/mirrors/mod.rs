@@ -70,7 +70,8 @@ pub(super) fn alter(
         }
         (Some(_), _) => {}
     }
-    let (link, is_deleted) = (before.clone().unwrap_or_default(), matches!(change, Change::Delete));
+    let new = || MirrorLink { settings: mirror::LinkSettings::initial(), ..MirrorLink::default() };
+    let (link, is_deleted) = (before.clone().unwrap_or_else(new), matches!(change, Change::Delete));
     let is_upgraded = mirror::is_upgraded(context.image);
     let mut editor = Editor { context, name, link, now_ms, is_upgraded, records: Vec::new() };
     editor.apply(change)?;
