@@ -35,5 +35,6 @@ pub mod units;
 
 pub use client::{Client, ClientError};
 pub use error::CliError;
+pub use kelda_config::url_login;
 pub use security::Security;
 pub use stream::Stream;

@@ -4,7 +4,7 @@
 #[macro_export]
 macro_rules! errln {
     ($($words:tt)*) => {{
-        let line = format!($($words)*) + "\n";
+        let line = $crate::url_login::masked(&format!($($words)*)).into_owned() + "\n";
         let _ = ::std::io::Write::write_all(&mut ::std::io::stderr(), line.as_bytes());
     }};
 }

@@ -9,7 +9,7 @@ use protocol_compat::mentions::distinct;
 use super::definition::{self, Definition, Dynamic, ResourceDefinition, Visibility};
 use super::settings::Settings;
 use super::valid::{self, ConfigType};
-use super::{BrokerConfig, docs, topic};
+use super::{BrokerConfig, docs, topic, url_login};
 
 /// Where a value comes from.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -173,7 +173,7 @@ impl Sources<'_> {
         let mut found = Vec::new();
         let mut add = |name: &str, value: Option<&str>, source| {
             if let Some(value) = value {
-                let value = (!is_sensitive(name)).then(|| value.to_owned());
+                let value = (!is_sensitive(name)).then(|| url_login::masked(value).into_owned());
                 found.push(SynonymEntry { name: name.to_owned(), value, source });
             }
         };

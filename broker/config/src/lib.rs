@@ -41,6 +41,7 @@ mod streams_groups;
 pub mod throttled;
 pub mod tiered;
 pub mod topic;
+pub mod url_login;
 
 pub use broker_config::{BrokerConfig, EngineSetting};
 pub use controller::config_defs::value as valid;

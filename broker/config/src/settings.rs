@@ -16,7 +16,7 @@ use super::error::{ConfigError, Origin, Problem};
 use super::providers::{self, Providers};
 use super::security::{STANDARD_AUTHORIZER, is_listener_security};
 use super::valid::{self, ConfigType};
-use super::{environment, image_secrets, literal, properties, tiered};
+use super::{environment, image_secrets, literal, properties, tiered, url_login};
 
 const ZOOKEEPER_AUTHORIZERS: [&str; 2] =
     ["kafka.security.authorizer.AclAuthorizer", "kafka.security.auth.SimpleAclAuthorizer"];
@@ -193,8 +193,9 @@ impl Settings {
             }
             value = unexpanded;
         }
-        let value = if is_secret && origin != Origin::Default { "[hidden]" } else { value };
-        Problem { origin, name: shown(name).to_owned(), value: shown(value).to_owned(), valid }
+        let is_secret = is_secret && origin != Origin::Default;
+        let value = url_login::masked(if is_secret { "[hidden]" } else { value });
+        Problem { origin, name: shown(name).to_owned(), value: shown(&value).to_owned(), valid }
     }
 
     /// What was set, name to value.

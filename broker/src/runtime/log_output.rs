@@ -156,7 +156,7 @@ impl Output {
 }
 
 /// The size of the next write. A line is never split, because other processes may share the pipe.
-fn whole_lines(text: &[u8]) -> usize {
+pub(super) fn whole_lines(text: &[u8]) -> usize {
     let is_end = |byte: &u8| *byte == b'\n';
     let last = text[..text.len().min(WRITE_BYTES_MAX)].iter().rposition(is_end);
     last.or_else(|| text.iter().position(is_end)).map_or(text.len(), |at| at + 1)

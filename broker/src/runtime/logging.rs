@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::io::IsTerminal;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
-use kelda_client::escape;
+use kelda_client::{escape, url_login};
 use tracing::{Event, Subscriber};
 use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::fmt::format::{DefaultFields, Writer};
@@ -181,7 +181,7 @@ impl<'a> FormatFields<'a> for EscapedFields {
     fn format_fields<R: RecordFields>(&self, mut out: Writer<'a>, fields: R) -> std::fmt::Result {
         let mut text = String::new();
         DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
-        out.write_str(&escape::line(&text))
+        out.write_str(&escape::line(&url_login::masked(&text)))
     }
 }
 
@@ -206,7 +206,7 @@ where
         // Quotes inside JSON strings are escaped, so only the field itself can match.
         let field = |target: &str| format!(r#""target":"{target}""#);
         let json = json.replace(&field(module), &field(&logger_of(module)));
-        writeln!(out, "{}", escape::line(json.trim_end()))
+        writeln!(out, "{}", escape::line(&url_login::masked(json.trim_end())))
     }
 }
 

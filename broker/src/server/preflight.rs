@@ -25,7 +25,7 @@ use tracing_subscriber::layer::{Context, SubscriberExt};
 
 use super::{ServerError, bind_admin, bind_all, discover, member};
 use crate::health::report::set_aside_line;
-use crate::runtime::{host, logging};
+use crate::runtime::{audit, host, logging};
 use crate::security::Security;
 
 /// A [`kelda_tools::Preflight`].
@@ -100,7 +100,7 @@ fn own_principals(config: &BrokerConfig, security: &Security) {
 fn logs(config: &BrokerConfig) -> Result<(), String> {
     logging::from_environment()?;
     match config.settings.text("kelda.audit.log.file") {
-        "" => Ok(()),
+        "" | audit::STANDARD_OUTPUT => Ok(()),
         file => may_append(file.as_ref())
             .map_err(|error| format!("kelda.audit.log.file={file}: {error}")),
     }

@@ -143,7 +143,10 @@ pub(crate) fn print_warning(warning: Option<String>) {
 
 /// A value, followed by its readable form.
 pub(crate) fn with_unit(name: &str, value: &str) -> String {
-    units::readable(name, value).map_or_else(|| value.to_owned(), |it| format!("{value} ({it})"))
+    units::readable(name, value).map_or_else(
+        || kelda_client::url_login::masked(value).into_owned(),
+        |it| format!("{value} ({it})"),
+    )
 }
 
 impl Configs {

@@ -19,7 +19,8 @@ impl Condition {
     /// An occurrence with its details.
     pub fn finding(self, text: impl Into<String>) -> Finding {
         let [code, area, fix] = [self.code(), self.area().name(), self.fix()].map(str::to_owned);
-        Finding { code, area, severity: self.severity(), text: text.into(), fix }
+        let text = crate::url_login::masked(&text.into()).into_owned();
+        Finding { code, area, severity: self.severity(), text, fix }
     }
 }
 

@@ -7,9 +7,11 @@
 mod change;
 mod limit;
 
+use std::borrow::Cow;
 use std::fs::{File, OpenOptions};
 use std::hash::{BuildHasher, Hash, RandomState};
 use std::io::{self, Write};
+use std::os::fd::AsFd;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -17,15 +19,18 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{LazyLock, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-use kelda_client::escape;
+use kelda_client::{escape, url_login};
 use serde_json::{Value, json};
 
 pub(crate) use self::change::{Change, Sender};
 pub(crate) use self::limit::Kind;
 use self::limit::Limit;
 use super::clock::monotonic;
+use super::log_output::whole_lines;
 use super::tasks::{self, Task};
 
+/// This path is not opened: it may be a socket, or a pipe of another user.
+pub(crate) const STANDARD_OUTPUT: &str = "/dev/stdout";
 const QUEUED_MAX: usize = 16_384;
 /// Events in one write.
 const BATCH_MAX: usize = 256;
@@ -139,9 +144,13 @@ fn line(event: &str, mut fields: Value) -> String {
     format!("{}\n", escape::line(&object.to_string()))
 }
 
+/// Cuts long strings and arrays, and hides the logins in URLs.
 fn shorten(value: &mut Value) {
     match value {
         Value::String(text) => {
+            if let Cow::Owned(masked) = url_login::masked(text) {
+                *text = masked;
+            }
             if let Some((end, _)) = text.char_indices().nth(STRING_CHARS_MAX) {
                 text.replace_range(end.., "...");
             }
@@ -159,6 +168,9 @@ fn shorten(value: &mut Value) {
 }
 
 fn open(path: &Path) -> io::Result<File> {
+    if path.as_os_str() == STANDARD_OUTPUT {
+        return io::stdout().as_fd().try_clone_to_owned().map(File::from);
+    }
     OpenOptions::new().create(true).append(true).mode(0o600).open(path)
 }
 
@@ -216,7 +228,12 @@ impl Output {
         if !std::fs::metadata(&self.path).is_ok_and(|named| named.ino() == current) {
             self.file = open(&self.path)?;
         }
-        self.file.write_all(text.as_bytes())
+        // The file may be standard output, which the log shares.
+        let mut rest = text.as_bytes();
+        while let Some(lines) = rest.split_off(..whole_lines(rest)).filter(|it| !it.is_empty()) {
+            self.file.write_all(lines)?;
+        }
+        Ok(())
     }
 }
 

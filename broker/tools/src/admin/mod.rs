@@ -100,7 +100,8 @@ impl Listener {
 
     /// The status and body of a response.
     pub(super) fn get(&self, path: &str) -> Result<(u16, String), CliError> {
-        let admin = &self.address;
+        // The address may start with a login.
+        let admin = self.address.rsplit('@').next().unwrap_or_default();
         let (status, body) = self.send(path).map_err(|error| {
             CliError::Unhealthy(match (error.kind(), explain_io(&error, Side::Client)) {
                 (_, Some(reason)) => format!("{admin}: TLS failed: {reason}"),

@@ -89,7 +89,8 @@ impl Level {
 
 impl Check {
     fn ok(self, text: impl Into<String>) -> Finding {
-        Finding { check: self, level: Level::Ok, text: text.into(), fix: None }
+        let text = kelda_client::url_login::masked(&text.into()).into_owned();
+        Finding { check: self, level: Level::Ok, text, fix: None }
     }
 
     fn warn(self, text: impl Into<String>, fix: impl Into<String>) -> Finding {
