@@ -5,10 +5,19 @@ use std::path::{Path, PathBuf};
 use kelda_tls::ca::Identity;
 
 use super::ADMIN;
+use super::monitoring::{self, Monitoring};
 use super::plan::{Plan, Port};
 
+/// The packages and the systemd unit create this directory.
+const LOG_DIRECTORY: &str = "/var/log/kelda";
+
 /// The `server.properties` of the node whose files are in `directory`.
-pub(super) fn server(plan: &Plan, index: usize, directory: &Path) -> String {
+pub(super) fn server(
+    plan: &Plan,
+    index: usize,
+    directory: &Path,
+    monitoring: &Monitoring,
+) -> String {
     let node = &plan.nodes[index];
     let id = index + 1;
     let listener = |name: &str, port| {
@@ -29,11 +38,12 @@ pub(super) fn server(plan: &Plan, index: usize, directory: &Path) -> String {
     }
     if plan.install_dir.is_some() {
         placement += "log.dirs=/var/lib/kelda\n";
-    } else if plan.has_neighbours(node) {
-        let admin = node.port(Port::Admin);
-        placement +=
-            &format!("log.dirs=kelda-data/node-{id}\nkelda.admin.listener=127.0.0.1:{admin}\n");
+    } else if plan.shares_machine(node) {
+        placement += &format!("log.dirs=kelda-data/node-{id}\n");
     }
+    let admin = monitoring.settings(plan, node);
+    let audit_log = if plan.install_dir.is_some() { Path::new(LOG_DIRECTORY) } else { directory };
+    let audit_log = escape(&audit_log.join("audit.log"));
     let listeners = listeners.join(",");
     let (certificates, passwords) =
         (node.address(Port::Certificates), node.address(Port::Passwords));
@@ -68,7 +78,8 @@ listener.name.sasl_ssl.scram-sha-512.sasl.jaas.config=\\
 # Every other user needs ACLs.
 authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer
 super.users=User:{ADMIN}{nodes}
-"
+kelda.audit.log.file={audit_log}
+{admin}"
     )
 }
 
@@ -141,11 +152,11 @@ ssl.key.location={directory}/keystore.pem
     )
 }
 
-pub(super) fn next_steps(plan: &Plan, root: &Path) -> String {
+pub(super) fn next_steps(plan: &Plan, root: &Path, monitoring: &Monitoring) -> String {
     let start = match &plan.install_dir {
         Some(directory) => format!(
             "Copy the files of each node-N directory to {directory} on its host, make the user \
-             that runs Kelda their owner, and start the node:\n  kelda serve {}\n",
+             that runs Kelda the owner of them and of {LOG_DIRECTORY}, and start the node:\n  kelda serve {}\n",
             quote(&Path::new(directory).join("server.properties"))
         ),
         None => (0..plan.voters().len()).fold("Start each node:\n".to_owned(), |text, index| {
@@ -154,9 +165,15 @@ pub(super) fn next_steps(plan: &Plan, root: &Path) -> String {
         }),
     };
     let config = quote(&root.join("clients").join(ADMIN).join("client.properties"));
+    let scrape = match monitoring {
+        Monitoring::Manual => String::new(),
+        _ => {
+            format!("Give Prometheus the files in {}.\n", quote(&root.join(monitoring::DIRECTORY)))
+        }
+    };
     format!(
         "{start}Connect as the super user {ADMIN}:\n  export KELDA_CLIENT_CONFIG={config}\n  \
-         kelda topic list\nKeep ca.key secret: it can issue a certificate for any user."
+         kelda topic list\n{scrape}Keep ca.key secret: it can issue a certificate for any user."
     )
 }
 

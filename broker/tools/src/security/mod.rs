@@ -1,6 +1,7 @@
 //! `kelda security init`: generates a CA, certificates and config files.
 
 mod files;
+mod monitoring;
 mod plan;
 mod writes;
 
@@ -12,6 +13,7 @@ use kelda_client::CliError;
 use kelda_tls::ca::{self, Authority};
 use protocol_compat::ids::to_base64;
 
+use self::monitoring::Monitoring;
 use self::plan::{Node, Plan};
 use self::writes::{PUBLIC, SECRET, Writes};
 use crate::consent::Acts;
@@ -119,6 +121,9 @@ impl Init {
             Writes::create
         };
         write(&mut writes, &root.join(PLAN_FILE), &plan.to_json(), PUBLIC);
+        let monitoring = Monitoring::of(&root, &plan)?;
+        let has_new_nodes = plan.nodes.len() > known;
+        monitoring.write(&mut writes, &root, &plan, &authority.certificate_pem(), has_new_nodes);
         for (index, node) in plan.nodes.iter().enumerate() {
             let name = Plan::node_name(index);
             let directory = root.join(&name);
@@ -129,7 +134,7 @@ impl Init {
                     .map_err(|error| not_issued(&name, &error))?;
                 writes.replace(&directory.join("keystore.pem"), &identity.keystore_pem(), SECRET);
             }
-            let properties = files::server(&plan, index, &directory);
+            let properties = files::server(&plan, index, &directory, &monitoring);
             writes.create(&directory.join("server.properties"), &properties, SECRET);
         }
         let others = self.clients.iter().map(String::as_str).filter(|name| *name != ADMIN);
@@ -154,7 +159,7 @@ impl Init {
         } else if self.renew {
             files::steps_after_renewal(&root)
         } else if is_new || self.clients.is_empty() {
-            files::next_steps(&plan, &root)
+            files::next_steps(&plan, &root, &monitoring)
         } else {
             files::steps_for_clients(&root, &self.clients)
         };

@@ -31,7 +31,11 @@ impl Node {
     }
 
     pub(super) fn address(&self, port: Port) -> String {
-        let (host, port) = (&self.host, self.port(port));
+        self.address_at(self.port(port))
+    }
+
+    pub(super) fn address_at(&self, port: u16) -> String {
+        let host = &self.host;
         if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
     }
 
@@ -193,8 +197,14 @@ impl Plan {
         hosts
     }
 
-    pub(super) fn has_neighbours(&self, node: &Node) -> bool {
-        self.nodes.iter().any(|other| other != node && other.shares_host_with(node))
+    /// Whether the node needs a data directory and an admin port of its own.
+    pub(super) fn shares_machine(&self, node: &Node) -> bool {
+        self.install_dir.is_none()
+            && self.nodes.iter().any(|other| other != node && other.shares_host_with(node))
+    }
+
+    pub(super) fn admin_port(&self, node: &Node) -> u16 {
+        if self.shares_machine(node) { node.port(Port::Admin) } else { crate::admin::DEFAULT_PORT }
     }
 
     /// The voters' addresses. Added brokers are left out, because they may have been removed again.

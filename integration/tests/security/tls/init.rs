@@ -11,6 +11,7 @@ use integration::fuzz::tls::{handshake, parse};
 use integration::harness::{
     build_kelda, eventually, free_port_pair, kafka_script, repository, run, spawn_bound,
 };
+use kelda_sasl::http;
 use kelda_tls::{Client, Server};
 
 use super::support::assert_has;
@@ -35,13 +36,19 @@ fn a_second_run_keeps_files_and_renewal_keeps_the_ca() -> Result<()> {
     let cluster =
         "--node a.example.com,[2001:db8::1]:9192 --alt-name kafka --install-dir /etc/kelda";
     init(directory, cluster)?;
-    for secret in ["ca.key", "node-1/keystore.pem", "clients/admin/client.properties"] {
+    for secret in
+        ["ca.key", "node-1/keystore.pem", "clients/admin/client.properties", "prometheus/password"]
+    {
         assert_eq!(fs::metadata(out.join(secret))?.permissions().mode() & 0o077, 0, "{secret}");
     }
     let properties = read("node-2/server.properties")?;
     assert_has(&properties, "voters=1@a.example.com:9093,2@[2001:db8::1]:9193\n");
     assert_has(&properties, "ssl.keystore.location=/etc/kelda/keystore.pem\n");
     assert_has(&properties, "super.users=User:admin;User:node-1;User:node-2\n");
+
+    assert_has(&properties, "kelda.audit.log.file=/var/log/kelda/audit.log\n");
+    let login = format!("kelda.admin.password={}\n", read("prometheus/password")?);
+    assert_has(&properties, &login);
 
     let (ca, key) = (read("ca.pem")?, read("node-1/keystore.pem")?);
     fs::write(out.join("node-2/server.properties"), "edited")?;
@@ -54,6 +61,9 @@ fn a_second_run_keeps_files_and_renewal_keeps_the_ca() -> Result<()> {
     assert!(!init(directory, "--add-broker c.example.com")?.contains("Wrote"));
     let added = read("node-3/server.properties")?;
     assert_has(&added, "process.roles=broker\n");
+    assert_has(&added, &login);
+    let targets = r#"["a.example.com:9404","[2001:db8::1]:9404","c.example.com:9404"]"#;
+    assert_has(&read("prometheus/prometheus.yml")?, targets);
     assert_has(&added, "voters=1@a.example.com:9093,2@[2001:db8::1]:9193\n");
     assert_has(&added, "super.users=User:admin;User:node-1;User:node-2\n");
     assert!(!init(directory, cluster)?.contains("Wrote"));
@@ -299,6 +309,41 @@ fn a_generated_cluster_serves_stock_clients_and_enforces_acls() -> Result<()> {
     ]);
     assert_has(&run(&java, LIMIT)?, "ReplicationFactor: 3");
     Ok(())
+}
+
+#[test]
+fn the_generated_login_scrapes_a_node_that_keeps_an_audit_log() -> Result<()> {
+    let temporary = tempfile::tempdir()?;
+    let (directory, port) = (temporary.path(), free_ports());
+    init(directory, "--node kafka.example.com")?;
+    let listeners = format!("SSL://127.0.0.1:{port},SASL_SSL://127.0.0.1:{}", port + 2);
+    let admin = format!("127.0.0.1:{}", port + 3);
+    let line = format!(
+        "serve out/node-1/server.properties --override listeners={listeners} --override \
+         advertised.listeners={listeners} --override kelda.admin.listener={admin}"
+    );
+    let _node = Node::start(kelda(directory, &line), directory.join("log"))?;
+    run(&kelda(directory, &format!("health --wait --admin {admin}")), LIMIT)?;
+
+    let files = directory.join("out/prometheus");
+    let config = fs::read_to_string(files.join("prometheus.yml"))?;
+    for part in ["scheme: https", "ca_file: ca.pem", "username: monitor, password_file: password"] {
+        assert_has(&config, part);
+    }
+    assert_has(&config, "kafka.example.com:9404");
+    let ca = files.join("ca.pem").display().to_string();
+    let tls = Client::new(&parse(&[("ssl.truststore.location", &ca)])?)?;
+    let (client, url) = (http::Client::new(Some(tls), LIMIT), format!("https://{admin}/metrics"));
+    for (password, status) in [(&*fs::read_to_string(files.join("password"))?, 200), ("guess", 401)]
+    {
+        let login = http::basic(&format!("monitor:{password}"));
+        assert_eq!(client.send("GET", &url, &[("Authorization", &login)], None)?.0, status);
+    }
+    eventually(|| {
+        let log = fs::read_to_string(directory.join("out/node-1/audit.log"))?;
+        ensure!(log.contains("KELDA_ADMIN"), "{log}");
+        Ok(())
+    })
 }
 
 /// Runs the service's command and variables without a container, on loopback.
