@@ -191,19 +191,19 @@ impl BrokerConfig {
                  PLAIN or mutual TLS between controllers"
             ));
         }
-        if let Some((host, _)) = &self.admin_listener
-            && host != "localhost"
-            && !host.parse::<std::net::IpAddr>().is_ok_and(|address| address.is_loopback())
+        let is_of_own_role =
+            |it: &&Listener| self.roles.broker != self.controller_listener_names.contains(&it.name);
+        let offers_tls = settings.text("kelda.admin.security.protocol") == "SSL"
+            || self
+                .listeners
+                .iter()
+                .filter(is_of_own_role)
+                .any(|it| it.security_protocol.uses_tls());
+        if self.admin_listener.as_ref().is_some_and(|(host, _)| !listener::is_loopback(host))
+            && !settings.text("kelda.admin.username").is_empty()
+            && !offers_tls
         {
-            let has_login = !settings.text("kelda.admin.username").is_empty();
-            let uses_tls = settings.text("kelda.admin.security.protocol") == "SSL";
-            let needs_certificate =
-                uses_tls && settings.text(&prefixed("kelda_admin", CLIENT_AUTH)) == "required";
-            if has_login && !uses_tls {
-                warnings.push("kelda.admin.password crosses the network in clear text: set kelda.admin.security.protocol=SSL".to_owned());
-            } else if !has_login && !needs_certificate && self.authorizer().is_some() {
-                warnings.push("the admin listener shows topic, group and client names regardless of ACLs: set kelda.admin.username and kelda.admin.password".to_owned());
-            }
+            warnings.push("kelda.admin.password crosses the network in clear text: set kelda.admin.security.protocol=SSL".to_owned());
         }
         warnings
     }

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use axum::http::{HeaderMap, Method, StatusCode, header};
+use axum::http::{HeaderMap, Method, StatusCode, Version, header};
 
 use crate::problem::Problem;
 use crate::{Logins, Settings, Visitor};
@@ -77,15 +77,29 @@ pub(crate) fn check_site(
     Err(Problem::new(StatusCode::FORBIDDEN, "Cross-site request", detail))
 }
 
-/// Whether the browser runs on this machine.
-pub(crate) fn is_local(visitor: &Visitor, headers: &HeaderMap) -> bool {
-    // Sidecars connect from other addresses of 127.0.0.0/8.
-    let loopback = [IpAddr::from(Ipv4Addr::LOCALHOST), Ipv6Addr::LOCALHOST.into()];
-    let is_loopback = |address: IpAddr| loopback.contains(&address.to_canonical());
-    let host = host(headers);
-    is_loopback(visitor.address.ip())
-        && (host.eq_ignore_ascii_case("localhost") || host.parse().is_ok_and(is_loopback))
-        && !headers.keys().any(|name| PROXY_HEADERS.iter().any(|it| name.as_str().starts_with(it)))
+impl Visitor {
+    /// Whether the client runs on this machine, and not behind a proxy.
+    #[must_use]
+    pub fn is_local(&self, version: Version, headers: &HeaderMap) -> bool {
+        // Sidecars connect from other addresses of 127.0.0.0/8.
+        let loopback = [IpAddr::from(Ipv4Addr::LOCALHOST), Ipv6Addr::LOCALHOST.into()];
+        let is_loopback = |address: IpAddr| loopback.contains(&address.to_canonical());
+        let is_of_proxy = |name: &str| PROXY_HEADERS.iter().any(|it| name.starts_with(it));
+        let host = host(headers);
+        is_loopback(self.address.ip())
+            && (host.eq_ignore_ascii_case("localhost") || host.parse().is_ok_and(is_loopback))
+            && !headers.keys().any(|name| is_of_proxy(name.as_str()))
+            // No browser uses this version. nginx does, and adds no header of its own by default.
+            && version != Version::HTTP_10
+    }
+
+    /// Whether a login would cross the network in clear text, although clients use TLS.
+    #[must_use]
+    pub fn must_use_tls(&self, headers: &HeaderMap) -> bool {
+        let is_forwarded_in_clear =
+            text(headers, "x-forwarded-proto").is_some_and(|it| it.eq_ignore_ascii_case("http"));
+        self.clients_use_tls && !self.is_tls && (!self.is_on_this_machine || is_forwarded_in_clear)
+    }
 }
 
 /// The principal of a request without a session, if it gets one.
@@ -93,13 +107,13 @@ pub(crate) fn user(
     settings: &Settings,
     logins: Logins,
     visitor: &Visitor,
-    headers: &HeaderMap,
+    is_local: bool,
 ) -> Option<User> {
     if let Some(name) = &visitor.certificate {
         return Some(User::Certificate(name.clone()));
     }
     // The admin login is for monitoring. It must not read what the listeners protect.
-    let is_trusted = visitor.has_admin_login || is_local(visitor, headers);
+    let is_trusted = visitor.has_admin_login || is_local;
     (settings.is_open || (logins == Logins::None && is_trusted)).then_some(User::Anonymous)
 }
 
@@ -123,6 +137,15 @@ pub(crate) fn refusal(logins: Logins) -> Problem {
     Problem::new(StatusCode::FORBIDDEN, title, detail)
 }
 
+pub(crate) fn needs_https(headers: &HeaderMap) -> Problem {
+    let detail = format!(
+        "This cluster uses TLS, so it accepts no password from another machine without it. Open \
+         https://{}/console.",
+        text(headers, header::HOST).unwrap_or_default()
+    );
+    Problem::new(StatusCode::FORBIDDEN, "HTTPS is required", detail)
+}
+
 pub(crate) fn actions_off() -> Problem {
     let detail = "This broker's console is read-only. `kelda.console.actions=loopback` enables \
         changes for browsers on its own machine, and `on` for all of its users.";
@@ -141,6 +164,35 @@ mod tests {
     fn headers(text: &'static str) -> HeaderMap {
         let pairs = text.split(' ').filter_map(|pair| pair.split_once('='));
         pairs.map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect()
+    }
+
+    fn visitor(address: &str) -> Visitor {
+        let address: std::net::SocketAddr = address.parse().unwrap();
+        Visitor {
+            address,
+            is_tls: false,
+            is_on_this_machine: address.ip().to_canonical().is_loopback(),
+            clients_use_tls: false,
+            certificate: None,
+            has_admin_login: false,
+        }
+    }
+
+    #[test]
+    fn a_login_from_another_machine_needs_tls_if_clients_use_it() {
+        let (local, remote) = ("127.0.0.1:1", "192.0.2.1:1");
+        for (address, text, clients_use_tls, is_tls, expected) in [
+            (remote, "", true, false, true),
+            (remote, "x-forwarded-proto=https origin=https://kafka1", true, false, true),
+            (remote, "", true, true, false),
+            (remote, "", false, false, false),
+            (local, "", true, false, false),
+            (local, "x-forwarded-proto=https", true, false, false),
+            (local, "x-forwarded-proto=http", true, false, true),
+        ] {
+            let visitor = Visitor { is_tls, clients_use_tls, ..visitor(address) };
+            assert_eq!(visitor.must_use_tls(&headers(text)), expected, "{visitor:?} {text}");
+        }
     }
 
     #[test]
@@ -177,9 +229,9 @@ mod tests {
             (remote, "host=kafka1", true, Logins::None, false, true),
             (remote, "host=kafka1", false, Logins::Passwords, true, true),
         ] {
-            let address = address.parse().unwrap();
-            let visitor = Visitor { address, is_tls: false, certificate: None, has_admin_login };
-            let found = user(&settings(is_open), logins, &visitor, &headers(text));
+            let visitor = Visitor { has_admin_login, ..visitor(address) };
+            let is_local = visitor.is_local(Version::HTTP_11, &headers(text));
+            let found = user(&settings(is_open), logins, &visitor, is_local);
             assert_eq!(found, is_served.then_some(User::Anonymous), "{visitor:?} {text}");
         }
     }

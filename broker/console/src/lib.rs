@@ -48,7 +48,7 @@ pub trait Backend: Send + Sync {
     fn logins(&self) -> Logins;
 
     /// Checks a password, and returns the name of its principal and the longest session. May block.
-    fn log_in(&self, user: &str, password: &str, client: SocketAddr) -> Option<(String, Duration)>;
+    fn log_in(&self, user: &str, password: &str, visitor: &Visitor) -> Option<(String, Duration)>;
 
     /// A digest of all that decides whether this user's password is accepted. A session ends when
     /// the digest changes. Every page calls this, so it must not block.
@@ -136,8 +136,12 @@ pub struct Visitor {
     pub address: SocketAddr,
     /// Whether the connection has TLS.
     pub is_tls: bool,
+    /// Whether the connection comes from an address of this machine.
+    pub is_on_this_machine: bool,
+    /// Whether the node has TLS for its clients, and so for this port.
+    pub clients_use_tls: bool,
     /// The name of the principal of a verified client certificate.
     pub certificate: Option<String>,
-    /// Whether the listener has checked `kelda.admin.username` and its password.
+    /// Whether the request has `kelda.admin.username` and its password.
     pub has_admin_login: bool,
 }

@@ -9,7 +9,7 @@ use axum::Router;
 use axum::body::to_bytes;
 use axum::extract::{Request, State};
 use axum::http::request::Parts;
-use axum::http::{HeaderValue, Method, StatusCode, Uri, Version, header};
+use axum::http::{HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{Html, IntoResponse, Redirect, Response};
 use axum::routing::any;
 use maud::Markup;
@@ -169,20 +169,18 @@ impl Console {
     }
 
     async fn respond(&self, frame: &mut Frame, request: Request) -> Result<Response, Problem> {
-        let (mut request, body) = request.into_parts();
-        if request.version == Version::HTTP_10 {
-            // No browser uses this version. nginx does, and adds no header of its own by default.
-            request.headers.insert(header::VIA, HeaderValue::from_static("1.0 proxy"));
-        }
-        let Parts { method, uri, headers, .. } = &request;
+        let (request, body) = request.into_parts();
+        let Parts { method, uri, version, headers, .. } = &request;
         let visitor: &Visitor = request.extensions.get().ok_or_else(|| internal("No visitor."))?;
         access::check_site(&self.settings, method, headers)?;
         let logins = self.backend.logins();
-        frame.has_login_form = logins == Logins::Passwords;
-        let token = login::token(self.settings.node_id, headers).unwrap_or_default();
+        let needs_https = logins == Logins::Passwords && visitor.must_use_tls(headers);
+        frame.has_login_form = logins == Logins::Passwords && !needs_https;
+        let token = login::token(self.settings.node_id, headers).filter(|_| !needs_https);
+        let token = token.unwrap_or_default();
         let is_https = visitor.is_tls
             || headers.get(header::ORIGIN).is_some_and(|it| it.as_bytes().starts_with(b"https:"));
-        let is_local = access::is_local(visitor, headers);
+        let is_local = visitor.is_local(*version, headers);
         let (is_exposed, actor) = (!is_https && !is_local, self.backend.for_actions(is_local));
         frame.may_act = actor.is_some();
         let is_action = uri.path().starts_with(actions::PREFIX);
@@ -194,17 +192,18 @@ impl Console {
             page(frame, status, "Log in", &login::form(next, has_failed, is_exposed))
         };
         match (method.as_str(), uri.path()) {
+            (_, "/console/login") if needs_https => return Err(access::needs_https(headers)),
             ("POST", "/console/login") if frame.has_login_form => {
                 let body = to_bytes(body, FORM_BYTES_MAX).await;
                 let fields = Query::new("", &body.map_err(|it| Problem::invalid(it.to_string()))?);
                 let next = login::destination(fields.get("next")).to_owned();
-                let (backend, address) = (Arc::clone(&self.backend), visitor.address);
+                let (backend, client) = (Arc::clone(&self.backend), visitor.clone());
                 // Read first, so that a change during the check also ends the session.
                 let digest = backend.credentials_digest(fields.get("user"));
                 let check =
-                    move || backend.log_in(fields.get("user"), fields.get("password"), address);
+                    move || backend.log_in(fields.get("user"), fields.get("password"), &client);
                 return Ok(
-                    match on_thread(&self.logins, address.ip().to_string(), check).await? {
+                    match on_thread(&self.logins, visitor.address.ip().to_string(), check).await? {
                         Some((name, limit)) => {
                             let token = self.sessions().open(&name, digest, limit, Instant::now());
                             redirect(&token, &next)
@@ -231,7 +230,7 @@ impl Console {
         let session = self.sessions().user(token, digest_of, Instant::now());
         frame.user = session
             .map(User::Session)
-            .or_else(|| access::user(&self.settings, logins, visitor, headers));
+            .or_else(|| access::user(&self.settings, logins, visitor, is_local));
         let query = query_of(uri);
         match (frame.user.clone(), actor) {
             (Some(_), None) if is_action => Err(access::actions_off()),
@@ -257,6 +256,7 @@ impl Console {
                 let next = if *method == Method::POST { String::new() } else { query.with(&[]) };
                 Ok(form(frame, StatusCode::FORBIDDEN, &next, false))
             }
+            (None, _) if needs_https => Err(access::needs_https(headers)),
             (None, _) => Err(access::refusal(logins)),
         }
     }

@@ -1,5 +1,6 @@
 //! Checks a password or a token against the SASL listeners, for logins over HTTP.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use kelda_client::clock::wall_clock;
@@ -7,7 +8,7 @@ use kelda_sasl::{ClientConfig, Credentials, Identity, Mechanism, ServerStep};
 use sha2::{Digest, Sha256};
 
 use super::listener::{ListenerSecurity, Sasl};
-use super::{Security, is_of_broker};
+use super::{Security, is_http, is_of_broker};
 
 const WITH_PASSWORD: [Mechanism; 3] =
     [Mechanism::Plain, Mechanism::ScramSha256, Mechanism::ScramSha512];
@@ -25,7 +26,7 @@ fn messages(client: &ClientConfig) -> impl FnMut(&[u8]) -> Option<Vec<u8>> + use
 }
 
 impl Security {
-    fn of_clients(&self) -> impl Iterator<Item = std::sync::Arc<ListenerSecurity>> {
+    fn of_clients(&self) -> impl Iterator<Item = Arc<ListenerSecurity>> {
         self.listeners().into_iter().filter(|it| is_of_broker(&self.config, &it.endpoint))
     }
 
@@ -34,6 +35,31 @@ impl Security {
         self.of_clients().any(|listener| {
             listener.sasl.is_some()
                 || listener.tls().is_some_and(kelda_tls::Server::requests_certificate)
+        })
+    }
+
+    /// The broker listeners, or the listeners of a node that is only a controller.
+    fn of_own_role(&self) -> impl Iterator<Item = Arc<ListenerSecurity>> {
+        self.listeners().into_iter().filter(|it| match self.config.roles.broker {
+            true => is_of_broker(&self.config, &it.endpoint),
+            false => !is_http(&it.endpoint),
+        })
+    }
+
+    /// Whether no listener serves a client without a login.
+    pub(crate) fn requires_login(&self) -> bool {
+        self.of_own_role().all(|listener| {
+            listener.sasl.is_some()
+                || listener.tls().is_some_and(kelda_tls::Server::requires_certificate)
+        })
+    }
+
+    /// The listener whose TLS settings an HTTP listener without its own uses: preferably one that
+    /// asks for no certificate, and that is not meant for the nodes.
+    pub(crate) fn tls_of_clients(&self) -> Option<Arc<ListenerSecurity>> {
+        self.of_own_role().filter(|it| it.tls().is_some()).min_by_key(|it| {
+            let asks = it.tls().map(|tls| (tls.requires_certificate(), tls.requests_certificate()));
+            (asks, self.config.inter_broker_listener.as_ref() == Some(&it.endpoint.name))
         })
     }
 

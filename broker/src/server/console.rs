@@ -12,15 +12,16 @@ use std::time::Duration;
 use axum::Router;
 use kelda_client::registry::Transport;
 use kelda_config::BrokerConfig;
-use kelda_console::{Backend, Logins, Permission, Settings};
+use kelda_console::{Backend, Logins, Permission, Settings, Visitor};
 
 use self::registry::{Access, External};
-use super::http_security::{events, failure_delay};
+use super::http_security::{LoginEvents, failure_delay, hosts};
 use crate::api::relay::{self, Power};
 use crate::core::shared::Shared;
 use crate::net::authenticator::Stored;
 use crate::net::principal::Principal;
-use crate::security::events::{Attempt, Events};
+use crate::security::ADMIN;
+use crate::security::events::Attempt;
 
 const ACTIONS: &str = "kelda.console.actions";
 
@@ -28,7 +29,7 @@ const ACTIONS: &str = "kelda.console.actions";
 struct Broker {
     /// Weak, so that a page under way does not keep a stopping broker alive.
     shared: Weak<Shared>,
-    events: Arc<Events>,
+    events: Arc<LoginEvents>,
     failure_delay: Duration,
     external: Option<Arc<External>>,
     power: Power,
@@ -72,9 +73,9 @@ pub(super) fn routes(shared: &Arc<Shared>) -> Option<Router> {
         node_id: shared.node_id().0,
         bootstrap: relay::BOOTSTRAP.to_owned(),
         is_open,
-        hosts: known_hosts(config),
+        hosts: hosts::known(config),
     };
-    let (events, failure_delay) = (Arc::new(events(config)), failure_delay(config));
+    let (events, failure_delay) = (Arc::new(LoginEvents::new(ADMIN)), failure_delay(config));
     let external = External::of(config).map(Arc::new);
     let broker = Broker {
         shared: Arc::downgrade(shared),
@@ -86,20 +87,6 @@ pub(super) fn routes(shared: &Arc<Shared>) -> Option<Router> {
     Some(kelda_console::routes(Arc::new(broker), settings))
 }
 
-/// The DNS names by which browsers may reach this node.
-pub(super) fn known_hosts(config: &BrokerConfig) -> Vec<String> {
-    // A wildcard listener advertises the qualified form of this name.
-    let machine = kelda_config::host_name::short();
-    let listeners = config.advertised_listeners.iter().chain(&config.listeners);
-    let hosts = listeners.map(|it| it.host.as_str());
-    let hosts = hosts.chain(config.admin_listener.iter().map(|(host, _)| host.as_str()));
-    let hosts = hosts.chain(config.settings.list("kelda.console.hosts"));
-    let is_advertised =
-        config.advertised_listeners.iter().any(|it| it.host.split('.').next() == Some(&machine));
-    let hosts = hosts.chain(is_advertised.then_some(machine.as_str()));
-    hosts.filter(|host| !host.is_empty()).map(str::to_owned).collect()
-}
-
 impl Backend for Broker {
     fn logins(&self) -> Logins {
         match self.shared.upgrade() {
@@ -109,16 +96,16 @@ impl Backend for Broker {
         }
     }
 
-    fn log_in(&self, user: &str, password: &str, client: SocketAddr) -> Option<(String, Duration)> {
+    fn log_in(&self, user: &str, password: &str, visitor: &Visitor) -> Option<(String, Duration)> {
         let shared = self.shared.upgrade()?;
         let stored = Stored(&shared.controller.image());
         let login = shared.security.check_password(user, password, &stored);
-        let attempt = Attempt::first(client);
+        let (events, attempt) = (self.events.of(visitor), Attempt::first(visitor.address));
         if let Some((name, _)) = &login {
-            self.events.succeeded(attempt, &Principal::user(name), false);
+            events.succeeded(attempt, &Principal::user(name), false);
         } else {
             let cause = "no SASL listener accepts this user name and password";
-            self.events.failed(attempt, Some(user), cause);
+            events.failed(attempt, Some(user), cause);
             std::thread::sleep(self.failure_delay);
         }
         login

@@ -17,7 +17,7 @@ use storage::format::meta_properties::MetaProperties;
 use storage::format::names::META_PROPERTIES;
 
 use super::http::Admin;
-use super::http_security::Protection;
+use super::http_security::admin::Guard;
 use super::{ServerError, bind_admin};
 use crate::net::dial::Destination;
 use crate::net::link::Link;
@@ -96,8 +96,8 @@ async fn serve_liveness(
     tokio::time::sleep(LIVENESS_AFTER).await;
     if let Some(socket) = bind_admin(config)? {
         let security = Security::load(&Arc::new(config.clone())).map_err(ServerError::Refused)?;
-        let protection = Protection::new(config, &security);
-        *admin = Some(Admin::wait_with(&socket, protection, Arc::clone(dialer))?);
+        let guard = Guard::before_metadata(config, &security);
+        *admin = Some(Admin::wait_with(&socket, guard, Arc::clone(dialer))?);
     }
     service_manager::waiting_for(Some(format!("a controller in {}", known.setting)));
     std::future::pending().await

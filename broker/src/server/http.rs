@@ -25,7 +25,7 @@ use tokio::sync::oneshot;
 use self::listener::{Handler, HttpListener, Limits};
 use self::probes::Probe;
 use self::scrapes::Scrapes;
-use super::http_security::Protection;
+use super::http_security::admin::Guard;
 use crate::cluster::restart::Local;
 use crate::coordination::host;
 use crate::core::shared::Shared;
@@ -64,16 +64,16 @@ impl Admin {
     /// The response names the controllers that `dialer` cannot reach.
     pub(super) fn wait_with(
         socket: &std::net::TcpListener,
-        protection: Protection,
+        guard: Guard,
         dialer: Arc<Dialer>,
     ) -> io::Result<Self> {
-        Self::wait_for_quorum(socket, protection, dialer, Arc::default(), Arc::default())
+        Self::wait_for_quorum(socket, guard, dialer, Arc::default(), Arc::default())
     }
 
     /// As [`Self::wait_with`]. Once `quorum` is set, the response names a conflict of histories.
     pub(super) fn wait_for_quorum(
         socket: &std::net::TcpListener,
-        protection: Protection,
+        guard: Guard,
         dialer: Arc<Dialer>,
         quorum: Arc<std::sync::OnceLock<crate::kraft::ActiveController>>,
         space: Arc<super::room::Wait>,
@@ -89,7 +89,7 @@ impl Admin {
             std::future::ready(probes::respond(Probe::Ready, &request, health))
         };
         let routes = Router::new().route("/livez", get(|| async { "ok\n" })).fallback(waits);
-        Self::serve_with(routes, socket.try_clone()?, protection)
+        Self::serve_with(routes, socket.try_clone()?, guard)
     }
 
     /// Starts to answer on a socket that does not block.
@@ -98,7 +98,9 @@ impl Admin {
     /// The operating system gives no thread.
     pub(crate) fn start(shared: Arc<Shared>, socket: std::net::TcpListener) -> io::Result<Self> {
         let scrapes = Arc::new(Scrapes::new(Arc::clone(&shared)));
-        let protection = Protection::new(&shared.config, &shared.security);
+        let guarded = Arc::clone(&shared);
+        let enforces_acls = move || guarded.authorizer.is_some();
+        let guard = Guard::new(&shared.config, &shared.security, enforces_acls);
         let console = super::console::routes(&shared);
         let [checked, live] = [(); 2].map(|()| Arc::clone(&shared));
         let probes = probes::routes(
@@ -118,15 +120,16 @@ impl Admin {
             .with_state(Served { shared, scrapes, is_told: Arc::default() })
             .merge(probes)
             .merge(console.unwrap_or_default());
-        Self::serve_with(routes, socket, protection)
+        Self::serve_with(routes, socket, guard)
     }
 
     pub(super) fn serve_with(
         routes: Router,
         socket: std::net::TcpListener,
-        protection: Protection,
+        guard: Guard,
     ) -> io::Result<Self> {
-        let routes = TowerToHyperService::new(protection.guard(routes));
+        let protection = guard.protection.clone();
+        let routes = TowerToHyperService::new(guard.around(routes));
         let handler: Handler = Arc::new(move |mut request, visitor| {
             request.extensions_mut().insert(visitor);
             Box::pin(routes.call(request).map(IntoResponse::into_response))

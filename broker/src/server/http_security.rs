@@ -1,68 +1,51 @@
-//! TLS of the HTTP listeners, and the optional login of the admin listener.
+//! What the HTTP listeners share: TLS, the check of `Host`, and the events of logins.
+
+pub(super) mod admin;
+pub(super) mod hosts;
 
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Router;
-use axum::extract::{Extension, Request, State};
-use axum::http::{HeaderMap, StatusCode, header};
-use axum::middleware::{Next, from_fn_with_state};
-use axum::response::{IntoResponse, Response};
+use axum::http::{HeaderMap, header};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use kelda_config::{BrokerConfig, Listener};
+use kelda_config::{BrokerConfig, Listener, SecurityProtocol};
 use kelda_console::Visitor;
 use kelda_tls::Side;
-use sha2::{Digest, Sha256};
-use subtle::ConstantTimeEq;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 
 use crate::security::events::{Attempt, Events};
-use crate::security::{ADMIN, Security, http_protocol};
+use crate::security::listener::ListenerSecurity;
+use crate::security::{Security, http_protocol};
 
-/// Probes of orchestrators and load balancers carry no credentials.
-const OPEN_ROUTES: [&str; 4] = ["/livez", "/readyz", "/readyz/news", "/healthz"];
+/// The first byte of a TLS connection. No HTTP request starts with it.
+const TLS_HANDSHAKE: u8 = 0x16;
 
-/// Marks a request to an open route whose response must have no topics, paths or addresses.
-#[derive(Clone, Copy)]
-pub(super) struct WithoutLogin;
+pub(super) const USE_HTTPS: &str =
+    "This cluster uses TLS, so a login from another machine needs https:// on this port";
 
 pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
-/// What an HTTP listener requires of its clients. The default is nothing.
-#[derive(Clone, Default)]
-pub(crate) struct Protection {
-    /// With the listener's name.
-    tls: Option<(Arc<Security>, &'static str)>,
-    login: Option<Arc<Login>>,
-}
+/// Logs and audits the logins on an HTTP listener, with the protocol of each connection.
+pub(super) struct LoginEvents([Events; 2]);
 
-struct Login {
-    /// Of `user:password`. Digests have one length, so the comparison reveals none.
-    digest: Vec<u8>,
-    events: Events,
-    failure_delay: Duration,
-}
+impl LoginEvents {
+    pub(super) fn new(name: &str) -> Self {
+        Self([SecurityProtocol::Plaintext, SecurityProtocol::Ssl].map(|security_protocol| {
+            let (name, host) = (name.to_owned(), String::new());
+            Events::new(&Listener { name, host, port: 0, security_protocol })
+        }))
+    }
 
-/// Logs and audits logins on the admin listener.
-pub(super) fn events(config: &BrokerConfig) -> Events {
-    events_of(config, ADMIN)
-}
-
-pub(super) fn events_of(config: &BrokerConfig, name: &str) -> Events {
-    let security_protocol = http_protocol(&config.settings, name);
-    Events::new(&Listener {
-        name: name.to_owned(),
-        host: String::new(),
-        port: 0,
-        security_protocol,
-    })
+    pub(super) fn of(&self, visitor: &Visitor) -> &Events {
+        &self.0[usize::from(visitor.is_tls)]
+    }
 }
 
 pub(super) fn failure_delay(config: &BrokerConfig) -> Duration {
@@ -70,96 +53,100 @@ pub(super) fn failure_delay(config: &BrokerConfig) -> Duration {
     Duration::from_millis(u64::try_from(delay_ms).unwrap_or(0))
 }
 
+/// How an HTTP listener opens connections. With the protocol `SSL`, it serves only HTTPS, with its
+/// own settings. Otherwise it serves HTTP, and also HTTPS if a Kafka listener has TLS to lend.
+#[derive(Clone)]
+pub(crate) struct Protection {
+    security: Arc<Security>,
+    name: &'static str,
+    has_own_tls: bool,
+    hosts: Arc<[String]>,
+    events: Arc<LoginEvents>,
+}
+
 impl Protection {
-    pub(crate) fn new(config: &BrokerConfig, security: &Arc<Security>) -> Self {
-        let settings = &config.settings;
-        let user = settings.text("kelda.admin.username");
-        let login = (!user.is_empty()).then(|| {
-            let digest =
-                Sha256::digest(format!("{user}:{}", settings.text("kelda.admin.password")));
-            Arc::new(Login {
-                digest: digest.to_vec(),
-                events: events(config),
-                failure_delay: failure_delay(config),
-            })
-        });
-        Self { login, ..Self::without_login(config, security, ADMIN) }
+    pub(super) fn new(config: &BrokerConfig, security: &Arc<Security>, name: &'static str) -> Self {
+        Self {
+            security: Arc::clone(security),
+            name,
+            has_own_tls: http_protocol(&config.settings, name).uses_tls(),
+            hosts: hosts::known(config).into(),
+            events: Arc::new(LoginEvents::new(name)),
+        }
     }
 
-    pub(super) fn without_login(
-        config: &BrokerConfig,
-        security: &Arc<Security>,
-        name: &'static str,
-    ) -> Self {
-        let uses_tls = http_protocol(&config.settings, name).uses_tls();
-        Self { tls: uses_tls.then(|| (Arc::clone(security), name)), login: None }
+    /// The listener whose TLS settings apply.
+    fn tls_listener(&self) -> Option<Arc<ListenerSecurity>> {
+        match self.has_own_tls {
+            true => self.security.listener(self.name),
+            false => self.security.tls_of_clients(),
+        }
     }
 
-    /// Runs the TLS handshake, if the listener has TLS.
+    /// Whether the listener's own settings admit only clients with a certificate.
+    fn requires_certificate(&self) -> bool {
+        let own = self.tls_listener().filter(|_| self.has_own_tls);
+        own.is_some_and(|it| it.tls().is_some_and(kelda_tls::Server::requires_certificate))
+    }
+
+    /// Runs the TLS handshake, if the connection has TLS.
     pub(super) async fn open(
         &self,
         stream: TcpStream,
         address: SocketAddr,
     ) -> io::Result<(Box<dyn Stream>, Visitor)> {
-        let (is_tls, has_admin_login) = (self.tls.is_some(), self.login.is_some());
-        let visitor = Visitor { address, is_tls, certificate: None, has_admin_login };
-        let Some((security, name)) = &self.tls else { return Ok((Box::new(stream), visitor)) };
+        let (listener, peer) = (self.tls_listener(), address.ip().to_canonical());
+        let visitor = Visitor {
+            address,
+            is_tls: false,
+            is_on_this_machine: peer.is_loopback()
+                || peer == stream.local_addr()?.ip().to_canonical(),
+            clients_use_tls: listener.is_some(),
+            certificate: None,
+            has_admin_login: false,
+        };
+        if !self.has_own_tls && (listener.is_none() || !starts_handshake(&stream).await?) {
+            return Ok((Box::new(stream), visitor));
+        }
+        let visitor = Visitor { is_tls: true, ..visitor };
         let not_loaded = || io::Error::other("the key store is not loaded");
-        let listener = security.listener(name).ok_or_else(not_loaded)?;
+        let listener = listener.ok_or_else(not_loaded)?;
         let server = listener.tls().ok_or_else(not_loaded)?;
+        let events = if self.has_own_tls { &*listener.events } else { self.events.of(&visitor) };
         let acceptor = TlsAcceptor::from(server.config());
         let stream = acceptor.accept(stream).await.inspect_err(|error| {
             if let Some(cause) = kelda_tls::explain_io(error, Side::Server) {
-                listener.events.failed(
-                    Attempt::first(address),
-                    None,
-                    &format!("TLS handshake: {cause}"),
-                );
+                events.failed(Attempt::first(address), None, &format!("TLS handshake: {cause}"));
             }
         })?;
-        // A certificate that no mapping rule matches has no principal, but may read metrics.
-        let certificate = server.principal(stream.get_ref().1.peer_certificates()).ok().flatten();
+        // A certificate that no mapping rule matches has no principal. On a SASL listener, none has.
+        let principal = server.principal(stream.get_ref().1.peer_certificates()).ok().flatten();
+        let certificate = principal.filter(|_| listener.sasl.is_none());
         Ok((Box::new(stream), Visitor { certificate, ..visitor }))
     }
 
-    /// The routes behind the login, if there is one.
-    pub(super) fn guard(&self, routes: Router) -> Router {
-        match &self.login {
-            Some(login) => routes.layer(from_fn_with_state(Arc::clone(login), check)),
-            None => routes,
+    /// Refuses a host name that a web site could have pointed at this node.
+    ///
+    /// # Errors
+    /// The text of the response.
+    pub(super) fn check_host(&self, visitor: &Visitor, headers: &HeaderMap) -> Result<(), String> {
+        let is_certified = |host: &str| {
+            let listener = self.tls_listener().filter(|_| visitor.is_tls);
+            listener.is_some_and(|it| it.tls().is_some_and(|tls| tls.is_valid_for(host)))
+        };
+        match kelda_console::unknown_host(&self.hosts, headers) {
+            Some(host) if hosts::is_public(host) && !is_certified(host) => {
+                Err(format!("To use the name '{host}', add it to kelda.console.hosts"))
+            }
+            _ => Ok(()),
         }
     }
 }
 
-async fn check(
-    State(login): State<Arc<Login>>,
-    Extension(visitor): Extension<Visitor>,
-    mut request: Request,
-    next: Next,
-) -> Response {
-    if login.accepts(basic_credentials(request.headers()), visitor.address).await {
-        return next.run(request).await;
-    }
-    if OPEN_ROUTES.contains(&request.uri().path()) {
-        request.extensions_mut().insert(WithoutLogin);
-        return next.run(request).await;
-    }
-    let challenge = [(header::WWW_AUTHENTICATE, "Basic realm=\"kelda\", charset=\"UTF-8\"")];
-    (StatusCode::UNAUTHORIZED, challenge, "login required\n").into_response()
-}
-
-impl Login {
-    /// A wrong password is logged and delayed on every route, because every route reveals it.
-    async fn accepts(&self, given: Option<Vec<u8>>, address: SocketAddr) -> bool {
-        let Some(given) = given else { return false };
-        if Sha256::digest(given).as_slice().ct_eq(&self.digest).into() {
-            return true;
-        }
-        let cause = "the credentials differ from kelda.admin.username and kelda.admin.password";
-        self.events.failed(Attempt::first(address), None, cause);
-        tokio::time::sleep(self.failure_delay).await;
-        false
-    }
+async fn starts_handshake(stream: &TcpStream) -> io::Result<bool> {
+    let mut first = [0];
+    stream.peek(&mut first).await?;
+    Ok(first == [TLS_HANDSHAKE])
 }
 
 pub(super) fn basic_credentials(headers: &HeaderMap) -> Option<Vec<u8>> {

@@ -37,7 +37,7 @@ use tokio::task::AbortHandle;
 
 use self::http::Admin;
 use self::http::listener::HttpListener;
-use self::http_security::Protection;
+use self::http_security::admin::Guard;
 use self::member::Member;
 use self::shutdown::Shutdown;
 use crate::cluster::apply;
@@ -234,15 +234,9 @@ impl Server {
         let (quorum, space) =
             (Arc::new(std::sync::OnceLock::new()), Arc::new(room::Wait::default()));
         let wait = |socket| {
-            let (protection, dialer) =
-                (Protection::new(&config, &security), Arc::clone(&security.to_controllers));
-            Admin::wait_for_quorum(
-                socket,
-                protection,
-                dialer,
-                Arc::clone(&quorum),
-                Arc::clone(&space),
-            )
+            let (guard, dialer) =
+                (Guard::before_metadata(&config, &security), Arc::clone(&security.to_controllers));
+            Admin::wait_for_quorum(socket, guard, dialer, Arc::clone(&quorum), Arc::clone(&space))
         };
         let waiting = admin.as_ref().map(wait).transpose()?;
         let mut prefix = prefix_owner::Check::new(remote_storage.as_deref(), &space);

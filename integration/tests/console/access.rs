@@ -27,7 +27,7 @@ fn without_authentication_only_a_local_browser_is_served() -> Result<()> {
         ("GET /console", proxied, 403),
         ("GET /console", ("Origin", "http://other.example"), 403),
         ("DELETE /console/topics/t", ("Origin", &format!("http://{admin}")), 405),
-        ("GET /metrics", ("Host", "other.example"), 200),
+        ("GET /metrics", ("Host", "other.example"), 421),
         ("GET /", ("Accept", "text/html"), 303),
         ("GET /", ("Accept", "*/*"), 200),
     ] {
@@ -153,6 +153,6 @@ fn a_client_certificate_is_a_principal_and_the_admin_login_is_not() -> Result<()
     let (login, store) = ("b3BzOnNlY3JldA==", pki.issue("dave", "CN=dave")?);
     let certificate = [("ssl.keystore.location", &*store)];
     contains_all(&get(&certificate, login)?, &["200 OK", "User:CN=dave"])?;
-    contains_all(&get(&certificate, "none")?, &["401 Unauthorized"])?;
+    contains_all(&get(&certificate, "none")?, &["200 OK", "User:CN=dave"])?;
     contains_all(&get(&[], login)?, &["403 Forbidden", "A client certificate is required"])
 }

@@ -1,7 +1,6 @@
 //! The REST API on running brokers. The unit tests of `kelda-schema` cover its rules.
 
 use std::collections::BTreeSet;
-use std::io::Write;
 use std::net::TcpStream;
 use std::thread;
 
@@ -83,23 +82,6 @@ fn writes_wait_for_the_other_registry_to_leave_its_group() -> Result<()> {
     let join = join.with_protocol_type("consumer".into()).with_rebalance_timeout_ms(60_000);
     success("JoinGroup", client.call(2, &join).error_code)?;
     assert_eq!(registry.http(2).register("s", &schema("c"))?, 3);
-    Ok(())
-}
-
-#[test]
-fn a_web_site_cannot_reach_the_registry_through_its_own_name() -> Result<()> {
-    let registry = Registry::start(1, &[("kelda.console.hosts", "known.example")])?;
-    for (host, agent, status) in [
-        ("site.example", "Mozilla/5.0", 421),
-        ("known.example", "Mozilla/5.0", 200),
-        ("site.example", "Java/17", 200),
-    ] {
-        let mut stream = TcpStream::connect(registry.address(1))?;
-        let headers = format!("Host: {host}\r\nUser-Agent: {agent}\r\nConnection: close\r\n");
-        stream.write_all(format!("GET /subjects HTTP/1.1\r\n{headers}\r\n").as_bytes())?;
-        let response = std::io::read_to_string(stream)?;
-        assert!(response.starts_with(&format!("HTTP/1.1 {status}")), "{response}");
-    }
     Ok(())
 }
 

@@ -98,7 +98,10 @@ fn discover(connect: &Connect, properties: &Properties) -> Result<Http, CliError
     brokers.sort_by_key(|broker| broker.address != bootstrap);
     let mut failure = None;
     for broker in brokers.iter().filter(|broker| !broker.is_fenced) {
-        let Some(url) = url_of(&mut cluster, broker, &bootstrap).transpose() else { continue };
+        let has_tls = connect.security.has_tls();
+        let Some(url) = url_of(&mut cluster, broker, &bootstrap, has_tls).transpose() else {
+            continue;
+        };
         let found = url.and_then(|url| {
             // The host of this URL already receives the Kafka login.
             let kafka = Connect { bootstrap_server: url.clone(), ..connect.clone() };
@@ -122,6 +125,7 @@ fn url_of(
     cluster: &mut Cluster,
     broker: &Broker,
     bootstrap: &str,
+    has_tls: bool,
 ) -> Result<Option<String>, CliError> {
     let configs = cluster.broker_configs(broker, &[LISTENER, PROTOCOL]).map_err(|it| match it {
         Refusal::Connection(error) => error.into(),
@@ -133,7 +137,9 @@ fn url_of(
     })?;
     let get = |name| configs.get(name).and_then(|it| it.value.as_deref()).unwrap_or("").trim();
     let port = get(LISTENER).rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
-    let scheme = if get(PROTOCOL).eq_ignore_ascii_case("SSL") { "https" } else { "http" };
+    // A broker whose clients use TLS offers it on the registry's port too.
+    let scheme =
+        if has_tls || get(PROTOCOL).eq_ignore_ascii_case("SSL") { "https" } else { "http" };
     let [bound, bootstrap, advertised] = [get(LISTENER), bootstrap, &broker.address].map(host);
     let is_only_local = is_loopback(bound) && is_loopback(bootstrap) && !is_loopback(advertised);
     let name = if is_only_local { bootstrap } else { advertised };

@@ -1,6 +1,7 @@
-//! The addresses of the HTTP listeners.
+//! The addresses and protocols of the HTTP listeners.
 
 use super::{BrokerConfig, Reader};
+use crate::security::prefixed;
 
 pub(super) const SCHEMA_REGISTRY: &str = "kelda.schema.registry.listener";
 
@@ -23,10 +24,24 @@ impl Reader<'_> {
             );
             self.refuse(name, expected.as_str());
         }
+        if address.is_some() {
+            self.http_tls(name.trim_end_matches(".listener"));
+        }
         address
     }
 
-    /// DescribeConfigs shows the URL, so it must not have a password.
+    /// A listener's own TLS settings apply only with its protocol. `stem` starts its settings' names.
+    fn http_tls(&mut self, stem: &str) {
+        let protocol = format!("{stem}.security.protocol");
+        let (settings, prefix) = (self.settings, prefixed(&stem.replace('.', "_"), "ssl."));
+        let mut own = settings.iter().map(|(name, _)| name).filter(|it| it.starts_with(&prefix));
+        let asks = own.find(|name| !matches!(settings.text(name), "" | "none"));
+        if let Some(name) = asks.filter(|_| settings.text(&protocol) != "SSL") {
+            self.refuse(&protocol, format!("must be SSL when {name} is set"));
+        }
+    }
+
+    /// The login belongs in a file, which the broker reads again after a failure.
     pub(super) fn console_registry(&mut self) {
         let name = "kelda.console.schema.registry.url";
         if self.settings.text(name).contains('@') {

@@ -181,6 +181,15 @@ mod tests {
             (&[AUTHORIZER, "super.users=User:a;b"], "such as User:admin"),
             (&[AUTHORIZER, "early.start.listeners=X"], "X is not defined"),
             (&["kelda.admin.password=secret"], "required when kelda.admin.password"),
+            (&["kelda.admin.username=ops"], "required when kelda.admin.username"),
+            (&["listener.name.kelda_admin.ssl.keystore.location=/x"], "must be SSL when"),
+            (
+                &[
+                    "kelda.schema.registry.listener=:8081",
+                    "listener.name.kelda_schema_registry.ssl.client.auth=required",
+                ],
+                "kelda.schema.registry.security.protocol=PLAINTEXT: must be SSL when",
+            ),
             (
                 &[
                     "process.roles=broker",

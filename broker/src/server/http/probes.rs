@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use axum::Router;
-use axum::extract::Request;
+use axum::extract::{Extension, Request};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
@@ -13,7 +13,7 @@ use kelda_client::admin::{Condition, Finding};
 use crate::cluster::restart::{Local, Verdict, assess};
 use crate::health::readiness::{self, Readiness};
 use crate::kraft::ActiveController;
-use crate::server::http_security::WithoutLogin;
+use crate::server::http_security::admin::WithoutLogin;
 
 const JSON: &str = "format=json";
 
@@ -48,7 +48,7 @@ pub(in crate::server) fn routes(
         .route("/readyz", route(Probe::Ready))
         .route("/healthz", route(Probe::Healthy))
         .route("/diagnosis", route(Probe::Diagnosis))
-        .route("/can-stop", get(move || can_stop(local.clone())))
+        .route("/can-stop", get(move |hidden| can_stop(local.clone(), hidden)))
 }
 
 fn has_parameter(request: &Request, wanted: &str) -> bool {
@@ -65,14 +65,18 @@ fn rejoined(local: &Local, request: &Request, mut health: Readiness) -> Response
     respond(Probe::Ready, request, health)
 }
 
-async fn can_stop(local: Local) -> Response {
+async fn can_stop(local: Local, hidden: Option<Extension<WithoutLogin>>) -> Response {
     let costs = assess(&local).await;
     let (status, summary) = match costs.verdict() {
         Verdict::Safe => (StatusCode::OK, "safe to stop"),
         Verdict::Wait => (StatusCode::SERVICE_UNAVAILABLE, "not safe to stop yet"),
         Verdict::Unavoidable => (StatusCode::CONFLICT, "not safe to stop, and waiting cannot help"),
     };
-    let lines = [summary.to_owned()].into_iter().chain(costs.reasons());
+    let mut reasons = costs.reasons();
+    if hidden.is_some() && !reasons.is_empty() {
+        reasons = vec![Condition::DetailsHidden.summary().to_owned()];
+    }
+    let lines = [summary.to_owned()].into_iter().chain(reasons);
     (status, String::from_iter(lines.map(|line| line + "\n"))).into_response()
 }
 

@@ -17,8 +17,8 @@ use crate::runtime::budget::Owner;
 use crate::runtime::clock::monotonic;
 use crate::schema_registry::Lane;
 use crate::security::SCHEMA_REGISTRY;
-use crate::security::events::{Attempt, Events};
-use crate::server::http_security::{basic_credentials, events_of, failure_delay};
+use crate::security::events::Attempt;
+use crate::server::http_security::{LoginEvents, USE_HTTPS, basic_credentials, failure_delay};
 
 /// Every request carries its credentials, and checking a SCRAM password takes milliseconds.
 const CACHED_FOR: Duration = Duration::from_secs(60);
@@ -37,7 +37,7 @@ fn has_same_credentials(a: &Arc<MetadataImage>, b: &Arc<MetadataImage>) -> bool 
 
 struct Checker {
     shared: Arc<Shared>,
-    events: Events,
+    events: LoginEvents,
     cache: Mutex<Cache>,
 }
 
@@ -49,9 +49,15 @@ pub(super) struct Logins {
 impl Logins {
     pub(super) fn new(shared: &Arc<Shared>) -> Self {
         let cache = Mutex::new(Cache { image: shared.controller.image(), logins: HashMap::new() });
-        let events = events_of(&shared.config, SCHEMA_REGISTRY);
+        let events = LoginEvents::new(SCHEMA_REGISTRY);
         let checker = Arc::new(Checker { shared: Arc::clone(shared), events, cache });
         Self { checker, lane: Lane::default() }
+    }
+
+    /// Whether [`Self::principal`] fails unless the request's credentials are valid.
+    pub(super) fn checks(&self, headers: &HeaderMap) -> bool {
+        headers.contains_key(header::AUTHORIZATION)
+            && self.checker.shared.security.authenticates_clients()
     }
 
     pub(super) async fn principal(
@@ -63,6 +69,10 @@ impl Logins {
         let certificate = || visitor.certificate.as_deref().map(Principal::user);
         if !shared.security.authenticates_clients() {
             return Ok(certificate().unwrap_or_else(Principal::anonymous));
+        }
+        // Not 401, which would ask the client for its password.
+        if visitor.must_use_tls(headers) {
+            return Err(Response::error(403, USE_HTTPS));
         }
         let Some(credentials) = headers.get(header::AUTHORIZATION) else {
             let message =
@@ -83,9 +93,9 @@ impl Logins {
         digest: [u8; 32],
     ) -> Result<Principal, Response> {
         let (checker, headers) = (Arc::clone(&self.checker), headers.clone());
-        let attempt = Attempt::first(visitor.address);
+        let client = visitor.clone();
         let check =
-            move || checker.cached(&digest).or_else(|| checker.check(digest, &headers, attempt));
+            move || checker.cached(&digest).or_else(|| checker.check(digest, &headers, &client));
         if let Some(principal) =
             self.lane.enter(Owner::address(visitor.address.ip())).await?.run(check).await?
         {
@@ -114,7 +124,8 @@ impl Checker {
     }
 
     /// Blocks.
-    fn check(&self, digest: [u8; 32], headers: &HeaderMap, attempt: Attempt) -> Option<Principal> {
+    fn check(&self, digest: [u8; 32], headers: &HeaderMap, visitor: &Visitor) -> Option<Principal> {
+        let (events, attempt) = (self.events.of(visitor), Attempt::first(visitor.address));
         let (security, image) = (&self.shared.security, self.shared.controller.image());
         let basic = basic_credentials(headers).and_then(|it| String::from_utf8(it).ok());
         let basic = basic.as_deref().and_then(|it| it.split_once(':'));
@@ -128,11 +139,11 @@ impl Checker {
         };
         let Some((name, lifetime)) = login else {
             let cause = "no SASL listener accepts these credentials";
-            self.events.failed(attempt, basic.map(|(user, _)| user), cause);
+            events.failed(attempt, basic.map(|(user, _)| user), cause);
             return None;
         };
         let principal = Principal::user(&name).with_token(has_token);
-        self.events.succeeded(attempt, &principal, has_token);
+        events.succeeded(attempt, &principal, has_token);
         let mut cache = self.cache();
         if has_same_credentials(&cache.image, &image) {
             cache

@@ -51,8 +51,7 @@ struct Served {
     shared: Arc<Shared>,
     service: Service,
     logins: Logins,
-    /// The names by which browsers may reach a registry without a login.
-    hosts: Option<Vec<String>>,
+    protection: Protection,
 }
 
 /// `None` if the registry is off.
@@ -75,21 +74,21 @@ pub(super) fn start(shared: &Arc<Shared>, socket: TcpListener) -> io::Result<Htt
     socket2::SockRef::from(&socket).set_tcp_user_timeout(Some(BODY_TIMEOUT))?;
     let uses_tls = http_protocol(&config.settings, SCHEMA_REGISTRY).uses_tls();
     tracing::info!("schema registry: {}://{address}", if uses_tls { "https" } else { "http" });
-    if !uses_tls && !address.ip().is_loopback() && shared.security.authenticates_clients() {
+    let offers_tls = uses_tls || shared.security.tls_of_clients().is_some();
+    if !offers_tls && !address.ip().is_loopback() && shared.security.authenticates_clients() {
         tracing::warn!(
             "logins to the schema registry cross the network in clear text: set \
              kelda.schema.registry.security.protocol=SSL"
         );
     }
     let reader = service.clone().follow_topic();
-    let mut hosts = super::console::known_hosts(config);
-    hosts.extend(config.schema_registry_listener().map(|(host, _)| host));
-    let hosts = Some(hosts).filter(|_| !shared.security.authenticates_clients());
-    let served = Served { shared: Arc::clone(shared), service, logins: Logins::new(shared), hosts };
+    let protection = Protection::new(config, &shared.security, SCHEMA_REGISTRY);
+    let logins = Logins::new(shared);
+    let served =
+        Served { shared: Arc::clone(shared), service, logins, protection: protection.clone() };
     let served = Arc::new(served);
     let handler: Handler =
         Arc::new(move |request, visitor| Box::pin(handle(Arc::clone(&served), request, visitor)));
-    let protection = Protection::without_login(config, &shared.security, SCHEMA_REGISTRY);
     HttpListener::start(socket, handler, protection, LIMITS, reader)
 }
 
@@ -154,12 +153,6 @@ fn is_cross_site_form(headers: &HeaderMap) -> bool {
         && !content_type.is_some_and(|it| is_json(it) && !it.contains(','))
 }
 
-/// Serializers use any name of the node, and send none of these headers.
-fn is_from_browser(headers: &HeaderMap) -> bool {
-    ["origin", "referer", "sec-fetch-site"].iter().any(|name| headers.contains_key(*name))
-        || headers.get(header::USER_AGENT).is_some_and(|it| it.as_bytes().starts_with(b"Mozilla/"))
-}
-
 impl Served {
     async fn respond(
         &self,
@@ -167,12 +160,10 @@ impl Served {
         visitor: &Visitor,
     ) -> Result<Response, Response> {
         let (head, body) = request.into_parts();
-        if let Some(hosts) = self.hosts.as_ref().filter(|_| is_from_browser(&head.headers))
-            && let Some(host) = kelda_console::unknown_host(hosts, &head.headers)
-        {
-            let message =
-                format!("To use the name '{host}' in a browser, add it to kelda.console.hosts");
-            return Err(Response::error(421, &message));
+        // A web site knows no login, so a request with one may use any name.
+        if !self.logins.checks(&head.headers) {
+            let checked = self.protection.check_host(visitor, &head.headers);
+            checked.map_err(|text| Response::error(421, &text))?;
         }
         let principal = self.logins.principal(visitor, &head.headers).await?;
         if head.method == Method::POST && is_cross_site_form(&head.headers) {

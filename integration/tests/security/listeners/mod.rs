@@ -4,6 +4,7 @@ mod admin;
 mod audit;
 mod cluster;
 mod defaults;
+mod http_ports;
 pub(crate) mod node;
 mod sasl;
 mod secrets;
