@@ -77,6 +77,7 @@ class Chart(ChartCase):
         self.assertEqual(len(self.plane.get("schemas", "services/kelda")["spec"]["ports"]), 1)
         tls = {"enabled": True, "secretName": "tls", "clientAuth": "required"}
         both = {"tls": tls, "sasl": {"enabled": True}, "schemaRegistry": {"enabled": True}}
+        both["authorization"] = {"enabled": True}
         self.assert_refused("schemas", {**values, **both}, "a password and a certificate")
 
         self.plane.create_namespace("registry")
@@ -87,6 +88,8 @@ class Chart(ChartCase):
         self.start([node])
         url = f"http://{node.address}:{node.port(port['targetPort'])}/subjects"
         eventually(lambda: http_status(url, host="kelda.registry.svc.cluster.local:8081") == 200)
+        self.assertEqual(http_status(url, host="kelda.registry:8081"), 200)
+        self.assertEqual(http_status(url, host="site.example:8081"), 421)
 
     def test_tls_sasl_and_acls_protect_every_listener(self) -> None:
         self.plane.create_namespace("secure")
@@ -129,6 +132,14 @@ class Chart(ChartCase):
         with self.assertRaisesRegex(AssertionError, "Authentication failed"):
             run(*kcat, "-X", "sasl.password=wrong", "-L")
         self.assertEqual(http_status(f"https://{nodes[0].address}:8081/subjects"), 401)
+
+        # The generated login survives an upgrade, and the audit log is in the pod's log.
+        self.deploy("secure", values)
+        login = nodes[0].files_of({"secret": {"name": "kelda-monitor"}})
+        metrics = f"https://{nodes[0].address}:9404/metrics"
+        self.assertEqual(http_status(metrics), 401)
+        self.assertEqual(http_status(metrics, login=f"{login['username']}:{login['password']}"), 200)
+        eventually(lambda: '"event":"authorization"' in "".join(it.log.read_text() for it in nodes))
 
         # Another application's certificate from the same CA does not replace a password.
         other = WORK / "other.crt"

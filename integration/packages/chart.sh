@@ -11,7 +11,7 @@ echo '127.0.0.1 localhost' > "$WORK/hosts"
 cache=${KELDA_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/kelda}
 export WORK PATH=$WORK/bin:$cache/kubernetes/bin:$PATH
 export PYTHONPATH=$here
-(($#)) || set -- chart chart_jobs chart_objects
+(($#)) || set -- chart chart_jobs chart_objects chart_security
 
 # shellcheck disable=SC2016 # The inner shell expands the variables.
 if ! "$here/isolated.sh" sh -ec 'mount --bind "$WORK/hosts" /etc/hosts; python3 -B -m unittest "$@"' \

@@ -27,6 +27,14 @@ class Jobs(ChartCase):
         self.assert_check_fails("settings", {"tls": {"enabled": True, "secretName": "typo"}}, "/etc/kelda/tls/")
         issued = {"enabled": True, "certManager": {"enabled": True, "issuerRef": {"name": "ca"}}}
         self.assertIn("only after this check", self.check("settings", {"tls": issued}))
+        self.assert_check_fails("settings", {"tls": issued, "config": {"log.retention.hours": "7d"}}, "7d")
+
+    def test_the_check_refuses_a_misspelt_name(self) -> None:
+        self.plane.create_namespace("names")
+        issued = {"enabled": True, "certManager": {"enabled": True, "issuerRef": {"name": "ca"}}}
+        self.assert_check_fails("names", {"config": {"kelda.admin.usernme": "ops"}}, "usernme")
+        self.assert_check_fails("names", {"tls": issued, "config": {"ssl.client.aut": "required"}}, "client.aut")
+        self.assert_check_fails("names", {"env": [{"name": "KELDA_ADMIN_USERNME", "value": "ops"}]}, "USERNME")
 
     def test_the_check_needs_the_cluster_only_to_remove_a_broker(self) -> None:
         self.plane.create_namespace("removal")
@@ -49,7 +57,7 @@ class Jobs(ChartCase):
         config["super.users"] = "User:ANONYMOUS"
 
         def provision(declared: Object) -> None:
-            values = {**SINGLE, "config": config, "provisioning": declared}
+            values = {**SINGLE, "config": config, "sasl": {"enabled": False}, "provisioning": declared}
             self.deploy("declared", values)
             self.hook("declared", "provisioning", values)["provision"].complete()
 

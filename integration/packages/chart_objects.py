@@ -7,7 +7,7 @@ import urllib.error
 from chart_case import CHART, REPOSITORY, WORK, ChartCase
 from kubernetes import Object, eventually, run
 
-SECURE = {"tls": {"enabled": True, "secretName": "tls"}, "sasl": {"enabled": True}}
+SECURE = {"tls": {"enabled": True, "secretName": "tls"}, "sasl": {"enabled": True}, "authorization": {"enabled": True}}
 OPEN = {"enabled": True, "allowUnauthenticated": True}
 RBAC = "apis/rbac.authorization.k8s.io/v1"
 
@@ -242,6 +242,8 @@ class Objects(ChartCase):
             self.assertEqual(monitor["metadata"]["labels"]["release"], "p")
             (endpoint,) = monitor["spec"][field]
             self.assertLessEqual({"port": "admin", "scheme": "https", "interval": "5s"}.items(), endpoint.items())
+            password = endpoint["basicAuth"]["password"]
+            self.assertIn(password["key"], self.plane.get("watched", f"secrets/{password['name']}")["data"])
             self.assertEqual(endpoint["relabelings"][0]["replacement"], "watched/kelda")
 
         (group,) = self.plane.get("watched", "prometheusrules/kelda", api)["spec"]["groups"]

@@ -51,12 +51,14 @@ def eventually(attempt: Callable[[], T]) -> T:
             time.sleep(0.2)
 
 
-def http_status(url: str, host: str | None = None) -> int:
+def http_status(url: str, host: str | None = None, login: str | None = None) -> int:
     """Like the kubelet, does not verify the server's certificate."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     opener = urllib.request.build_opener(DIRECT, urllib.request.HTTPSHandler(context=context))
     request = urllib.request.Request(url, headers={"Host": host} if host else {})
+    if login:
+        request.add_header("Authorization", f"Basic {base64.b64encode(login.encode()).decode()}")
     try:
         with opener.open(request, timeout=30) as response:
             return response.status
@@ -193,6 +195,8 @@ class Container:
                 return str(int(mebibytes) << 20)
             case {"configMapKeyRef": source}:
                 return self.files_of({"configMap": source}).get(source["key"])
+            case {"secretKeyRef": source}:
+                return self.files_of({"secret": source}).get(source["key"])
         raise AssertionError(variable)
 
     def files_of(self, volume: Object) -> dict[str, str]:

@@ -32,8 +32,8 @@ separateControllers:
 config: {}
 
 tls:
-  # TLS for clients, and mutual TLS between nodes.
-  enabled: false
+  # TLS for clients, and mutual TLS between nodes. Off by default; must be stated beside secretName.
+  enabled: null
   # An existing Secret, or the one that cert-manager creates. Nodes load a renewed certificate without a restart.
   secretName: ""
   # The Secret's entry with the private key and certificate chain, in PEM format.
@@ -58,12 +58,14 @@ tls:
 
 # Clients must log in. Requires TLS.
 sasl:
-  enabled: false
+  # Off by default; must be stated beside provisioning.users, and beside authorization.enabled without tls.clientAuth.
+  enabled: null
   mechanisms: [SCRAM-SHA-512]
 
 # Clients need ACLs. Requires TLS.
 authorization:
-  enabled: false
+  # Off by default; must be stated if clients log in. With false, every user may do everything.
+  enabled: null
   # Principals besides the nodes that need no ACL, such as User:admin.
   superUsers: []
 
@@ -127,15 +129,18 @@ monitoring:
     enabled: false
   # The labels by which your Prometheus selects these objects.
   labels: {}
-  # Further fields of the monitor's endpoint, such as interval or basicAuth.
+  # Further fields of the monitor's endpoint, such as interval. With logins or ACLs, the nodes take
+  # their admin login from the Secret that basicAuth names. Default: a generated Secret, NAME-monitor.
   endpoint: {}
 
 # Admits only the release's own pods to the ports between nodes.
 networkPolicy:
-  enabled: false
+  # Default: on, unless clients must log in and no peers are listed.
+  enabled: null
   # The NetworkPolicy peers that may reach ports 9092 and 8081. Default: the pods of this namespace.
   clients: []
-  # The peers that may reach port 9404. Default: the pods of this namespace.
+  # The peers that may reach port 9404. Default: the pods of this namespace; if a monitor is enabled and
+  # `enabled` is unset, also the Prometheus operator's pods in any namespace.
   monitoring: []
 
 # The schema registry, on port 8081 of the client Service. It uses the clients' TLS, logins and ACLs.

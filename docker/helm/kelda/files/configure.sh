@@ -33,6 +33,9 @@ fi
 {
   printf '%s\n' "$shared" "node.id=$id" "process.roles=$roles" "listeners=$listeners" \
     "advertised.listeners=$advertised" kelda.admin.listener=0.0.0.0:9404
+  if [ -n "${CHART_ADMIN_USERNAME:-}${CHART_ADMIN_PASSWORD:-}" ]; then
+    printf '%s\n' "kelda.admin.username=${CHART_ADMIN_USERNAME:-}" "kelda.admin.password=${CHART_ADMIN_PASSWORD:-}" | sed 's/\\/&&/g'
+  fi
   if [ -s $config/rack ]; then
     printf 'broker.rack=%s\n' "$(cat $config/rack)"
   fi

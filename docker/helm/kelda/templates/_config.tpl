@@ -93,6 +93,8 @@ They do not depend on `replicas`, so scaling restarts no pod.
 {{- if $tls.enabled -}}
   {{- /* The web console accepts passwords. */ -}}
   {{- $_ := set $defaults "kelda.admin.security.protocol" "SSL" -}}
+  {{- /* Kubernetes rotates and collects this output, and no volume fills up. */ -}}
+  {{- $_ := set $defaults "kelda.audit.log.file" "/dev/stdout" -}}
 {{- end -}}
 {{- /* With ACLs and mapping rules in config, tls.subject is a mapped name and not a subject. */ -}}
 {{- $isMapped := and .Values.authorization.enabled (hasKey .Values.config "ssl.principal.mapping.rules") -}}
@@ -101,6 +103,11 @@ They do not depend on `replicas`, so scaling restarts no pod.
   {{- $rule := printf "RULE:^(%s)$/$1/" (regexQuoteMeta $tls.subject | replace "/" "\\/") -}}
   {{- $_ := set $defaults "listener.name.internal.ssl.principal.mapping.rules" $rule -}}
   {{- $_ := set $defaults "listener.name.controller.ssl.principal.mapping.rules" $rule -}}
+{{- end -}}
+{{- if .Values.schemaRegistry.enabled -}}
+  {{- /* Clients reach the registry by the name of the client Service. */ -}}
+  {{- $hosts := list (include "kelda.service" .) (get .Values.config "kelda.console.hosts") -}}
+  {{- $_ := set $managed "kelda.console.hosts" (compact $hosts | join ",") -}}
 {{- end -}}
 {{- include "kelda.properties" (mergeOverwrite $defaults .Values.config $managed) -}}
 {{- end -}}

@@ -36,7 +36,7 @@ monitoring:
   prometheusRule: {enabled: false}
   labels: {}
   endpoint: {}
-networkPolicy: {enabled: false, clients: [], monitoring: []}
+networkPolicy: {clients: [], monitoring: []}
 safeStopSeconds: 3600
 checks: {enabled: true, admissionPolicy: false}
 replaceStuckPods: true
@@ -64,4 +64,5 @@ priorityClassName: ""
 {{/* Every template starts with this. */}}
 {{- define "kelda.defaults" -}}
 {{- include "kelda.fill" (list .Values (include "kelda.newerValues" . | fromYaml)) -}}
+{{- include "kelda.settleSwitches" . -}}
 {{- end -}}

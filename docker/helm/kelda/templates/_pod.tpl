@@ -101,6 +101,12 @@ env:
     valueFrom:
       resourceFieldRef: {resource: requests.memory}
   {{- end }}
+  {{- /* The check runs before Helm creates the Secret. */}}
+  {{- range $field, $entry := include "kelda.adminLogin" $root | fromYaml }}
+  - name: CHART_ADMIN_{{ upper $field }}
+    valueFrom:
+      secretKeyRef: {name: {{ quote $entry.name }}, key: {{ quote $entry.key }}, optional: {{ not (empty (index $ 2)) }}}
+  {{- end }}
   {{- with $values.env }}
   {{- toYaml . | nindent 2 }}
   {{- end }}

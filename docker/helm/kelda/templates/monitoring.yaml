@@ -6,6 +6,9 @@
 {{- $_ := mergeOverwrite $metadata.labels $monitoring.labels -}}
 
 {{- $endpoint := dict "port" "admin" "path" "/metrics" "scheme" (include "kelda.adminScheme" . | lower) -}}
+{{- with include "kelda.adminLogin" . | fromYaml -}}
+  {{- $_ := mergeOverwrite $endpoint (dict "scheme" "https" "basicAuth" .) -}}
+{{- end -}}
 {{- if and .Values.tls.enabled (eq $endpoint.scheme "https") -}}
   {{- $ca := dict "secret" (dict "name" (include "kelda.tlsSecret" .) "key" .Values.tls.truststoreKey) -}}
   {{- $_ := set $endpoint "tlsConfig" (dict "ca" $ca "serverName" (include "kelda.service" .)) -}}
