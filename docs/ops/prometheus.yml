@@ -1,4 +1,5 @@
 # Scrapes Kelda. List the admin listener (kelda.admin.listener) of every node under `targets`.
+# A cluster with ACLs or logins also needs the admin login: see "With TLS and a login" in monitoring.md.
 global:
   scrape_interval: 15s
 rule_files:
