@@ -96,7 +96,7 @@ async fn serve_liveness(
     tokio::time::sleep(LIVENESS_AFTER).await;
     if let Some(socket) = bind_admin(config)? {
         let security = Security::load(&Arc::new(config.clone())).map_err(ServerError::Refused)?;
-        let guard = Guard::before_metadata(config, &security);
+        let guard = Guard::new(config, &security);
         *admin = Some(Admin::wait_with(&socket, guard, Arc::clone(dialer))?);
     }
     service_manager::waiting_for(Some(format!("a controller in {}", known.setting)));

@@ -98,9 +98,7 @@ impl Admin {
     /// The operating system gives no thread.
     pub(crate) fn start(shared: Arc<Shared>, socket: std::net::TcpListener) -> io::Result<Self> {
         let scrapes = Arc::new(Scrapes::new(Arc::clone(&shared)));
-        let guarded = Arc::clone(&shared);
-        let enforces_acls = move || guarded.authorizer.is_some();
-        let guard = Guard::new(&shared.config, &shared.security, enforces_acls);
+        let guard = Guard::new(&shared.config, &shared.security);
         let console = super::console::routes(&shared);
         let [checked, live] = [(); 2].map(|()| Arc::clone(&shared));
         let probes = probes::routes(

@@ -22,7 +22,7 @@ use uuid::Uuid;
 use super::http::Admin;
 use super::http_security::admin::Guard;
 use super::{ServerError, bind_admin, controller_config, controller_http, discover, introduce};
-use crate::authorization::{Authorizer, UNENFORCED_ACLS, has_unenforced_acls};
+use crate::authorization::{UNENFORCED_ACLS, has_unenforced_acls};
 use crate::cluster::restart::stop::SafeStop;
 use crate::cluster::restart::{Local, reach};
 use crate::kraft::{ActiveController, Links, LinksThread, membership};
@@ -382,8 +382,7 @@ pub(super) async fn run(
     };
     let admin = admin.map(|socket| {
         let routes = controller_http::routes(local.clone(), metrics);
-        let has_authorizer = Authorizer::of(&config).is_some();
-        Admin::serve_with(routes, socket, Guard::new(&config, &security, move || has_authorizer))
+        Admin::serve_with(routes, socket, Guard::new(&config, &security))
     });
     let admin = admin.transpose()?;
     if member.is_current(&mut stop).await {

@@ -235,7 +235,7 @@ impl Server {
             (Arc::new(std::sync::OnceLock::new()), Arc::new(room::Wait::default()));
         let wait = |socket| {
             let (guard, dialer) =
-                (Guard::before_metadata(&config, &security), Arc::clone(&security.to_controllers));
+                (Guard::new(&config, &security), Arc::clone(&security.to_controllers));
             Admin::wait_for_quorum(socket, guard, dialer, Arc::clone(&quorum), Arc::clone(&space))
         };
         let waiting = admin.as_ref().map(wait).transpose()?;

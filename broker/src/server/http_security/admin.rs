@@ -57,15 +57,11 @@ pub(crate) struct Guard {
     login: Option<Vec<u8>>,
     failure_delay: Duration,
     is_console_open: bool,
-    enforces_acls: Box<dyn Fn() -> bool + Send + Sync>,
+    has_authorizer: bool,
 }
 
 impl Guard {
-    pub(in crate::server) fn new(
-        config: &BrokerConfig,
-        security: &Arc<Security>,
-        enforces_acls: impl Fn() -> bool + Send + Sync + 'static,
-    ) -> Self {
+    pub(in crate::server) fn new(config: &BrokerConfig, security: &Arc<Security>) -> Self {
         let settings = &config.settings;
         let [user, password] =
             ["kelda.admin.username", "kelda.admin.password"].map(|it| settings.text(it));
@@ -75,17 +71,8 @@ impl Guard {
                 .then(|| Sha256::digest(format!("{user}:{password}")).to_vec()),
             failure_delay: failure_delay(config),
             is_console_open: settings.text("kelda.console.access") == "open",
-            enforces_acls: Box::new(enforces_acls),
+            has_authorizer: config.authorizer().is_some(),
         }
-    }
-
-    /// For a node that has not loaded the metadata, and so knows only its settings.
-    pub(in crate::server) fn before_metadata(
-        config: &BrokerConfig,
-        security: &Arc<Security>,
-    ) -> Self {
-        let has_authorizer = config.authorizer().is_some();
-        Self::new(config, security, move || has_authorizer)
     }
 
     pub(in crate::server) fn around(self, routes: Router) -> Router {
@@ -115,7 +102,7 @@ impl Guard {
             let must_use_tls = visitor.must_use_tls(headers);
             return Some(if must_use_tls { Refusal::NeedsTls } else { Refusal::NeedsLogin });
         }
-        let hides_names = (self.enforces_acls)() || protection.security.requires_login();
+        let hides_names = self.has_authorizer || protection.security.requires_login();
         let is_trusted =
             visitor.is_local(request.version(), headers) || protection.requires_certificate();
         (hides_names && !is_trusted).then_some(Refusal::NoLoginIsSet)

@@ -197,8 +197,8 @@ impl Editor<'_, '_> {
         if settings.rate == Some(0) || settings.replication_factor.is_some_and(|it| it < 1) {
             return Err(invalid("The rate and the replication factor must be above 0."));
         }
-        if settings.acls && !self.context.settings.has_authorizer() {
-            let message = "ACLs cannot be copied: no authorizer is configured.";
+        if settings.acls && super::acls::missing_authorizer(self.context).is_some() {
+            let message = "ACLs cannot be copied: a node has no authorizer.";
             return Err(RequestError::new(ErrorCode::SecurityDisabled, message));
         }
         let mut configs = settings.configs.iter();
