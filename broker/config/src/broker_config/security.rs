@@ -188,7 +188,7 @@ mod tests {
                     "kelda.schema.registry.listener=:8081",
                     "listener.name.kelda_schema_registry.ssl.client.auth=required",
                 ],
-                "kelda.schema.registry.security.protocol=PLAINTEXT: must be SSL when",
+                "must be SSL when listener.name.kelda_schema_registry.ssl.client.auth is set",
             ),
             (
                 &[
