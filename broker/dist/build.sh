@@ -147,6 +147,7 @@ build_deb() {
   [[ $libraries != *libgcc_s.* ]] || depends+=", libgcc-s1"
 
   install -Dm644 -t "$root/etc/kelda" docs/ops/server.properties
+  install -Dm644 docs/ops/kelda.logrotate "$root/etc/logrotate.d/kelda"
   mv "$prefix" "$root/usr"
   mv "$root"/usr/share/zsh/{site-functions,vendor-completions}
   sed -i 's|/usr/local/bin/|/usr/bin/|' "$root/usr/lib/systemd/system/kelda.service"
@@ -154,7 +155,7 @@ build_deb() {
   install -m644 broker/dist/debian/copyright "$root/usr/share/doc/kelda"
 
   install -Dm755 -t "$root/DEBIAN" broker/dist/debian/{postinst,prerm,postrm}
-  echo /etc/kelda/server.properties > "$root/DEBIAN/conffiles"
+  printf '%s\n' /etc/kelda/server.properties /etc/logrotate.d/kelda > "$root/DEBIAN/conffiles"
   (cd "$root" && find usr -type f | sort | xargs md5sum > DEBIAN/md5sums)
   sed -e "s/@VERSION@/${version/-/\~}/" -e "s/@ARCHITECTURE@/$debian_architecture/" \
     -e "s/@LIBRARIES@/$depends/" -e "s/@SIZE@/$(du -sk --apparent-size "$root/usr" | cut -f1)/" \

@@ -159,7 +159,6 @@ impl BrokerConfig {
     /// Security settings that are valid, but probably do not do what the operator intends.
     #[must_use]
     pub fn security_warnings(&self) -> Vec<String> {
-        const CLIENT_AUTH: &str = "ssl.client.auth";
         const MECHANISM: &str = "sasl.mechanism.controller.protocol";
         let (settings, mut warnings) = (&self.settings, Vec::new());
         let names = self.listeners.iter().map(|it| &*it.name);

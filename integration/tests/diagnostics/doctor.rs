@@ -43,7 +43,7 @@ fn a_file_is_checked_before_the_first_start() -> Result<()> {
         "node.id=1\nlog.dirs={}\nlisteners=PLAINTEXT://:{clients},CONTROLLER://127.0.0.1:{own}\n\
          advertised.listeners=PLAINTEXT://localhost:{clients}\nkelda.admin.listener=\n\
          controller.listener.names=CONTROLLER\n\
-         controller.quorum.voters=1@127.0.0.1:{own},2@127.0.0.1:{other}\nnum.partitons=3\n\
+         controller.quorum.voters=1@127.0.0.1:{own},2@127.0.0.1:{other}\nlog.message.format.version=2.8\n\
          default.replication.factor=1\n",
         data.display()
     );
@@ -52,7 +52,7 @@ fn a_file_is_checked_before_the_first_start() -> Result<()> {
 
     let run = doctor("")?;
     for (check, part) in [
-        ("config", "num.partitons"),
+        ("config", "log.message.format.version"),
         ("advertised", "connect to themselves"),
         ("voters", &other.to_string()),
         ("defaults", "default.replication.factor=1"),
@@ -65,6 +65,7 @@ fn a_file_is_checked_before_the_first_start() -> Result<()> {
     assert_eq!(fs::read_dir(folder.path())?.count(), 1, "the command leaves no file");
 
     for (setting, check, part) in [
+        ("num.partitons=3".to_owned(), "config", "did you mean num.partitions?"),
         ("num.partitions=many".to_owned(), "config", "num.partitions=many"),
         (format!("log.dirs={}/data", file.display()), "directory", "cannot write"),
         (format!("kelda.low.space.bytes={}", i64::MAX), "directory", "rejects writes"),

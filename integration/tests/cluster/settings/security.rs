@@ -140,11 +140,15 @@ const TESTS: [(&str, &[&str]); 28] = [
         "integration/tests/security/authorization/enforcement.rs",
         &[
             "everyone_may_use_only_the_resources_without_acls: allow.everyone.if.no.acl.found",
-            "stored_acls_without_an_authorizer_cause_a_warning: authorizer.class.name",
+            "stored_acls_stop_a_node_without_an_authorizer: authorizer.class.name kelda.ignore.acls",
             "a_cluster_serves_only_super_users_until_it_has_acls_and_forwards_the_principal:
                 super.users",
             "denials_and_changes_are_logged_without_secrets: kelda.audit.log.file",
         ],
+    ),
+    (
+        "integration/tests/security/listeners/defaults.rs",
+        &["only_the_image_serves_other_machines_by_default: kelda.bind.all.interfaces"],
     ),
     (
         "integration/tests/faults/silence.rs",

@@ -46,8 +46,11 @@ fn only_the_image_serves_other_machines_by_default() -> Result<()> {
     }
     let image = fs::read_to_string(repository().join("Dockerfile"))?;
     let variables = image.lines().filter_map(|line| line.strip_prefix("ENV ")?.split_once('='));
-    let addresses = addresses(&[], &Vec::from_iter(variables))?;
-    assert!(addresses.iter().any(|it| it.port() == 9092 && it.ip().is_unspecified()));
+    let of_image = addresses(&[], &Vec::from_iter(variables))?;
+    for addresses in [of_image, addresses(&["--override", "kelda.bind.all.interfaces=true"], &[])?]
+    {
+        assert!(addresses.iter().any(|it| it.port() == 9092 && it.ip().is_unspecified()));
+    }
     Ok(())
 }
 
