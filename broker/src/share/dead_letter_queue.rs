@@ -297,7 +297,7 @@ fn omission(
         return Some(NOT_ENABLED);
     }
     let (config, acls) = (core.config(), image.acls());
-    let is_open = config.opens_without_acls(acls.is_empty());
+    let is_open = config.authorizer()?.allow_everyone_if_no_acl_found;
     let [copy, original] = [queue, topic].map(|name| TopicAccess { name, acls, is_open });
     let excess =
         copy.excess_over(original, &[AclOperation::Read], |it| config.is_super_user(it))?;
