@@ -201,7 +201,12 @@ impl Run<'_> {
         };
         eventually(|| {
             let page = http::get(cluster.pages(id), "/readyz")?;
-            ensure!(page.status == 503 && reports(&page.body), "node {id} says {}", page.body);
+            // A node with an authorizer shows no address to another machine.
+            let is_reported = match self.security {
+                Security::Plaintext => reports(&page.body),
+                _ => page.body.contains("a node is unreachable") && !reports(&page.body),
+            };
+            ensure!(page.status == 503 && is_reported, "node {id} says {}", page.body);
             ensure!(reports(&cluster.nodes[node].log()), "node {id} has not logged {causes:?}");
             Ok(())
         })
