@@ -88,8 +88,8 @@ fn a_value_that_was_erased_in_any_way_is_in_no_file() -> Result<()> {
     kelda("topic delete removed")?;
     kelda("topic trim trimmed --before-offset 1 --execute")?;
     kelda("config set --topic compacted cleanup.policy=compact")?;
-    kelda("config set --topic expired retention.ms=1")?;
-    kelda("config set --topic tiered retention.ms=1")?;
+    kelda("config set --topic expired retention.ms=1ms")?;
+    kelda("config set --topic tiered retention.ms=1ms")?;
     erase(&mut http, "erased")?;
     // The broker visits the entries in the order of their names, so it then knows the other log starts.
     until("the deleted topic's copy is gone", || Ok(!removed.exists()))?;
