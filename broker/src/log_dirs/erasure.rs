@@ -63,6 +63,8 @@ impl Erasure {
     ) -> Option<()> {
         let (key, path) = (entry.partition?, entry.path.clone());
         let start = match core.image().topics().by_id(key.0) {
+            // The start has kept it despite the deletion: an operator may have put it here.
+            None if entry.reason == Reason::UnknownTopic => return None,
             None if deleted.contains(&key.0) => None,
             // The topic may have been lost with the metadata.
             None => return None,
