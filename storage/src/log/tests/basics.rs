@@ -369,10 +369,11 @@ fn records_without_timestamps_age_from_their_segments_last_write() {
         t.run();
         t.log.log_start_offset().0
     };
-    for _ in 0..3 {
+    // The second pass rolls the segment, whose first record is then older than the retention.
+    for start in [0, 0, 2] {
         t.append(Spec { timestamp: -1, ..Spec::default() });
         t.now += 400;
-        assert_eq!(retain(&mut t), 0);
+        assert_eq!(retain(&mut t), start);
     }
     // A restart does not renew them: the simulated disk's files date from time 0.
     t = t.reopen(true);
