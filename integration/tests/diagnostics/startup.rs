@@ -63,7 +63,7 @@ fn doctor_prints_the_error_with_which_a_node_exits() -> Result<()> {
         ("security", format!("ssl.keystore.location={}", path("ca.pem"))),
         ("security", format!("ssl.truststore.location={}", path("missing.pem"))),
         ("security", "ssl.principal.mapping.rules=RULE:^CN=(.*/$1/".to_owned()),
-        ("security", format!("{sasl}\nsasl.enabled.mechanisms=PLAIN")),
+        ("security", format!("{sasl}\nsasl.enabled.mechanisms=PLAIN\nssl.client.auth=none")),
         ("logs", format!("kelda.audit.log.file={}", path("missing/audit.log"))),
         ("logs", format!("kelda.audit.log.file={}", path("missing/"))),
         ("listeners", format!("kelda.admin.listener={}", taken.local_addr()?)),
