@@ -123,6 +123,8 @@ pub struct History {
 
 /// The heading of the records that a restore would omit.
 pub const MISSING_RECORDS: &str = "Missing records";
+/// The heading of the plan's section that needs [`Options::accepts_access`].
+pub const OPENED_ACCESS: &str = "Access that the restore opens";
 
 /// What a restore tells its caller.
 #[derive(Debug)]
@@ -443,7 +445,7 @@ impl<'a> Restore<'a> {
             ("Partitions whose last backup is older", &findings.older),
             ("Missing or damaged objects", &findings.damage),
             (MISSING_RECORDS, &findings.missing),
-            ("Access that the restore opens", &findings.access),
+            (OPENED_ACCESS, &findings.access),
             (aborted, &findings.aborted),
             ("Group offsets to move", &findings.groups),
             ("Notes", &findings.notes),

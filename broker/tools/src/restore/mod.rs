@@ -168,14 +168,18 @@ impl Restore {
                 time::format(at.0)
             )));
         }
-        let has_missing = Cell::new(false);
+        let [missing, access] = [Cell::new(""), Cell::new("")];
         let observer = |event: Event<'_>| {
-            if matches!(event, Event::Section(restore::MISSING_RECORDS, [_, ..])) {
-                has_missing.set(true);
+            match event {
+                Event::Section(restore::MISSING_RECORDS, [_, ..]) => {
+                    missing.set("--accept-missing ")
+                }
+                Event::Section(restore::OPENED_ACCESS, [_, ..]) => access.set("--accept-access "),
+                _ => {}
             }
             print(event, &printed);
         };
-        let flags = || if has_missing.get() { "--accept-missing --apply" } else { "--apply" };
+        let flags = || format!("{}{}--apply", missing.get(), access.get());
         if self.list {
             return list(&config, now);
         }
@@ -221,7 +225,7 @@ impl Restore {
             options.applies = consent.obtain(|| node.preview(&options))?;
         }
         node.run(&options, &observer)?;
-        node.print_result(applies, flags());
+        node.print_result(applies, &flags());
         Ok(())
     }
 }
