@@ -42,7 +42,7 @@ pub(crate) fn accepted(
 }
 
 /// IPv4 clients of a socket that serves both show as IPv6 addresses.
-pub(super) fn unmapped(address: SocketAddr) -> SocketAddr {
+pub(crate) fn unmapped(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(address.ip().to_canonical(), address.port())
 }
 

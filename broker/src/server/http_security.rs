@@ -18,6 +18,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 
+use crate::net::transport::unmapped;
 use crate::security::events::{Attempt, Events};
 use crate::security::listener::ListenerSecurity;
 use crate::security::{Security, http_protocol};
@@ -95,7 +96,8 @@ impl Protection {
         stream: TcpStream,
         address: SocketAddr,
     ) -> io::Result<(Box<dyn Stream>, Visitor)> {
-        let (listener, peer) = (self.tls_listener(), address.ip().to_canonical());
+        let address = unmapped(address);
+        let (listener, peer) = (self.tls_listener(), address.ip());
         let visitor = Visitor {
             address,
             is_tls: false,
