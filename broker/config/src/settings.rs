@@ -16,7 +16,7 @@ use super::error::{ConfigError, Origin, Problem};
 use super::providers::{self, Providers};
 use super::security::{STANDARD_AUTHORIZER, is_listener_security};
 use super::valid::{self, ConfigType};
-use super::{environment, image_secrets, literal, properties, tiered, url_login};
+use super::{environment, image_secrets, literal, properties, slips, tiered, url_login};
 
 const ZOOKEEPER_AUTHORIZERS: [&str; 2] =
     ["kafka.security.authorizer.AclAuthorizer", "kafka.security.auth.SimpleAclAuthorizer"];
@@ -130,7 +130,7 @@ impl Settings {
         let mut idle = Vec::new();
         for (name, Setting { origin, value }) in &self.explicit {
             let known = definition::find_prefixed(name);
-            let name = shown(name);
+            let name = shown_name(name);
             match known {
                 Some(known) if known.without_effect.is_some() => idle.push(name),
                 Some(known) if known.name != name && !is_per_listener(known.name) => {
@@ -195,7 +195,12 @@ impl Settings {
         }
         let is_secret = is_secret && origin != Origin::Default;
         let value = url_login::masked(if is_secret { "[hidden]" } else { value });
-        Problem { origin, name: shown(name).to_owned(), value: shown(&value).to_owned(), valid }
+        Problem {
+            origin,
+            name: shown_name(name).to_owned(),
+            value: shown(&value).to_owned(),
+            valid,
+        }
     }
 
     /// What was set, name to value.
@@ -292,6 +297,11 @@ impl Settings {
 fn shown(text: &str) -> &str {
     let end = text.char_indices().nth(200).map_or(text.len(), |(at, _)| at);
     &text[..end]
+}
+
+/// A name for a message. Without its `=`, the name of a secret includes the secret.
+fn shown_name(name: &str) -> &str {
+    shown(slips::secret_setting(name).unwrap_or(name))
 }
 
 /// Why a value is refused, if it is.
@@ -405,7 +415,7 @@ fn file_layer(path: &Path) -> Result<Layer, ConfigError> {
             )));
         }
         let origin = Origin::File { path: Arc::clone(&path), line: entry.line };
-        let name = shown(&entry.name).to_owned();
+        let name = shown_name(&entry.name).to_owned();
         // Kafka and earlier releases read UTF-8 as ISO-8859-1, and named their directories so.
         let latin1: String = entry.value.bytes().map(char::from).collect();
         if let Some(dir) = formatted_dirs(&name, &latin1).find(|dir| !dir.is_ascii()) {
@@ -451,11 +461,11 @@ fn environment_layer(variables: impl IntoIterator<Item = (String, String)>) -> L
 fn override_layer(overrides: &[String]) -> Result<Layer, ConfigError> {
     let mut values = BTreeMap::new();
     for text in overrides {
+        // The rest may be a secret.
+        let start = text.split([' ', ':', '=']).next().unwrap_or_default();
+        let pair = text.split_once('=').filter(|(name, _)| !name.trim().is_empty());
         let (name, value) =
-            text.split_once('=').ok_or_else(|| ConfigError::Override(text.clone()))?;
-        if name.trim().is_empty() {
-            return Err(ConfigError::Override(text.clone()));
-        }
+            pair.ok_or_else(|| ConfigError::Override(shown_name(start).to_owned()))?;
         values.insert(
             name.trim().to_owned(),
             Setting { value: value.to_owned(), origin: Origin::Override },
@@ -593,6 +603,20 @@ mod tests {
                 .expect("fine");
         for name in ["ssl.keystore.password", "listener.name.x.ssl.key.password", "unknown"] {
             assert!(!settings.problem(name, "").to_string().contains("geheim"));
+        }
+    }
+
+    #[test]
+    fn a_secret_without_its_equals_sign_is_refused_and_not_shown() {
+        let secret = "geheim".repeat(5);
+        for name in ["kelda.admin.password", "listener.name.x.ssl.key.password"] {
+            let joined = format!("{name}{secret}");
+            let overrides = [&joined, &format!("{name} {secret}"), &format!("{joined}==")];
+            let results = overrides.map(|it| load("", &[], &[it]));
+            for result in results.into_iter().chain([load(&joined, &[], &[])]) {
+                let error = result.and_then(crate::BrokerConfig::of).expect_err(name).to_string();
+                assert!(error.contains(name) && !error.contains("geheim"), "{error}");
+            }
         }
     }
 

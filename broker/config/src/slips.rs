@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use crate::security::prefixed;
+use crate::valid::ConfigType;
 use crate::{Settings, definition, nearest, providers, tiered};
 
 /// The broker settings that Kafka has removed, apart from `zookeeper.*`.
@@ -72,8 +73,19 @@ pub(crate) fn refusal(
     let mut names = [name].into_iter().chain(own).filter(|it| it.len() <= NAME_BYTES_MAX);
     match names.find_map(|it| intended(it, listeners)) {
         Some(known) => Some(format!("unknown setting; did you mean {known}?")),
+        None if secret_setting(name).is_some() => Some("expected = after this name".to_owned()),
         None => own.map(|_| "unknown setting; docs/config.md lists all of them".to_owned()),
     }
+}
+
+/// The start of an unknown name, if that names a secret and no further part of a name follows.
+pub(crate) fn secret_setting(name: &str) -> Option<&str> {
+    let secrets = definition::all().filter(|it| it.kind == ConfigType::Password);
+    let end = secrets.filter_map(|it| Some(name.find(it.name)? + it.name.len())).max()?;
+    let (start, rest) = name.split_at(end);
+    // A letter or two are a typo, which the message must show.
+    let is_joined = rest.len() > 2 && !rest.starts_with('.');
+    (is_joined && definition::find_prefixed(start).is_some()).then_some(start)
 }
 
 /// The valid name for which this one is a slip.

@@ -26,7 +26,9 @@ const INVALID_SETTINGS_STATUS: i32 = 78;
 
 #[derive(Debug, Args)]
 pub(super) struct Serve {
-    /// A server.properties file. Default: a single node on port 9092 with data in ./kelda-data.
+    /// A server.properties file. Default: a single node on localhost:9092 with data in ./kelda-data.
+    /// To serve other machines, run `kelda security init`, or set listeners=PLAINTEXT://:9092 to
+    /// let them all read and delete everything.
     file: Option<PathBuf>,
     /// Override a setting of the file or the environment. Repeatable.
     #[arg(long = "override", value_name = "NAME=VALUE")]

@@ -2,7 +2,7 @@
 //! access. Each refusal names the explicit setting that states the opposite intent.
 
 use super::{Network, Reader, Roles};
-use crate::listener::SecurityProtocol;
+use crate::listener::{SecurityProtocol, is_loopback};
 use crate::security::{MAP, STANDARD_AUTHORIZER, has_authorizer, prefixed, super_users};
 use crate::{Listener, Settings};
 
@@ -99,6 +99,7 @@ impl Reader<'_> {
         self.unstated_protocols(&bound, network);
         self.unstated_logins(&bound, network);
         self.unstated_authorizer();
+        self.unstated_quorum(&bound, network);
         self.unmapped_principals(&bound, network);
     }
 
@@ -180,6 +181,21 @@ impl Reader<'_> {
                      {STANDARD_AUTHORIZER}, or remove this setting"
                 ),
             );
+        }
+    }
+
+    /// Such a node would found a second cluster with the id of its own, but without its ACLs.
+    fn unstated_quorum(&mut self, bound: &[Listener], network: &Network) {
+        const NAMES: [&str; 2] =
+            ["controller.quorum.voters", "controller.quorum.bootstrap.servers"];
+        let expects_nodes =
+            |it: &Listener| network.controller_names.contains(&it.name) && !is_loopback(&it.host);
+        if bound.iter().any(expects_nodes)
+            && self.settings.explicit_value("kelda.cluster.id").is_some()
+            && NAMES.iter().all(|name| self.settings.text(name).is_empty())
+        {
+            let valid = format!("expected the cluster's controllers, unless {} is set", NAMES[1]);
+            self.refuse(NAMES[0], valid);
         }
     }
 
@@ -268,6 +284,11 @@ mod tests {
                 &["listeners=SASL_SSL://:1", "ssl.client.auth=required"],
                 "applies only to SSL listeners",
                 "listener.name.sasl_ssl.ssl.client.auth=none",
+            ),
+            (
+                &["listeners=PLAINTEXT://:1,CONTROLLER://:2", "kelda.cluster.id=a"],
+                "expected the cluster's controllers",
+                "controller.quorum.voters=1@h:2",
             ),
             (&["super.users=User:admin"], "allowed everything", "kelda.ignore.acls=true"),
             (&["allow.everyone.if.no.acl.found=false"], "allowed everything", AUTHORIZER),

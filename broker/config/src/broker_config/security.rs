@@ -83,7 +83,10 @@ impl Reader<'_> {
     pub(super) fn security(&mut self, network: &Network) {
         let settings = self.settings;
         let has_authorizer = has_authorizer(settings);
-        if has_authorizer && super_users(settings).any(|user| !user.contains(':')) {
+        if has_authorizer
+            && super_users(settings)
+                .any(|it| !it.contains(':') || it.replace(' ', "").contains(",User:"))
+        {
             self.refuse("super.users", "expected principals separated by ';', such as User:admin");
         }
         // Without a secured listener or an authorizer, a principal decides nothing.
@@ -179,6 +182,7 @@ mod tests {
             (&[BOTH, "principal.builder.class=com.acme.Builder"], "JVM plug-ins"),
             (&[BOTH, "listener.name.ssl.principal.builder.class=com.acme.E"], "JVM plug-ins"),
             (&[AUTHORIZER, "super.users=User:a;b"], "such as User:admin"),
+            (&[AUTHORIZER, "super.users=User:a, User:b"], "separated by ';'"),
             (&[AUTHORIZER, "early.start.listeners=X"], "X is not defined"),
             (&["kelda.admin.password=secret"], "required when kelda.admin.password"),
             (&["kelda.admin.username=ops"], "required when kelda.admin.username"),
