@@ -7,7 +7,7 @@ use std::fs;
 use integration::harness::repository;
 
 /// For each file, lines of the form `TEST: SETTING...`.
-const TESTS: [(&str, &[&str]); 28] = [
+const TESTS: [(&str, &[&str]); 29] = [
 ("integration/tests/console/actions.rs", &["an_action_needs_the_setting_this_origin_and_the_acls: kelda.console.actions"]),
 ("integration/tests/tiered/restore/schemas.rs", &["schemas_keep_their_ids_and_new_ones_skip_what_may_be_lost:
             kelda.schema.registry.listener"]),
