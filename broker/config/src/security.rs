@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::broker_config::intent::unstated_login;
+use crate::broker_config::intent::{client_auth, unstated_login};
 use crate::listener::{self, Listener, SecurityProtocol};
 use crate::{BrokerConfig, Settings, definition};
 
@@ -58,6 +58,16 @@ impl BrokerConfig {
     pub fn opens_without_acls(&self, has_no_acls: bool) -> bool {
         self.settings.flag("allow.everyone.if.no.acl.found")
             || has_no_acls && !has_authorizer(&self.settings)
+    }
+
+    /// A listener at which clients need no login.
+    #[must_use]
+    pub fn anonymous_listener(&self) -> Option<&Listener> {
+        self.listeners.iter().find(|it| {
+            !self.controller_listener_names.contains(&it.name)
+                && !it.security_protocol.uses_sasl()
+                && client_auth(&self.settings, it) != Some("required")
+        })
     }
 
     /// `principal` has the form `User:alice`.

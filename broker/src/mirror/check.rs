@@ -92,7 +92,7 @@ async fn check_source(
     let (new_topics, groups) = (topics.clone(), findings.groups.clone());
     let new_groups = groups.clone();
     let resources = Resources { topics, groups, new_topics, new_groups, ..Resources::default() };
-    check_acls(&client, (via, &sides), &resources, findings).await;
+    check_acls((&source, &client), (via, &sides), &resources, findings).await;
     Ok(())
 }
 
@@ -172,7 +172,7 @@ async fn check_reads(
 }
 
 async fn check_acls(
-    client: &SourceClient,
+    (source, client): (&Source, &SourceClient),
     (via, sides): (&Address, &Sides<'_>),
     resources: &Resources,
     findings: &mut Findings,
@@ -180,19 +180,19 @@ async fn check_acls(
     let (name, mut link) = (sides.link.0, sides.link.1.clone());
     let theirs = client.acls(via).await;
     findings.needs_acls =
-        link.settings.awaits_authorizer && !theirs.as_ref().is_err_and(Failure::lacks_authorizer);
+        link.settings.awaits_authorizer() && !theirs.as_ref().is_err_and(Failure::lacks_authorizer);
     link.settings.acls |= findings.needs_acls;
     let obstacle = match &theirs {
-        Err(failure) => Some(failure.to_string()),
+        _ if link.settings.awaits_authorizer() => source.missing_login(sides.core.config()),
+        Err(failure) => Some(failure.clone().of(Subject::Acls).to_string()),
         Ok(_) if sides.core.config().authorizer().is_none() => {
             Some("this cluster has no authorizer".to_owned())
         }
         Ok(_) => None,
     };
-    if let Some(obstacle) = obstacle.filter(|_| link.settings.acls) {
+    if let Some(obstacle) = obstacle.filter(|_| link.settings.follows_access()) {
         findings.errors.insert(format!(
-            "{}: {obstacle}. With --acls=false, only this cluster's own ACLs protect the copy",
-            Subject::Acls
+            "the copy cannot be protected as its source is: {obstacle}. With --acls=false, only this cluster's own ACLs protect it"
         ));
         return;
     }

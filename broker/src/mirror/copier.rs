@@ -150,7 +150,7 @@ impl Copier {
     pub(super) fn check_acls(&self, link: &LocalLink) -> Result<(), Halt> {
         let awaits = self.leader()?.topic.mirrored().is_some_and(|it| it.awaits_acls)
             && self.purpose == Purpose::Copy
-            && link.definition().settings.acls;
+            && link.definition().settings.follows_access();
         if awaits && !Safeguard::AclsFirst.is_disabled() { Err(Wait::Acls.into()) } else { Ok(()) }
     }
 

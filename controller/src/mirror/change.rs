@@ -172,7 +172,9 @@ impl SettingsChange {
             topics: self.topics.unwrap_or(before.topics),
             groups: self.groups.unwrap_or(before.groups),
             acls: self.acls.unwrap_or(before.acls),
-            awaits_authorizer: before.awaits_authorizer && self.acls.is_none(),
+            is_guarded: self
+                .acls
+                .map_or(before.is_guarded, |is_on| is_on && (before.is_guarded || !before.acls)),
             schemas: self.schemas.unwrap_or(before.schemas),
             keep: self.keep.unwrap_or(before.keep),
             rate: self.rate.unwrap_or(before.rate),

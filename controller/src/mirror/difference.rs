@@ -127,9 +127,13 @@ pub enum Cause {
     #[error("the ACLs are not copied, so the records wait too: {reason}")]
     FailedAcls { reason: String },
     #[error(
-        "the source has an authorizer, but this cluster cannot take its ACLs ({reason}): `alter --acls=false` gives them up"
+        "the copy cannot be protected as its source is, so the records wait: {reason}. `alter --acls=false` gives that up"
     )]
-    RefusedAcls { reason: String },
+    Unprotected { reason: String },
+    #[error(
+        "allows {grant} here but not at the source, so its records wait: remove or deny that here, or `alter --acls=false`"
+    )]
+    WiderAcls { grant: String },
     #[error("has ACLs at the source, which only --acls copies")]
     UnselectedAcls,
     #[error("has ACLs here that the source lacks")]
@@ -225,6 +229,12 @@ impl Cause {
         matches!(self, Self::Overdue { .. } | Self::MaybeRecreated)
     }
 
+    /// Whether the records of its topic must wait, or all records if it is of the link.
+    #[must_use]
+    pub fn holds_records(&self) -> bool {
+        matches!(self, Self::FailedAcls { .. } | Self::Unprotected { .. } | Self::WiderAcls { .. })
+    }
+
     /// What the cause means for an operator.
     #[must_use]
     pub fn severity(&self) -> Severity {
@@ -232,7 +242,7 @@ impl Cause {
         match self {
             NotCreated | StaleConfigs | StaleAcls | StaleOffsets => Severity::Pending,
             StaleSchemas => Severity::Pending,
-            RefusedAcls { .. } => Severity::Loss,
+            Unprotected { .. } | WiderAcls { .. } => Severity::Loss,
             NoSchemas | NoSubjects | FailedSchemas { .. } | HeldAcls { .. } => Severity::Loss,
             LatePartitions | LateRecords { .. } | UnreadableConfigs { .. } => Severity::Problem,
             CommitsAtSource | Circular | Unknown => Severity::Problem,

@@ -93,9 +93,10 @@ pub struct LinkSettings {
     pub groups: String,
     /// Whether the ACLs of the selected topics and groups are copied.
     pub acls: bool,
-    /// Nobody has chosen `acls`, which is then turned on as soon as the source has an authorizer.
+    /// Records wait while the copy is open to more clients than its source. `acls` is then turned
+    /// on as soon as the source has an authorizer.
     #[serde(skip_serializing_if = "is_default")]
-    pub awaits_authorizer: bool,
+    pub is_guarded: bool,
     /// Whether the schemas are copied, through their topic or from a registry in the link's file.
     pub schemas: bool,
     /// Whether local retention replaces the source's log start offset.
@@ -116,7 +117,19 @@ impl LinkSettings {
     /// The settings of a new link, before the operator's choices.
     #[must_use]
     pub fn initial() -> Self {
-        Self { awaits_authorizer: true, ..Self::default() }
+        Self { is_guarded: true, ..Self::default() }
+    }
+
+    /// Whether the link watches for its source to get an authorizer.
+    #[must_use]
+    pub fn awaits_authorizer(&self) -> bool {
+        self.is_guarded && !self.acls
+    }
+
+    /// Whether a topic's records wait until the access to it has been compared with the source's.
+    #[must_use]
+    pub fn follows_access(&self) -> bool {
+        self.is_guarded || self.acls
     }
 }
 

@@ -112,22 +112,57 @@ fn a_mirror_that_cannot_take_the_acls_is_created_only_without_them_by_name() {
 }
 
 #[test]
-fn a_source_that_gets_an_authorizer_passes_its_acls_on_or_stops_the_promotion() {
-    let (mut source, secured, open) =
-        (Site::start(&[]), Site::start(&AUTHORIZER), Site::start(&[]));
-    create_named(&mut source.client(), "orders", 1, &[]);
+fn a_reader_whom_only_this_cluster_allows_holds_back_the_records_of_that_topic() {
+    let (source, mirror) = secured(&[]);
+    create_named(&mut source.client(), "prices", 1, &[]);
+    append_to(&source.router(), "prices", numbered("shop", 0..1));
+    source.run("acl allow audit --operation read --topic prices");
+    mirror.run("acl allow audit --operation read --topic *");
+    mirror.run("acl allow node --operation all --topic * --cluster");
+    let count = |topic| committed(&mut mirror.client(), topic, 0).len();
+    assert!(mirror.run("mirror create old").contains("User:audit here but not at the source"));
+    mirror.await_status("1 copying");
+    assert!(wait_for(LIMIT, || (count("prices") == 1).then_some(())).is_some());
+    assert_eq!(count("orders"), 0);
+    mirror.run("acl deny audit --operation read --topic orders");
+    mirror.await_copy();
+    assert_eq!(count("orders"), 3);
+
+    mirror.run("acl allow guest --operation read --topic orders");
+    assert!(mirror.fail("mirror status old --wait", 6).contains("User:guest here"));
+    append_to(&source.router(), "orders", numbered("late", 0..1));
+    append_to(&source.router(), "prices", numbered("late", 0..1));
+    assert!(wait_for(LIMIT, || (count("prices") == 2).then_some(())).is_some());
+    assert_eq!(count("orders"), 3);
+    mirror.run("mirror alter old --acls=false");
+    mirror.await_copy();
+    assert_eq!(count("orders"), 4);
+}
+
+#[test]
+fn a_source_that_gets_an_authorizer_passes_its_acls_on_or_stops_the_records() {
+    let lax = [&AUTHORIZER[..], &[("allow.everyone.if.no.acl.found", "true")]].concat();
+    let (mut source, secured, open) = (Site::start(&[]), Site::start(&lax), Site::start(&[]));
+    for topic in ["orders", "prices"] {
+        create_named(&mut source.client(), topic, 1, &[]);
+    }
     for mirror in [&secured, &open] {
         mirror.point_at(&source.address(), "");
         mirror.run("mirror create old");
+        mirror.await_copy();
     }
     source.broker.stop();
     AUTHORIZER.iter().for_each(|(name, value)| source.broker.set(name, value));
     source.broker.start_again();
     source.run("acl allow shop --operation read --topic orders");
     secured.await_copy();
-    assert_eq!(acls(&secured), ["User:shop orders"]);
+    assert_eq!(acls(&secured), ["Mirror:nobody prices", "User:shop orders"]);
+    open.await_status("cannot be protected");
+    append_to(&source.router(), "orders", numbered("shop", 0..1));
     let promote = "mirror promote old --quiet 0.1s";
     assert!(open.fail(&format!("{promote} --give-up-after 2s"), 1).contains("--acls=false"));
+    assert_eq!(committed(&mut open.client(), "orders", 0).len(), 0);
     open.run("mirror alter old --acls=false");
     open.run(promote);
+    assert_eq!(committed(&mut open.client(), "orders", 0).len(), 1);
 }

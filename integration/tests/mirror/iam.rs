@@ -242,10 +242,10 @@ fn a_mirror_signs_again_for_each_session_and_follows_rotated_keys() {
         let said = site.fail("mirror check old", 1);
         assert!(said.contains("Access denied: check the broker's AWS keys"), "{said}");
         site.point_at(&gateway.address, &right);
-        let said = site.run("mirror check old");
+        let said = site.run("mirror check old --acls=false");
         assert!(!said.contains("ignored"), "{said}");
     }
-    site.run("mirror create old");
+    site.run("mirror create old --acls=false");
     for (file, id) in files("old").iter().zip(["SECOND", "THIRD"]) {
         site.point_at(&gateway.address, file);
         site.await_copy();

@@ -90,7 +90,7 @@ fn the_oauth_files_of_librdkafka_and_strimzi_log_in() {
         let output = gateway.run("topic list", &file, &[]);
         assert!(text(&output).contains("orders") && output.stderr.is_empty(), "{}", text(&output));
         site.point_at(&gateway.address, &file);
-        let said = site.run("mirror check old");
+        let said = site.run("mirror check old --acls=false");
         assert!(said.contains("1 topic") && !said.contains("ignored"), "{said}");
     }
     let google = "sasl.login.callback.handler.class=com.google.cloud.hosted.kafka.auth.GcpLoginCallbackHandler";
@@ -125,13 +125,22 @@ fn every_request_has_the_files_client_id_and_plain_may_return_data() {
     assert_eq!(ids(), BTreeSet::from(["app,ws_az=east-1a".to_owned()]));
     for (file, id) in [(&*named, "app,ws_az=east-1a"), (PLAIN, "kelda-mirror")] {
         site.point_at(&gateway.address, file);
-        site.run("mirror check old");
+        site.run("mirror check old --acls=false");
         assert_eq!(ids(), BTreeSet::from([id.to_owned()]));
     }
     site.point_at(&gateway.address, &format!("{PLAIN}client.id={}", "a".repeat(40_000)));
     assert!(site.fail("mirror check old", 1).contains("client.id is longer than"));
     site.point_at(&gateway.address, &PLAIN.replace("=p", "=q"));
     assert!(site.fail("mirror check old", 1).contains("wrong password"));
+}
+
+#[test]
+fn what_needs_a_login_at_the_source_is_served_without_one_only_by_choice() {
+    let (gateway, site) = (plain_gateway(), Site::start(&[]));
+    site.point_at(&gateway.address, PLAIN);
+    assert!(site.fail("mirror create old", 1).contains("needs no login"));
+    site.run("mirror create old --acls=false");
+    site.await_copy();
 }
 
 #[test]

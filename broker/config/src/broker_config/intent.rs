@@ -40,7 +40,7 @@ impl Layer {
 }
 
 /// The `ssl.client.auth` that is set for a listener.
-fn client_auth<'a>(settings: &'a Settings, listener: &Listener) -> Option<&'a str> {
+pub(crate) fn client_auth<'a>(settings: &'a Settings, listener: &Listener) -> Option<&'a str> {
     let value = match listener.security_protocol {
         SecurityProtocol::Ssl => settings.of_listener(&listener.name, CLIENT_AUTH),
         // The unprefixed setting applies only to SSL listeners (KIP-684).

@@ -6,9 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use controller::acl::{
-    AccessControlEntry as Entry, AclOperation, PatternType, Permission, ResourceType, WILDCARD,
-    WILDCARD_PRINCIPAL, can_match_host,
+    AccessControlEntry as Entry, AclOperation, Excess, PatternType, Permission, ResourceType,
+    TopicAccess, WILDCARD, WILDCARD_PRINCIPAL, can_match_host,
 };
+use controller::image::AclImage;
 use controller::mirror::{Cause, Difference, SourceAcl, literal_acl};
 use storage::mutation::Safeguard;
 
@@ -40,7 +41,15 @@ pub(crate) struct Policy {
     pub(crate) is_selected: bool,
     /// This cluster has `allow.everyone.if.no.acl.found`.
     pub(crate) is_open: bool,
+    pub(crate) guard: Option<Guard>,
     pub(crate) allowance: Allowance,
+}
+
+/// With this, the ACLs of this cluster must not let a client read more than the source does.
+pub(crate) struct Guard {
+    pub(crate) super_users: Vec<String>,
+    /// The source also grants access by other means than ACLs.
+    pub(crate) hides_grants: bool,
 }
 
 #[derive(Default, Debug)]
@@ -161,7 +170,7 @@ impl Applying<'_> {
     fn follow(
         &self,
         (kind, name): (i8, &str),
-        (is_open, is_new): (bool, bool),
+        (is_open, may_close): (bool, bool),
         plan: &mut Plan,
     ) -> Vec<Cause> {
         let named = |entry: &Entry| {
@@ -172,7 +181,7 @@ impl Applying<'_> {
         let mut wanted = BTreeSet::from_iter(granted.into_iter().map(named));
         if is_open && wanted.is_empty() && self.own.is_empty() {
             // Clients may rely on a copy that was open before the link had any ACL for it.
-            if is_new || !self.theirs.is_empty() || !self.copied.is_empty() {
+            if may_close || !self.theirs.is_empty() || !self.copied.is_empty() {
                 let (operation, permission) =
                     (AclOperation::Describe.code(), Permission::Allow.code());
                 wanted.insert((
@@ -204,6 +213,26 @@ impl Applying<'_> {
         causes
             .extend((sizes != (plan.create.len(), plan.remove.len())).then_some(Cause::StaleAcls));
         causes
+    }
+
+    /// A reader whom only the copy admits. `of_cluster` has the local ACLs that identify the nodes.
+    fn excess(&self, name: &str, guard: &Guard, of_cluster: &[&Entry]) -> Option<Excess> {
+        // Only an operator knows the users who have a role.
+        let has_roles = guard.hides_grants
+            || self.theirs.iter().any(|it| {
+                is_allow(it) && !it.principal.starts_with("User:") && it.principal != NOBODY
+            });
+        let is_member = |it: &&Entry| {
+            has_roles && is_literal(it) && is_allow(it) && it.principal != WILDCARD_PRINCIPAL
+        };
+        let theirs = self.theirs.iter().copied().filter(|it| is_expressible(it));
+        let theirs = theirs.chain(self.own.iter().copied().filter(is_member));
+        let ours = self.granted().0.into_iter().chain(self.own.iter().chain(of_cluster).copied());
+        let images = [AclImage::from_iter(ours.cloned()), AclImage::from_iter(theirs.cloned())];
+        let [copy, source] =
+            images.each_ref().map(|acls| TopicAccess { name, acls, is_open: false });
+        let is_super_user = |user: &str| guard.super_users.iter().any(|it| it == user);
+        copy.excess_over(source, &[AclOperation::Read], is_super_user)
     }
 
     /// Whether the source has an ACL that this cluster has neither as it is nor as a literal one.
@@ -295,6 +324,8 @@ pub(crate) fn compare<'a>(
             if *is_copied { &mut applying.copied } else { &mut applying.own }.push(entry);
         }
     }
+    let is_of_cluster = |it: &&Entry| it.resource_type == ResourceType::Cluster.code();
+    let of_cluster = Vec::from_iter(ours.keys().copied().filter(is_of_cluster));
     for ((kind, name), it) in all {
         let is_topic = kind == ResourceType::Topic.code();
         let causes = if !is_topic && resources.local_groups.contains(name) {
@@ -310,8 +341,14 @@ pub(crate) fn compare<'a>(
             Vec::from_iter(it.lacks_any().then_some(Cause::WildcardName))
         } else {
             let new = if is_topic { &resources.new_topics } else { &resources.new_groups };
-            let is_new = new.contains(name);
-            it.follow((kind, name), (policy.is_open, is_new), &mut plan)
+            let guard = policy.guard.as_ref().filter(|_| is_topic);
+            let may_close = new.contains(name) || guard.is_some();
+            let mut causes = it.follow((kind, name), (policy.is_open, may_close), &mut plan);
+            let excess = guard
+                .filter(|_| causes.contains(&Cause::ExtraAcls))
+                .and_then(|guard| it.excess(name, guard, &of_cluster));
+            causes.extend(excess.map(|it| Cause::WiderAcls { grant: it.to_string() }));
+            causes
         };
         let name =
             |cause: Cause| if is_topic { cause.of_topic(name) } else { cause.of_group(name) };
@@ -352,7 +389,7 @@ mod tests {
         };
         let [theirs, copied] =
             [theirs, copied].map(|all| Vec::from_iter(all.iter().map(|it| acl(it))));
-        let policy = Policy { is_selected, is_open, allowance: Allowance::new(1_000) };
+        let policy = Policy { is_selected, is_open, guard: None, allowance: Allowance::new(1_000) };
         compare((&resources, &policy), &theirs, copied.iter().map(|it| (it, true)))
     }
 

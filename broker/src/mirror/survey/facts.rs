@@ -15,7 +15,7 @@ use protocol_compat::system_topics::SCHEMAS;
 
 use crate::core::Core;
 use crate::mirror::halt::Failure;
-use crate::mirror::rules::acls::{self, Plan, Policy, Resources};
+use crate::mirror::rules::acls::{self, Guard, Plan, Policy, Resources};
 use crate::mirror::rules::comparison::{
     self, Configs, Coverage, MIN_ISR, Owner, Shape, SourceConfigs,
 };
@@ -83,13 +83,15 @@ pub(in crate::mirror) fn compare_acls(
 ) -> Plan {
     let (image, is_selected) = (core.image(), link.settings.acls);
     let is_open = core.config().authorizer().is_some_and(|it| it.allow_everyone_if_no_acl_found);
-    let (policy, copied) = (
-        Policy { is_selected, is_open, allowance: client.allowance() },
-        mirror::copied_acls(&image, name),
-    );
+    let invisible = view.service().filter(|_| is_selected).and_then(Service::invisible_grants);
+    let guard = link.settings.is_guarded.then(|| Guard {
+        super_users: core.config().authorizer().map(|it| it.super_users).unwrap_or_default(),
+        hides_grants: invisible.is_some(),
+    });
+    let policy = Policy { is_selected, is_open, guard, allowance: client.allowance() };
+    let copied = mirror::copied_acls(&image, name);
     let ours = image.acls().iter().map(|(id, it)| (it, copied.contains(&id)));
     let mut plan = acls::compare((resources, &policy), theirs, ours);
-    let invisible = view.service().filter(|_| is_selected).and_then(Service::invisible_grants);
     plan.differences.extend(invisible.map(Cause::of_link));
     plan
 }

@@ -12,7 +12,7 @@ use protocol_compat::ErrorCode;
 use tokio::time::Instant;
 
 use super::facts::{self, TOPICS_PER_REQUEST};
-use super::{Depth, Surveyor};
+use super::{Depth, Surveyor, held_by};
 use crate::core::Core;
 use crate::mirror::groups;
 use crate::mirror::halt::{Failure, Subject};
@@ -149,7 +149,7 @@ impl Surveyor {
         Ok(())
     }
 
-    /// Makes the records wait once the ACLs cannot be followed.
+    /// Makes the records wait once the ACLs cannot be followed, or a copy is open to more clients.
     pub(super) async fn follow_acls(
         &mut self,
         core: &Core,
@@ -160,13 +160,14 @@ impl Surveyor {
         let outcome = self.copy_acls(core, link, source, depth).await;
         let since = self.acls_failing_since.take().unwrap_or_else(Instant::now);
         self.acls_failing_since = outcome.is_err().then_some(since);
-        let has_failed = match outcome {
-            Ok(()) => self.of_acls.iter().any(|it| matches!(it.cause, Cause::FailedAcls { .. })),
+        let is_held = held_by(&self.of_acls);
+        let must_wait = |name: &str| match outcome {
+            Ok(()) => is_held(name),
             Err(_) => since.elapsed() >= UNKNOWN_ACLS_TIME,
         };
         let is_open = |it: &MirroredTopic| it.phase.is_copying() && !it.awaits_acls;
-        if has_failed
-            && link.topics(core).values().any(|(_, it)| is_open(it))
+        // This stops all topics, and the next survey lets the others go on.
+        if link.topics(core).iter().any(|(name, (_, it))| is_open(it) && must_wait(name))
             && mirror::is_upgraded(&core.image())
         {
             link.submit(core, &Change::AclsUnknown).await?;
@@ -190,10 +191,13 @@ impl Surveyor {
             self.of_acls.retain(|it| matches!(it.cause, Cause::OtherAcls { .. }));
             return Ok(());
         }
-        if definition.settings.awaits_authorizer {
+        if definition.settings.awaits_authorizer() {
             let cause = select_acls(core, link, via).await?;
             self.of_acls = Vec::from_iter(cause.map(Cause::of_link));
-            return Ok(());
+            let due =
+                topics.iter().filter(|(_, (_, it))| it.awaits_acls && self.of_acls.is_empty());
+            let due = Vec::from_iter(due.map(|(name, (_, it))| (name.to_string(), it.epoch)));
+            return release(core, link, &due).await;
         }
         // The source logs each request that it denies.
         if is_selected || depth == Depth::Asked || self.acls.is_none() {
@@ -258,11 +262,9 @@ impl Surveyor {
             }
         }
         if is_selected && !plan.is_incomplete {
-            groups::submit(core, link, &new, |topics| Change::AclsCopied {
-                topics,
-                groups: Vec::new(),
-            })
-            .await?;
+            let is_held = held_by(&plan.differences);
+            new.retain(|(name, _)| !is_held(name));
+            release(core, link, &new).await?;
             groups::submit(core, link, &held, |groups| Change::AclsCopied {
                 topics: Vec::new(),
                 groups,
@@ -275,6 +277,12 @@ impl Surveyor {
     }
 }
 
+/// Ends the wait of these topics' records, unless their epochs have changed.
+async fn release(core: &Core, link: &LocalLink, topics: &[(String, i32)]) -> Result<(), Failure> {
+    groups::submit(core, link, topics, |topics| Change::AclsCopied { topics, groups: Vec::new() })
+        .await
+}
+
 /// Turns the copy of ACLs on once the source has an authorizer. Returns what the copy lacks then.
 async fn select_acls(
     core: &Core,
@@ -282,14 +290,17 @@ async fn select_acls(
     via: &Address,
 ) -> Result<Option<Cause>, Failure> {
     match link.client.acls(via).await {
-        Err(failure) if failure.lacks_authorizer() => return Ok(None),
+        Err(failure) if failure.lacks_authorizer() => {
+            let reason = link.source.missing_login(core.config());
+            return Ok(reason.map(|reason| Cause::Unprotected { reason }));
+        }
         Err(failure) if !failure.is_lasting() => return Err(failure.of(Subject::Acls)),
         _ => {}
     }
     let settings = SettingsChange { acls: Some(true), ..SettingsChange::default() };
     match link.submit(core, &Change::Alter { settings }).await {
         Err(failure) if is_refusal(&failure) => {
-            Ok(Some(Cause::RefusedAcls { reason: failure.to_string() }))
+            Ok(Some(Cause::Unprotected { reason: failure.to_string() }))
         }
         outcome => outcome.map(|()| Some(Cause::StaleAcls)),
     }

@@ -4,7 +4,7 @@
 pub(super) mod facts;
 mod follow;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -145,12 +145,14 @@ impl Surveyor {
         let (definition, count) =
             (link.definition(), self.acls.iter().flatten().map(Vec::len).sum::<usize>());
         let pause = TIME_PER_ITEM * u32::try_from(count / 10).unwrap_or(u32::MAX);
-        definition.settings.acls
+        let is_held = held_by(&self.of_acls);
+        definition.settings.follows_access()
             && !definition.is_closed
             && self.acls_read.is_none_or(|it| it.elapsed() >= pause)
             && !self.of_acls.iter().any(|it| matches!(it.cause, Cause::FailedAcls { .. }))
-            && (link.topics(core).values().any(|(_, it)| it.awaits_acls)
-                || !mirror::groups_awaiting_acls(&core.image(), &link.name).is_empty())
+            && (link.topics(core).iter().any(|(name, (_, it))| it.awaits_acls && !is_held(name))
+                || definition.settings.acls
+                    && !mirror::groups_awaiting_acls(&core.image(), &link.name).is_empty())
     }
 
     async fn follow(
@@ -269,6 +271,13 @@ impl Surveyor {
             Some(Compared { time_ms, metadata_offset, differences: differences.clone() });
         Ok(differences)
     }
+}
+
+/// Selects the topics whose records must wait because of these differences.
+fn held_by(differences: &[Difference]) -> impl Fn(&str) -> bool {
+    let holding = differences.iter().filter(|it| it.cause.holds_records());
+    let topics = BTreeSet::from_iter(holding.map(|it| it.topic.as_deref()));
+    move |name| topics.contains(&None) || topics.contains(&Some(name))
 }
 
 fn is_cut(phase: Phase) -> bool {

@@ -52,9 +52,9 @@ pub(super) fn removals(
 }
 
 impl Editor<'_, '_> {
-    /// Whether a topic or a group that begins to follow the source must get its ACLs first.
+    /// Whether a topic that begins to follow the source must get its ACLs first.
     pub(super) fn needs_acls(&self) -> bool {
-        self.link.settings.acls && self.is_upgraded
+        self.link.settings.follows_access() && self.is_upgraded
     }
 
     pub(super) fn set_awaits_acls(&mut self, group: &str, awaits: bool) {

@@ -30,7 +30,7 @@ impl Editor<'_, '_> {
             false => format!("{}{}.{group}", mirror::HOME, self.name),
         };
         let is_held = home == Some(GroupHome::Source) && !self.link.is_closed;
-        self.set_awaits_acls(group, is_held && self.needs_acls());
+        self.set_awaits_acls(group, is_held && self.link.settings.acls && self.is_upgraded);
         match home {
             None => self.remove(&key),
             Some(home) if is_first => self.set(&key, &(self.name, home)),

@@ -30,7 +30,7 @@ impl Operation {
         let is_complete = self.is_compared(status, now)
             && !status.awaits_partitions
             && status.differences_of(Severity::Pending).next().is_none();
-        if self.has_failed_acls(status, now) {
+        if self.awaits_operator(status, now) {
             return Ok(Step::Done);
         }
         if !(status.has_failed_over || open.is_empty() && is_complete && has_offsets) {
@@ -43,9 +43,9 @@ impl Operation {
         self.committing(status, now)
     }
 
-    /// The copy then waits for an operator.
-    fn has_failed_acls(&self, status: &MirrorStatus, now: Duration) -> bool {
-        status.differences.iter().any(|it| matches!(it.cause, Cause::FailedAcls { .. }))
+    /// Whether records are held back for a reason that no wait removes.
+    fn awaits_operator(&self, status: &MirrorStatus, now: Duration) -> bool {
+        status.differences.iter().any(|it| it.cause.holds_records())
             && self.is_compared(status, now)
     }
 
@@ -78,7 +78,7 @@ impl Operation {
         // A partition without a report may have stopped.
         let is_reported = status.partitions().all(|(_, it)| it.state != CopyState::Offline);
         let is_settled = self.of_severity(status, Severity::Pending).is_empty()
-            || self.has_failed_acls(status, now);
+            || self.awaits_operator(status, now);
         if !(self.is_compared(status, now) && is_settled && is_reported) {
             return self.wait_for(Activity::Comparing, (0, 0), now);
         }
