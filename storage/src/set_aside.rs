@@ -25,8 +25,10 @@ pub(crate) const JOURNAL_SUFFIX: &str = ".stray";
 pub enum Reason {
     /// Apache Kafka or an earlier release set it aside.
     Unknown,
-    /// A truncation, a recovery or a repair removed it from a log.
+    /// A recovery or a repair removed it from a log.
     Truncated,
+    /// A truncation removed committed records, whose offsets other records may have taken.
+    Replaced,
     /// A damaged replica was replaced as a whole.
     Damaged,
     /// Journaled records conflict with the log.
@@ -52,9 +54,10 @@ pub enum Reason {
 }
 
 /// Each reason, its name in a note, and its description.
-const REASONS: [(Reason, &str, &str); 13] = [
+const REASONS: [(Reason, &str, &str); 14] = [
     (Reason::Unknown, "unknown", "not recorded"),
     (Reason::Truncated, "truncated", "removed from the log by a truncation or repair"),
+    (Reason::Replaced, "replaced", "committed records that the leader or a mirror's source lacks"),
     (Reason::Damaged, "damaged", "damaged replica"),
     (Reason::JournalConflict, "conflict", "journaled records that conflict with the log"),
     (Reason::Unreplayed, "unreplayed", "journaled records of a missing partition or segment"),
@@ -79,9 +82,22 @@ impl Reason {
         self.row().2
     }
 
+    /// Whether its partition's log may have, or have had, other records at the same offsets.
+    #[must_use]
+    pub fn has_other_offsets(self) -> bool {
+        matches!(self, Self::Replaced | Self::LeaderLacksRecords | Self::Misplaced)
+    }
+
     /// Whether the data arrives in several steps, and not by one rename.
     fn is_gradual(self) -> bool {
-        matches!(self, Self::Unknown | Self::Truncated | Self::JournalConflict | Self::Unreplayed)
+        matches!(
+            self,
+            Self::Unknown
+                | Self::Truncated
+                | Self::Replaced
+                | Self::JournalConflict
+                | Self::Unreplayed
+        )
     }
 }
 

@@ -68,8 +68,8 @@ impl Erasure {
             None if deleted.contains(&key.0) => None,
             // The topic may have been lost with the metadata.
             None => return None,
-            // The offsets may be those of another partition.
-            Some(_) if entry.reason == Reason::Misplaced => return None,
+            // The log start says nothing about these records.
+            Some(_) if entry.reason.has_other_offsets() => return None,
             Some(_) => Some(self.new_log_start(core, &path, key).await?),
         };
         let (fs, now) = (Arc::clone(&core.shared.fs), core.wall_clock());

@@ -215,7 +215,11 @@ impl<T> Replica<T> {
     pub(crate) fn truncate_or_restart(&mut self, to: Result<Offset, Offset>) {
         match to {
             Ok(offset) => self.cut_at(offset),
-            Err(offset) => self.start_at(offset),
+            Err(offset) => {
+                self.cuts += 1;
+                self.log.set_aside_and_start_at(offset);
+                self.restart_following(offset);
+            }
         }
     }
 

@@ -244,7 +244,8 @@ fn list(node: &Node, dir: &Path) -> Vec<DirEntry> {
 /// that they are obsolete.
 fn is_kept_after_crash(node: &Node, dir: &Path, name: &str) -> bool {
     use Reason::{
-        Duplicate, JournalConflict, LeaderLacksRecords, Truncated, UnfinishedMove, Unreplayed,
+        Duplicate, JournalConflict, LeaderLacksRecords, Replaced, Truncated, UnfinishedMove,
+        Unreplayed,
     };
     let entry = Entry::read(&*node.machine.disk.borrow(), dir, name.to_owned());
     let reason = entry.expect("a readable directory").map(|entry| entry.reason);
@@ -254,7 +255,14 @@ fn is_kept_after_crash(node: &Node, dir: &Path, name: &str) -> bool {
         || has_crashed
             && matches!(
                 reason,
-                Some(Duplicate | Truncated | Unreplayed | JournalConflict | UnfinishedMove)
+                Some(
+                    Duplicate
+                        | Replaced
+                        | Truncated
+                        | Unreplayed
+                        | JournalConflict
+                        | UnfinishedMove
+                )
             )
 }
 

@@ -7,6 +7,9 @@ use integration::wire::router::Router;
 use integration::wire::transactions::{Generation, Transactional};
 use integration::wire::{await_leaders, create_named};
 use protocol_compat::ErrorCode;
+use protocol_compat::ids::Offset;
+use storage::disk::plain::PlainFs;
+use storage::set_aside;
 
 use super::{LIMIT, Site, committed};
 
@@ -228,6 +231,23 @@ fn a_deleted_or_recreated_source_topic_leaves_the_copy() {
     mirror.run("mirror resync old --apply");
     mirror.await_copy();
     assert_equal(&source, &mirror, "orders");
+}
+
+#[test]
+fn a_resync_keeps_local_records_that_lie_below_the_sources_log_start() {
+    let (source, mirror) = pair(&["orders"]);
+    write(&source, "orders", &["a", "b", "c", "d"]);
+    source.run("topic trim orders --before-offset 3 --execute");
+    create_named(&mut mirror.client(), "orders", 1, &[]);
+    write(&mirror, "orders", &["only", "copy"]);
+    mirror.run("mirror create old");
+    mirror.run("mirror resync old --apply");
+    mirror.await_copy();
+    let entries = set_aside::list(&PlainFs, &mirror.broker.data()).expect("listed");
+    let [entry] = &entries[..] else { panic!("{entries:?}") };
+    assert_eq!(entry.offsets(&PlainFs), Some(Offset(0)..Offset(2)));
+    // The source's log start must not erase them later.
+    assert!(entry.reason.has_other_offsets());
 }
 
 #[test]

@@ -602,6 +602,13 @@ impl Log {
         self.truncation.discard_committed();
     }
 
+    /// As [`Log::truncate_fully_and_start_at`], for a log whose records may exist nowhere else.
+    /// Those below `offset` are set aside too.
+    pub fn set_aside_and_start_at(&mut self, offset: Offset) {
+        self.start_cut(Cut::StartAt(offset), None);
+        self.truncation.keeps_all = true;
+    }
+
     /// At most how many bytes a truncation to `offset` copies in order to set records aside.
     #[must_use]
     pub fn bytes_copied_by_truncation(&self, offset: Offset) -> u64 {

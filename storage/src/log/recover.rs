@@ -15,6 +15,7 @@ use super::verify::{self, Extent, Verifier};
 use super::{Damage, Durability, LogError};
 use crate::format::names::{self, LOG_SUFFIX};
 use crate::mutation::Safeguard;
+use crate::set_aside::Reason;
 use crate::small_files;
 
 /// Index entries before the recovery point that are compared with the data.
@@ -197,7 +198,7 @@ impl Loader<'_> {
             let path = segment.files.path(LOG_SUFFIX);
             return Err(damaged(Damage::new(path, segment.size.into(), reason)));
         }
-        let (fs, stray) = (&*self.fs, tracker.home.create_stray_dir()?);
+        let (fs, stray) = (&*self.fs, tracker.home.create_stray_dir(Reason::Truncated)?);
         let paths =
             |base| [&*self.dir, &*stray].map(|it| it.join(names::file_name(base, LOG_SUFFIX)));
         let keep = || -> io::Result<()> {

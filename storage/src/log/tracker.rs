@@ -46,7 +46,7 @@ pub(crate) struct Home {
 
 impl Home {
     /// Creates a new `-stray` directory beside the log.
-    pub(crate) fn create_stray_dir(&self) -> Result<PathBuf, DirectoryFailed> {
+    pub(crate) fn create_stray_dir(&self, reason: Reason) -> Result<PathBuf, DirectoryFailed> {
         let Self { fs, dir, partition, unique, .. } = self;
         let parent = dir.parent().unwrap_or_else(|| Path::new(""));
         let mut id = unique.as_u128();
@@ -61,7 +61,7 @@ impl Home {
         };
         let path = create().map_err(|cause| failed("creation of a directory in", parent, cause))?;
         let topic_id = evidence::intact_topic_id(&**fs, dir);
-        set_aside::note_with_topic(&**fs, &path, Reason::Truncated, topic_id);
+        set_aside::note_with_topic(&**fs, &path, reason, topic_id);
         Ok(path)
     }
 }

@@ -24,6 +24,7 @@ use crate::failure::failed;
 use crate::format::manifest::{Offsets, SegmentEntry};
 use crate::format::names::{self, EPOCH_CHECKPOINT, LOG_SUFFIX, SNAPSHOT_SUFFIX, SWAP_SUFFIX};
 use crate::format::{epoch_checkpoint, producer_snapshot};
+use crate::set_aside::Reason;
 use crate::{small_files, unreadable};
 
 /// The job that truncates an open log.
@@ -38,6 +39,8 @@ pub(super) struct Truncation {
     pub(super) segments: Vec<Extent>,
     /// The high watermark before the truncation.
     pub(super) high_watermark: Offset,
+    /// The committed records below the offset of [`Cut::StartAt`] were not deleted elsewhere.
+    pub(super) keeps_all: bool,
     /// The log start before the truncation, if it is below the local log start.
     pub(super) remote_start: Option<Offset>,
     /// What precedes the log after [`Cut::StartAt`].
@@ -61,15 +64,17 @@ impl Truncation {
             config,
             mut args,
             high_watermark,
+            keeps_all,
             mut remote_start,
             restart,
             ..
         } = self;
         let mut stray = None;
+        let first_kept = if keeps_all { args.log_start } else { offset.max(args.log_start) };
         if let Some(tracker) = &tracker
-            && offset.max(args.log_start) < high_watermark
+            && first_kept < high_watermark
         {
-            let path = tracker.home.create_stray_dir()?;
+            let path = tracker.home.create_stray_dir(Reason::Replaced)?;
             tracing::error!(
                 dir = %dir.display(), %offset, %high_watermark, set_aside = %path.display(),
                 "truncating below the high watermark: the committed records are set aside"
@@ -353,7 +358,7 @@ impl Prefix {
     ) -> Result<Option<PathBuf>, DirectoryFailed> {
         let (fs, dir) = (&*tracker.home.fs, &tracker.home.dir);
         let stray = (sets_aside && !self.is_everything)
-            .then(|| tracker.home.create_stray_dir())
+            .then(|| tracker.home.create_stray_dir(Reason::Truncated))
             .transpose()?;
         discard(fs, dir, Some(tracker), (Some(self.kept), None), stray.as_deref())?;
         evidence::remove_marker(fs, dir)?;

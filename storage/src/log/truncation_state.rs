@@ -17,6 +17,8 @@ pub(super) struct TruncationState {
     cut: Option<Cut>,
     /// The high watermark before the pending truncation. Records below it are set aside.
     committed_end: Offset,
+    /// The pending truncation also sets aside the committed records below the log's new start.
+    pub(super) keeps_all: bool,
     /// Counts the completed truncations and the segment replacements of compaction.
     rewrites: u64,
     /// A reader was given uncommitted records, which `sendfile` may read from the file much later.

@@ -27,6 +27,7 @@ use crate::log::tracker::{Home, Tracker};
 use crate::log::{
     CleanupPolicy, Damage, DirectoryFailed, Log, LogConfig, LogError, OpenArgs, clean, truncate,
 };
+use crate::set_aside::Reason;
 use crate::small_files;
 
 /// A log directory as a tool sees it. Opening it leaves the clean-shutdown marker in place.
@@ -211,7 +212,7 @@ impl OfflineDir {
         // First, because the next repair would no longer find the loss.
         forget_lost_batches(fs, dir, &found.lost)?;
         if !found.rewrites.is_empty() || !found.superseded.is_empty() {
-            let originals = stray.insert(home.create_stray_dir()?);
+            let originals = stray.insert(home.create_stray_dir(Reason::Truncated)?);
             for name in found.superseded.iter().map(|base| names::file_name(*base, LOG_SUFFIX)) {
                 small_files::move_file(fs, &dir.join(&name), &originals.join(&name))
                     .and_then(|()| fs.sync_dir(dir))
