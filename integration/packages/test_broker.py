@@ -130,11 +130,11 @@ def test_an_invalid_setting_is_named(start, tmp_path, name, value):
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_misspelled_setting_is_reported_and_the_environment_is_not_read(start):
-    settings = {"num.partition": 3, "auto.create.topics.enable": False, "kelda.cores": 2}
+def test_an_unknown_setting_is_reported_and_the_environment_is_not_read(start):
+    settings = {"my.plugin.size": 3, "auto.create.topics.enable": False, "kelda.cores": 2}
     process = start(settings=settings, KAFKA_NUM_PARTITIONS="many")
     output, errors = process.communicate("stop\n", LIMIT_S)
-    assert process.returncode == 0 and output and "num.partition" in errors
+    assert process.returncode == 0 and output and "my.plugin.size" in errors
 
 
 def test_settings_arrive_unchanged_and_are_in_no_command_line(start, tmp_path):

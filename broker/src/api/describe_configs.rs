@@ -276,7 +276,7 @@ mod tests {
         let answer = ask(&[(2, "orders"), (4, "1"), (16, "m"), (32, "g")], true);
         let counts: Vec<_> = answer.results.iter().map(|result| result.configs.len()).collect();
         // Kafka 4.4.1 lists 37, 352, 3 and 21; the rest is named kelda.*.
-        assert_eq!(counts, [38, 413, 3, 21]);
+        assert_eq!(counts, [38, 415, 3, 21]);
         let config =
             answer.results[0].configs.iter().find(|config| config.name.as_str() == "retention.ms");
         let config = config.expect("it is listed");

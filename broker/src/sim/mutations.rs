@@ -119,7 +119,10 @@ fn every_switch_has_a_row() {
     rows.sort_unstable();
     assert_eq!(rows, switches);
 
-    let crash_model = include_str!("../../../storage/src/log/tests/journal_crash.rs");
+    let crash_model = concat!(
+        include_str!("../../../storage/src/log/tests/journal_crash.rs"),
+        include_str!("../../../storage/src/log/tests/journal_crash/erasure.rs"),
+    );
     for (mutation, _, _, symptoms) in TABLE.iter().filter(|row| row.1 == CrashModel) {
         let parts =
             [format!("{mutation:?}.disable()"), format!("should_panic = {:?}", symptoms[0])];

@@ -126,7 +126,7 @@ fn the_sample_properties_start_kafka_and_then_kelda() -> Result<()> {
         .replace("#offsets.topic.", "offsets.topic.")
         .replace("#transaction.state.", "transaction.state.")
         .replace("localhost:9093", &node.controller())
-        .replace("://:9092", &format!("://{}", node.address()));
+        .replace("127.0.0.1:9092", &node.address());
     fs::write(node.settings(), sample + "kelda.admin.listener=\n")?;
     let mut format = kafka_script();
     format.args([
