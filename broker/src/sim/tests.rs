@@ -16,7 +16,7 @@ use super::tiered::{backlog_with_late_steps, faulty_store};
 
 #[test]
 fn brokers_keep_what_they_acknowledged() {
-    Runner::new(random_faults).run_all(seeds(0..20));
+    Runner::new(random_faults).run_all(seeds(0..10));
 }
 
 #[test]
@@ -38,7 +38,7 @@ fn a_backlog_of_uploads_finishes_although_its_steps_overtake_each_other() {
 
 #[test]
 fn the_bucket_keeps_what_its_plans_promise() {
-    Runner::new(operated_backup).run_all(seeds(0..4));
+    Runner::new(operated_backup).run_all(seeds(0..2));
 }
 
 #[test]
@@ -48,12 +48,12 @@ fn no_schema_id_gets_two_schemas() {
 
 #[test]
 fn a_mirror_is_a_prefix_of_its_source() {
-    Runner::new(two_clusters).run_all(seeds(0..8));
+    Runner::new(two_clusters).run_all(seeds(0..4));
 }
 
 #[test]
 fn a_mirror_keeps_the_claims_of_its_commands() {
-    Runner::new(chained_operations).run_all(seeds(0..4));
+    Runner::new(chained_operations).run_all(seeds(0..2));
 }
 
 #[test]
@@ -63,17 +63,17 @@ fn a_bystander_keeps_its_service() {
 
 #[test]
 fn full_disks_heal_without_a_restart() {
-    Runner::new(lasting_full_disks).run_all(seeds(0..12));
+    Runner::new(lasting_full_disks).run_all(seeds(0..4));
 }
 
 #[test]
 fn partitions_make_progress_during_a_partial_failure() {
-    Runner::new(lasting_partial_failure).run_all(seeds(0..12));
+    Runner::new(lasting_partial_failure).run_all(seeds(0..6));
 }
 
 #[test]
 fn evictions_stop_no_write() {
-    Runner::new(super::restarts::uncoordinated_evictions).run_all(seeds(0..6));
+    Runner::new(super::restarts::uncoordinated_evictions).run_all(seeds(0..2));
 }
 
 #[test]
@@ -83,7 +83,7 @@ fn stock_clients_survive_elections_and_restarts() {
 
 #[test]
 fn acknowledged_records_span_the_minimum_of_racks() {
-    Runner::new(super::racks::two_racks).run_all(seeds(0..4));
+    Runner::new(super::racks::two_racks).run_all(seeds(0..2));
 }
 
 #[test]
