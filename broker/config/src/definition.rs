@@ -241,7 +241,7 @@ mod tests {
 
     #[test]
     fn tables_are_whole() {
-        assert_eq!(all().count(), 389 + 61);
+        assert_eq!(all().count(), 389 + 63);
         // 38 of Kafka, four of Kelda, and two for schema id validation.
         assert_eq!(topic().len(), 44);
         assert_eq!(group().len(), 27);

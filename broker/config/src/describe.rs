@@ -404,6 +404,7 @@ mod tests {
         "listener.name.plaintext.connections.max.idle.ms=5",
         "listener.name.plaintext.ssl.key.password=x",
         "super.users=User:a",
+        "kelda.ignore.acls=true",
         "log.flush.scheduler.interval.ms=99999",
     ];
 
@@ -499,6 +500,7 @@ mod tests {
                     "controller.listener.names",
                     "controller.quorum.election.timeout.ms",
                     "controller.quorum.fetch.timeout.ms",
+                    "listeners",
                     "log.dir",
                     "node.id",
                     "process.roles",

@@ -105,16 +105,14 @@ fn intended(name: &str, listeners: &Listeners<'_>) -> Option<String> {
         Some(prefix + setting(rest).or_else(shortened)?)
     };
     // The slip can be the dot that ends the prefix.
-    let joined =
-        || definition::all().find_map(|it| with_prefix((name.strip_suffix(it.name)?, it.name)));
+    let joined = definition::all().filter_map(|it| Some((name.strip_suffix(it.name)?, it.name)));
+    let prefixed = splits().chain(joined).filter_map(with_prefix);
     // These topic configs decide what is deleted, and do nothing in a node's settings.
     let of_topic = ["retention.", "cleanup."].iter().any(|it| name.starts_with(it));
     let whole = setting(name).or_else(|| exact(&format!("log.{name}")).filter(|_| of_topic));
-    whole
-        .map(str::to_owned)
-        .or_else(|| splits().find_map(with_prefix))
-        .or_else(joined)
-        .or_else(|| providers::intended(name))
+    let distance = |known: &String| strsim::osa_distance(&folded(known), &folded(name));
+    let candidates = whole.map(str::to_owned).into_iter().chain(prefixed);
+    candidates.chain(providers::intended(name)).min_by_key(distance)
 }
 
 fn prefixes(listener: &str) -> [String; 6] {
