@@ -58,7 +58,11 @@ impl Resync {
         if self.needs_new_copy || self.needs_source_start && starts_later && !self.keeps {
             return Start::SetAside(None);
         }
-        let Some(cut) = self.cut.filter(|cut| *cut < log.end) else { return Start::Backward };
+        let Some(cut) = self.cut.filter(|cut| *cut < log.end) else {
+            // No comparison can show that these records are copies, and the log start would pass them.
+            let is_unprovable = log.end <= source.start && !self.keeps;
+            return if is_unprovable { Start::SetAside(None) } else { Start::Backward };
+        };
         // An earlier pass has compared the records below the rewind.
         let compared = self.rewind.map_or(cut, |it| Offset(it.offset.saturating_sub(WINDOW)));
         let from = cut.max(compared).max(log.start).max(source.start);
