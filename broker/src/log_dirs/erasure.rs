@@ -115,7 +115,7 @@ impl Erasure {
         // The request names the topic, and another topic may have taken the name meanwhile.
         core.image().topics().by_id(topic)?;
         let (start, checked) = (start.ok()?, self.checked.get_mut(path)?);
-        let needed = *checked.needed_start.get_or_insert(Offset(start.0.saturating_add(1)));
+        let needed = *checked.needed_start.get_or_insert_with(|| Offset(start.0.saturating_add(1)));
         (start >= needed).then_some(start)
     }
 }

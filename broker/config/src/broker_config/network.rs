@@ -119,7 +119,7 @@ impl Reader<'_> {
         // Kafka's image listens on the ports that its environment advertises, and Compose files
         // count on it.
         let variable = advertised.filter(|it| matches!(it.origin, Origin::Environment(_)));
-        let text = variable.map_or(settings.text("listeners"), |it| &it.value);
+        let text = variable.map_or_else(|| settings.text("listeners"), |it| &it.value);
         let mut listeners = listener::parse_list(text, map)?;
         let advertised = advertised.and_then(|it| listener::parse_list(&it.value, map).ok());
         for listener in &mut listeners {

@@ -28,7 +28,7 @@ fn in_kubernetes(host: &str) -> Vec<String> {
     let Some((name, domain)) = host.split_once(".svc.") else { return Vec::new() };
     let service = name.split_once('.').map(|(_, rest)| rest).filter(|it| it.contains('.'));
     let forms = |it: &str| [it.to_owned(), format!("{it}.svc.{domain}")];
-    let pod = service.and(name.rsplit_once('.')).map(|(pod, _)| pod.to_owned());
+    let pod = service.and_then(|_| name.rsplit_once('.')).map(|(pod, _)| pod.to_owned());
     [name].into_iter().chain(service).flat_map(forms).chain(pod).collect()
 }
 

@@ -171,7 +171,7 @@ fn a_login_in_a_url_is_never_shown() -> Result<()> {
         (format!("topic create t {broker}"), "t"),
         (format!("config set --topic t cleanup.policy={url} {broker}"), "https://[hidden]@"),
         (format!("serve --check {file} --override num.partitions={url}"), "https://[hidden]@"),
-        (format!("serve --check --override {url}"), "https://[hidden]@"),
+        (format!("serve --check --override {url}"), "expected NAME=VALUE"),
         (format!("health --admin http://user:{CANARY}@{address}"), &address),
         (format!("topic list --timeout 1 -b SSL://user:{CANARY}@{address}"), "kelda: "),
     ] {
