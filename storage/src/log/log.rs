@@ -606,7 +606,7 @@ impl Log {
     /// Those below `offset` are set aside too.
     pub fn set_aside_and_start_at(&mut self, offset: Offset) {
         self.start_cut(Cut::StartAt(offset), None);
-        self.truncation.keeps_all = true;
+        self.truncation.keep_all();
     }
 
     /// At most how many bytes a truncation to `offset` copies in order to set records aside.

@@ -18,7 +18,7 @@ pub(super) struct TruncationState {
     /// The high watermark before the pending truncation. Records below it are set aside.
     committed_end: Offset,
     /// The pending truncation also sets aside the committed records below the log's new start.
-    pub(super) keeps_all: bool,
+    keeps_all: bool,
     /// Counts the completed truncations and the segment replacements of compaction.
     rewrites: u64,
     /// A reader was given uncommitted records, which `sendfile` may read from the file much later.
@@ -47,6 +47,14 @@ impl TruncationState {
     /// Lets the pending truncation delete committed records.
     pub(super) fn discard_committed(&mut self) {
         self.committed_end = Offset(0);
+    }
+
+    pub(super) fn keep_all(&mut self) {
+        self.keeps_all = true;
+    }
+
+    pub(super) fn keeps_all(&self) -> bool {
+        self.keeps_all
     }
 
     /// The state of the reloaded log.

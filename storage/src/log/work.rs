@@ -189,7 +189,7 @@ impl Log {
             cut,
             segments: created.map(|segment| segment.extent(self.written)).collect(),
             high_watermark,
-            keeps_all: self.truncation.keeps_all,
+            keeps_all: self.truncation.keeps_all(),
             remote_start: self.starts.current().remote,
             restart: self.starts.take_restart(),
         };
