@@ -224,7 +224,7 @@ impl Snapshot {
             defaults: values,
             has_security,
             has_only_acls: !has_security,
-            is_closed: !config.opens_without_acls(image.acls().is_empty()),
+            is_closed: !config.opens_without_acls(),
             records: records.map(|record| record.encode(version).into()).collect(),
         };
         format::encode(&backup)

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::broker_config::intent::{client_auth, unstated_login};
+use crate::broker_config::intent::unstated_login;
 use crate::listener::{self, Listener, SecurityProtocol};
 use crate::{BrokerConfig, Settings, definition};
 
@@ -53,27 +53,10 @@ impl BrokerConfig {
         !has_authorizer(&self.settings) && !self.settings.flag(controller::stated::IGNORE_ACLS)
     }
 
-    /// Whether a resource without ACLs is open to all clients. `has_no_acls` is of the whole cluster.
+    /// Whether a resource without ACLs is open to all clients.
     #[must_use]
-    pub fn opens_without_acls(&self, has_no_acls: bool) -> bool {
-        self.settings.flag("allow.everyone.if.no.acl.found")
-            || has_no_acls && !has_authorizer(&self.settings)
-    }
-
-    /// A listener at which clients need no login.
-    #[must_use]
-    pub fn anonymous_listener(&self) -> Option<&Listener> {
-        self.listeners.iter().find(|it| {
-            !self.controller_listener_names.contains(&it.name)
-                && !it.security_protocol.uses_sasl()
-                && client_auth(&self.settings, it) != Some("required")
-        })
-    }
-
-    /// `principal` has the form `User:alice`.
-    #[must_use]
-    pub fn is_super_user(&self, principal: &str) -> bool {
-        super_users(&self.settings).any(|it| it == principal)
+    pub fn opens_without_acls(&self) -> bool {
+        self.authorizer().is_none_or(|it| it.allow_everyone_if_no_acl_found)
     }
 
     /// The settings of delegation tokens, if `delegation.token.secret.key` is set.

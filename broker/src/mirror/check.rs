@@ -183,7 +183,7 @@ async fn check_acls(
         link.settings.awaits_authorizer() && !theirs.as_ref().is_err_and(Failure::lacks_authorizer);
     link.settings.acls |= findings.needs_acls;
     let obstacle = match &theirs {
-        _ if link.settings.awaits_authorizer() => source.missing_login(sides.core.config()),
+        _ if link.settings.awaits_authorizer() => source.missing_login(&sides.core.shared),
         Err(failure) => Some(failure.clone().of(Subject::Acls).to_string()),
         Ok(_) if sides.core.config().authorizer().is_none() => {
             Some("this cluster has no authorizer".to_owned())

@@ -48,9 +48,14 @@ impl Security {
 
     /// Whether no listener serves a client without a login.
     pub(crate) fn requires_login(&self) -> bool {
-        self.of_own_role().all(|listener| {
-            listener.sasl.is_some()
-                || listener.tls().is_some_and(kelda_tls::Server::requires_certificate)
+        self.anonymous_listener().is_none()
+    }
+
+    /// A listener that serves clients without a login.
+    pub(crate) fn anonymous_listener(&self) -> Option<Arc<ListenerSecurity>> {
+        self.of_own_role().find(|listener| {
+            listener.sasl.is_none()
+                && !listener.tls().is_some_and(kelda_tls::Server::requires_certificate)
         })
     }
 

@@ -297,10 +297,10 @@ fn omission(
         return Some(NOT_ENABLED);
     }
     let (config, acls) = (core.config(), image.acls());
-    let is_open = config.authorizer()?.allow_everyone_if_no_acl_found;
+    let (authorizer, is_open) = (core.shared.authorizer.as_ref()?, config.opens_without_acls());
     let [copy, original] = [queue, topic].map(|name| TopicAccess { name, acls, is_open });
     let excess =
-        copy.excess_over(original, &[AclOperation::Read], |it| config.is_super_user(it))?;
+        copy.excess_over(original, &[AclOperation::Read], |it| authorizer.is_super_user(it))?;
     if let Some(suppressed) = ACL_WARNINGS.with(|it| it.line(monotonic())) {
         tracing::warn!(
             group,

@@ -38,9 +38,9 @@ impl Rules {
     /// What a cluster with these rules and settings opens. `newest` is given for an earlier state.
     pub(super) fn opened(&self, config: &BrokerConfig, newest: Option<&Self>) -> Vec<String> {
         let (acls, mut lines) = (self.image.acls(), Vec::new());
-        let is_open = config.opens_without_acls(acls.is_empty());
+        let is_open = config.opens_without_acls();
         // Only this setting shows that the cluster has relied on ACLs to close a topic.
-        if !self.has_acls && config.opens_without_acls(false) {
+        if !self.has_acls && config.settings.flag("allow.everyone.if.no.acl.found") {
             lines.push(
                 "the backup has no ACLs, so allow.everyone.if.no.acl.found opens every topic"
                     .into(),

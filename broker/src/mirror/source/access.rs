@@ -7,7 +7,6 @@ use std::sync::Arc;
 use kelda_client::Security;
 use kelda_client::client::bootstrap_servers;
 use kelda_client::properties::{ignored_by_mirror, is_server_list, misspelled};
-use kelda_config::BrokerConfig;
 use kelda_config::properties::Property;
 use storage::disk::{FileSystem, OpenMode};
 
@@ -55,11 +54,11 @@ impl Source {
     }
 
     /// Why this broker would serve anyone what the source serves only after a login, if it would.
-    pub(in crate::mirror) fn missing_login(&self, config: &BrokerConfig) -> Option<String> {
+    pub(in crate::mirror) fn missing_login(&self, shared: &Shared) -> Option<String> {
         let credentials = lock(&self.access).as_ref()?.dialer.credentials().ok()?;
         let has_key = |it: &kelda_tls::Client| it.config().client_auth_cert_resolver.has_certs();
         let logs_in = credentials.sasl.is_some() || credentials.tls.as_ref().is_some_and(has_key);
-        let name = &config.anonymous_listener().filter(|_| logs_in)?.name;
+        let name = &shared.security.anonymous_listener().filter(|_| logs_in)?.endpoint.name;
         Some(format!("the mirror logs in to the source, but listener {name} here needs no login"))
     }
 

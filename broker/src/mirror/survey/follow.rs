@@ -291,7 +291,7 @@ async fn select_acls(
 ) -> Result<Option<Cause>, Failure> {
     match link.client.acls(via).await {
         Err(failure) if failure.lacks_authorizer() => {
-            let reason = link.source.missing_login(core.config());
+            let reason = link.source.missing_login(&core.shared);
             return Ok(reason.map(|reason| Cause::Unprotected { reason }));
         }
         Err(failure) if !failure.is_lasting() => return Err(failure.of(Subject::Acls)),
