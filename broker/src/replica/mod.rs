@@ -215,11 +215,7 @@ impl<T> Replica<T> {
     pub(crate) fn truncate_or_restart(&mut self, to: Result<Offset, Offset>) {
         match to {
             Ok(offset) => self.cut_at(offset),
-            Err(offset) => {
-                self.cuts += 1;
-                self.log.set_aside_and_start_at(offset);
-                self.restart_following(offset);
-            }
+            Err(offset) => self.restart(offset, Log::set_aside_and_start_at),
         }
     }
 
@@ -703,16 +699,12 @@ impl<T> Replica<T> {
 
     /// Begins anew where the leader's log begins.
     pub(crate) fn start_at(&mut self, offset: Offset) {
-        self.cuts += 1;
-        self.log.truncate_fully_and_start_at(offset);
-        self.restart_following(offset);
+        self.restart(offset, Log::truncate_fully_and_start_at);
     }
 
     /// As [`Self::start_at`], for a log that the leader has compacted past.
     pub(crate) fn discard_and_start_at(&mut self, offset: Offset) {
-        self.cuts += 1;
-        self.log.discard_and_start_at(offset);
-        self.restart_following(offset);
+        self.restart(offset, Log::discard_and_start_at);
     }
 
     /// Drops the local log, and continues at `end`, after the remote records that `part` describes.
@@ -724,7 +716,9 @@ impl<T> Replica<T> {
         }
     }
 
-    fn restart_following(&mut self, offset: Offset) {
+    fn restart(&mut self, offset: Offset, empty_log: fn(&mut Log, Offset)) {
+        self.cuts += 1;
+        empty_log(&mut self.log, offset);
         if let Role::Follower { high_watermark, log_start } = &mut self.role {
             (*high_watermark, *log_start) = (offset, offset);
         }
