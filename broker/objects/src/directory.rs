@@ -21,7 +21,7 @@ use storage::disk::{FileSystem, bulk};
 
 use crate::backend::checked_length;
 use crate::pacer::Pacer;
-use crate::payload::read_exact_at;
+use crate::payload::{Readable, read_exact_at};
 use crate::traffic::{Request, Traffic};
 use crate::{Backend, Error, ErrorKind, Object, Page, Payload, PutMode, lock};
 
@@ -111,9 +111,11 @@ impl Directory {
         let begin = |root: &Root, key: &str| root.begin().map_err(|error| root.failed(key, &error));
         let mut upload = self.blocking(key, begin).await?;
         for start in (0..payload.len()).step_by(STEP_BYTES as usize) {
-            let (payload, end) = (payload.clone(), payload.len().min(start + STEP_BYTES));
+            let (size, end) = (payload.len(), payload.len().min(start + STEP_BYTES));
             self.pacer.admit(end - start).await;
-            let step = move |root: &Root, key: &str| match upload.append(&payload, start..end) {
+            let source = payload.range(start..end).await?;
+            let step = move |root: &Root, key: &str| match upload.append(&source, start..end, size)
+            {
                 Ok(()) => Ok(upload),
                 Err(error) => Err(root.failed(key, &error)),
             };
@@ -160,14 +162,14 @@ impl Backend for Directory {
 }
 
 impl Upload {
-    fn append(&self, payload: &Payload, range: Range<u64>) -> io::Result<()> {
+    fn append(&self, source: &Readable, range: Range<u64>, size: u64) -> io::Result<()> {
         for mut position in range.clone().step_by(PIECE_BYTES as usize) {
-            for piece in payload.read(position..range.end.min(position + PIECE_BYTES))? {
+            for piece in source.read(position..range.end.min(position + PIECE_BYTES))? {
                 bulk::write(&self.file, position, &piece)?;
                 position += piece.len() as u64;
             }
         }
-        if payload.len() > STEP_BYTES {
+        if size > STEP_BYTES {
             // Starts the write-back, so that the last sync does not stall the logs on this disk.
             let start = range.end.saturating_sub(STEP_BYTES);
             let _ = rustix::fs::fadvise(&self.file, start, None, Advice::DontNeed);

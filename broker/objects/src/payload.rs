@@ -6,20 +6,22 @@ use std::sync::Arc;
 use std::{fmt, io};
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use object_store::PutPayload;
 
 use crate::{Error, ErrorKind};
 
-type Reader = dyn Fn(Range<u64>) -> io::Result<Vec<Bytes>> + Send + Sync;
+pub(crate) type Reader = dyn Fn(Range<u64>) -> io::Result<Vec<Bytes>> + Send + Sync;
+type Fetcher = dyn Fn(Range<u64>) -> BoxFuture<'static, Result<Bytes, Error>> + Send + Sync;
 
 #[derive(Clone)]
 enum Source {
     Bytes(Bytes),
-    File(Arc<File>),
     Reader(Arc<Reader>),
+    Fetcher(Arc<Fetcher>),
 }
 
-/// Bytes in memory, or a file that is read in bounded parts during the upload.
+/// Bytes in memory, or a source that is read in bounded parts during the upload.
 #[derive(Clone)]
 pub struct Payload {
     source: Source,
@@ -31,7 +33,10 @@ impl Payload {
     /// move the file's cursor, and continues if the file is deleted.
     #[must_use]
     pub fn file(file: impl Into<Arc<File>>, len: u64) -> Self {
-        Self { source: Source::File(file.into()), len }
+        let file: Arc<File> = file.into();
+        Self::reader(len, move |range| {
+            Ok(vec![read_exact_at(&file, range.start, (range.end - range.start) as usize)?])
+        })
     }
 
     /// `len` bytes from a function that returns a range in pieces, and may block. Each attempt of
@@ -42,6 +47,15 @@ impl Payload {
         read: impl Fn(Range<u64>) -> io::Result<Vec<Bytes>> + Send + Sync + 'static,
     ) -> Self {
         Self { source: Source::Reader(Arc::new(read)), len }
+    }
+
+    /// `len` bytes from a function that downloads a range.
+    #[must_use]
+    pub fn fetcher<F: Future<Output = Result<Bytes, Error>> + Send + 'static>(
+        len: u64,
+        fetch: impl Fn(Range<u64>) -> F + Send + Sync + 'static,
+    ) -> Self {
+        Self { source: Source::Fetcher(Arc::new(move |range| Box::pin(fetch(range)))), len }
     }
 
     /// The length in bytes.
@@ -59,23 +73,25 @@ impl Payload {
     /// Reads the whole content on the calling thread, for a back end that lives in memory.
     ///
     /// # Errors
-    /// The file cannot be read, or is shorter than the payload.
-    pub fn to_bytes(&self) -> io::Result<Bytes> {
-        Ok(self.read(0..self.len)?.concat().into())
+    /// The source cannot be read, or is shorter than the payload.
+    pub async fn to_bytes(&self, key: &str) -> Result<Bytes, Error> {
+        let pieces = self.range(0..self.len).await?.read(0..self.len);
+        Ok(pieces.map_err(|error| unreadable(key, &error))?.concat().into())
     }
 
     pub(crate) fn is_in_memory(&self) -> bool {
         matches!(self.source, Source::Bytes(_))
     }
 
-    /// Reads a range within the payload. Blocks unless the payload is in memory.
-    pub(crate) fn read(&self, range: Range<u64>) -> io::Result<Vec<Bytes>> {
-        let length = (range.end - range.start) as usize;
-        match &self.source {
-            Source::Bytes(bytes) => Ok(vec![bytes.slice(range.start as usize..range.end as usize)]),
-            Source::File(file) => Ok(vec![read_exact_at(file, range.start, length)?]),
-            Source::Reader(read) => read(range),
-        }
+    /// Prepares the reads within a range, which for a fetcher means its download.
+    pub(crate) async fn range(&self, range: Range<u64>) -> Result<Readable, Error> {
+        Ok(match &self.source {
+            Source::Bytes(bytes) => Readable::Memory { start: 0, bytes: bytes.clone() },
+            Source::Fetcher(fetch) => {
+                Readable::Memory { start: range.start, bytes: fetch(range).await? }
+            }
+            Source::Reader(read) => Readable::Blocking(Arc::clone(read)),
+        })
     }
 
     /// Reads a range without blocking the `objects` thread.
@@ -84,18 +100,36 @@ impl Payload {
         key: &str,
         range: Range<u64>,
     ) -> Result<impl Into<PutPayload>, Error> {
-        let read = if self.is_in_memory() {
-            self.read(range)
-        } else {
-            let payload = self.clone();
-            tokio::task::spawn_blocking(move || payload.read(range))
+        let read = match self.range(range.clone()).await? {
+            memory @ Readable::Memory { .. } => memory.read(range),
+            blocking => tokio::task::spawn_blocking(move || blocking.read(range))
                 .await
-                .unwrap_or_else(|error| Err(io::Error::other(error)))
+                .unwrap_or_else(|error| Err(io::Error::other(error))),
         };
-        read.map(PutPayload::from_iter).map_err(|error| {
-            Error::new(ErrorKind::Unavailable, key, format!("cannot read the local file: {error}"))
-        })
+        read.map(PutPayload::from_iter).map_err(|error| unreadable(key, &error))
     }
+}
+
+/// A range of a payload.
+pub(crate) enum Readable {
+    Memory { start: u64, bytes: Bytes },
+    Blocking(Arc<Reader>),
+}
+
+impl Readable {
+    /// Reads a part of the range, given by its positions in the payload.
+    pub(crate) fn read(&self, range: Range<u64>) -> io::Result<Vec<Bytes>> {
+        match self {
+            Self::Memory { start, bytes } => {
+                Ok(vec![bytes.slice((range.start - start) as usize..(range.end - start) as usize)])
+            }
+            Self::Blocking(read) => read(range),
+        }
+    }
+}
+
+fn unreadable(key: &str, error: &io::Error) -> Error {
+    Error::new(ErrorKind::Unavailable, key, format!("cannot read the local file: {error}"))
 }
 
 /// Reads `length` bytes into a buffer that is not zeroed first.

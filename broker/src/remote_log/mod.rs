@@ -7,6 +7,7 @@
 //!   read/         Fetch and ListOffsets       metadata/    `__remote_log_metadata`
 //!   backup/       the lease and the backup    restored.rs  deletions that a restore has lost
 //!   refill.rs     the bucket's records for a replica without any
+//!   rewrite.rs    removes trimmed records from a remote segment
 //! ```
 //!
 //! # Contract
@@ -19,6 +20,8 @@
 //! - **A deletion** makes the log start durable, appends DELETE_SEGMENT_STARTED, deletes the manifest
 //!   and then the other objects, and appends DELETE_SEGMENT_FINISHED. The objects stay for the
 //!   backup's retention after the first record.
+//! - **A rewrite** is the upload of a remote segment without its trimmed records, under a new id. The
+//!   leader reads it back before it puts the manifest, and deletes the original once it is finished.
 //! - **A crash or a leader change** leaves segments in a STARTED state. The next leader completes the
 //!   deletions. It deletes an unfinished upload only once other segments hold its offsets, because
 //!   the former leader may still finish it. It deletes such objects twice, to remove late puts too.
@@ -39,6 +42,7 @@ mod refill;
 pub(crate) mod replicas;
 mod restored;
 mod retries;
+mod rewrite;
 pub(crate) mod stats;
 mod upload;
 

@@ -17,7 +17,7 @@ use super::error::Error;
 use super::handle::Handle;
 use super::read::Reads;
 use super::stats::{Amount, Counters, Stats, TopicStats};
-use super::{expiry, may_write, metadata, restored, upload};
+use super::{expiry, may_write, metadata, restored, rewrite, upload};
 use crate::core::Core;
 use crate::partition::Partition;
 use crate::runtime::backoff::Backoff;
@@ -97,6 +97,7 @@ pub(super) struct Tiered {
     /// The uploads that this replica may still finish.
     pub(super) uploads: RefCell<BTreeSet<SegmentId>>,
     pub(super) delete_lag: Cell<Amount>,
+    pub(super) rewrites: rewrite::Schedule,
 }
 
 impl Tiered {
@@ -237,6 +238,7 @@ async fn check(handle: Handle, tiered: Rc<Tiered>) {
         }
         tiered.publish_remote_end(&handle)?;
         tiered.measure(&handle)?;
+        rewrite::start_if_due(&handle, &tiered)?;
         expiry::run(&handle, &tiered).await?;
         tiered.measure(&handle)
     };

@@ -48,7 +48,7 @@ pub(super) async fn run(handle: &Handle, tiered: &Tiered) {
     }
 }
 
-fn check(handle: &Handle) -> Result<(), Error> {
+pub(super) fn check(handle: &Handle) -> Result<(), Error> {
     let is_tiered = handle.leader()?.replica.borrow().log().is_tiered();
     (is_tiered && super::may_write(&handle.core)).then_some(()).ok_or(Error::Cancelled)
 }
@@ -114,7 +114,8 @@ async fn upload_all(handle: &Handle, tiered: &Tiered, segments: Vec<SealedSegmen
     let commit = async |uploads: Vec<Upload>| {
         let ready = uploads.iter().take_while(|it| it.is_stored && !is_cancelled.get()).count();
         let (ready, abandoned) = uploads.split_at(ready);
-        if !finish(handle, tiered, ready).await || !abandoned.is_empty() {
+        let ready = Vec::from_iter(ready.iter().filter_map(|it| it.started.clone()));
+        if !finish(handle, tiered, &ready).await || !abandoned.is_empty() {
             is_cancelled.set(true);
         }
         // No COPY_SEGMENT_FINISHED was sent for these, so no replica can rely on their objects.
@@ -128,16 +129,15 @@ async fn upload_all(handle: &Handle, tiered: &Tiered, segments: Vec<SealedSegmen
 }
 
 /// Appends COPY_SEGMENT_FINISHED. Returns false if that was cancelled, with an unknown outcome.
-async fn finish(handle: &Handle, tiered: &Tiered, uploads: &[Upload]) -> bool {
+pub(super) async fn finish(handle: &Handle, tiered: &Tiered, segments: &[Segment]) -> bool {
     let Handle { core, storage, name, .. } = handle;
-    let segments = || uploads.iter().filter_map(|upload| upload.started.as_ref());
     let append = async || {
         check(handle)?;
-        let records = deletion::updates(core, name, segments(), State::CopyFinished);
+        let records = deletion::updates(core, name, segments.iter(), State::CopyFinished);
         metadata::append(core, storage, name, &records).await?;
         tiered.publish_remote_end(handle)
     };
-    let is_finished = uploads.is_empty() || retry(handle, FAILED, append).await.is_some();
+    let is_finished = segments.is_empty() || retry(handle, FAILED, append).await.is_some();
     // A new leader, or the deletion of the topic, may have overtaken the upload.
     let catalog = metadata::catalog(core, storage, name).ok();
     let is_deleted = |segment: &&Segment| {
@@ -146,7 +146,7 @@ async fn finish(handle: &Handle, tiered: &Tiered, uploads: &[Upload]) -> bool {
             || (state == Some(None) && is_finished)
             || core.image().topics().deleted().any(|id| id == name.topic_id)
     };
-    let deleted: Vec<&Segment> = segments().filter(is_deleted).collect();
+    let deleted: Vec<&Segment> = segments.iter().filter(is_deleted).collect();
     drop(catalog);
     // Otherwise a retained state may need them, and the deletion that has begun removes them later.
     if storage.backup_retention_ms() == 0 {

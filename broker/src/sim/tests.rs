@@ -12,7 +12,7 @@ use super::partial_failures::lasting_partial_failure;
 use super::registry::operated_registry;
 use super::runner::Runner;
 use super::scenario::random_faults;
-use super::tiered::{backlog_with_late_steps, faulty_store};
+use super::tiered::{backlog_with_late_steps, faulty_store, trim_within_a_segment};
 
 #[test]
 fn brokers_keep_what_they_acknowledged() {
@@ -34,6 +34,11 @@ fn both_tiers_keep_what_was_acknowledged() {
 #[test]
 fn a_backlog_of_uploads_finishes_although_its_steps_overtake_each_other() {
     Runner::new(backlog_with_late_steps).run_all(seeds(0..4));
+}
+
+#[test]
+fn trimmed_records_leave_remote_segments_during_faults() {
+    Runner::new(trim_within_a_segment).run_all(seeds(0..3));
 }
 
 #[test]

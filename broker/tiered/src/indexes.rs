@@ -41,6 +41,17 @@ impl Indexes {
         Self { offset, time, producer_snapshot, leader_epochs, transaction }
     }
 
+    /// The indexes of the segment after its first `removed` bytes are replaced by `added` bytes.
+    /// The other files have offsets and no positions, and still apply.
+    #[must_use]
+    pub fn with_new_head(&self, removed: u32, added: u32) -> Self {
+        let moved = offset_index::parse_rising(&self.offset).into_iter().filter_map(|entry| {
+            let position = entry.position.checked_sub(removed)?.checked_add(added)?;
+            (position > 0).then(|| OffsetIndexEntry { position, ..entry }.to_bytes())
+        });
+        Self { offset: moved.flatten().collect(), ..self.clone() }
+    }
+
     pub(crate) fn parts(&self) -> [&[u8]; 5] {
         [&self.offset, &self.time, &self.producer_snapshot, &self.leader_epochs, &self.transaction]
     }

@@ -59,6 +59,11 @@ pub fn may_delete(epoch: LeaderEpoch, segment: &Segment) -> bool {
     segment.epochs.iter().all(|it| it.epoch <= epoch)
 }
 
+/// The highest first offset among the readable copies of a segment that have the log start offset.
+fn last_rewrite(catalog: &Catalog, segment: &Segment, log_start: Offset) -> Option<Offset> {
+    catalog.around(log_start).filter(|it| it.is_copy_of(segment)).map(|it| it.first_offset()).max()
+}
+
 /// Both tiers of one replica's log.
 #[derive(Clone, Copy, Debug)]
 pub struct Tiers<'a> {
@@ -153,16 +158,21 @@ impl<'a> Tiers<'a> {
     }
 
     /// The remote segments that the leader deletes: those below the log start offset, those whose
-    /// deletion was interrupted, and abandoned uploads. `uploading` is its own upload in progress.
+    /// deletion was interrupted, abandoned uploads, and segments that were rewritten. `uploading`
+    /// is its own upload in progress.
     ///
     /// A former leader may still finish its upload, after which replicas delete their copies. An
-    /// upload therefore counts as abandoned only when other segments hold all of its offsets.
+    /// upload therefore counts as abandoned only when other segments hold all of its offsets. For
+    /// a rewrite that must be another rewrite, because the former leader deletes the original next.
     pub fn obsolete(
         &self,
         uploading: Option<SegmentId>,
     ) -> impl Iterator<Item = Segment> + use<'a> {
         let Self { catalog, history, log_start, .. } = *self;
         let is_replaced = move |segment: &Segment| {
+            if segment.first_offset() > segment.start_offset && segment.end_offset >= log_start {
+                return last_rewrite(catalog, segment, log_start) >= Some(segment.first_offset());
+            }
             let mut next = segment.start_offset.max(log_start).0;
             let mut spans = catalog.spans(Offset(next), history);
             while next <= segment.end_offset.0 {
@@ -176,7 +186,20 @@ impl<'a> Tiers<'a> {
         let unfinished = catalog.unfinished().filter(move |it| {
             Some(it.id) != uploading && (it.state == State::DeleteStarted || is_replaced(it))
         });
-        unfinished.cloned().chain(catalog.below(log_start))
+        let rewritten = catalog
+            .around(log_start)
+            .filter(move |it| last_rewrite(catalog, it, log_start) > Some(it.first_offset()));
+        unfinished.cloned().chain(catalog.below(log_start)).chain(rewritten)
+    }
+
+    /// The remote segments that the leader rewrites, because they have records on both sides of the
+    /// log start offset.
+    pub fn divided(&self) -> impl Iterator<Item = Segment> + use<'a> {
+        let Self { catalog, log_start, .. } = *self;
+        catalog.around(log_start).filter(move |it| {
+            it.first_offset() < log_start
+                && last_rewrite(catalog, it, log_start) == Some(it.first_offset())
+        })
     }
 
     /// The expired segments that an unclean election left beyond the log end. The log start may

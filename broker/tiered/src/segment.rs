@@ -38,6 +38,23 @@ impl fmt::Display for TopicIdPartition {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SegmentId(pub(crate) Uuid);
 
+impl SegmentId {
+    /// The id of a rewritten segment, which lacks the records at its first `trimmed` offsets.
+    ///
+    /// Kafka's metadata has no field for that count, so it begins a UUID of version 8. The ids of
+    /// other uploads have version 4.
+    fn of_rewrite(random: Uuid, trimmed: u32) -> Self {
+        let mut bytes = random.into_bytes();
+        bytes[..4].copy_from_slice(&trimmed.to_be_bytes());
+        Self(uuid::Builder::from_custom_bytes(bytes).into_uuid())
+    }
+
+    pub(crate) fn trimmed(self) -> i64 {
+        let is_rewrite = self.0.get_version() == Some(uuid::Version::Custom);
+        if is_rewrite { self.0.as_fields().0.into() } else { 0 }
+    }
+}
+
 impl From<Uuid> for SegmentId {
     fn from(id: Uuid) -> Self {
         Self(id)
@@ -142,10 +159,35 @@ impl Segment {
         }
     }
 
+    /// The first offset whose record the segment can have. Only a rewrite raises it above the start.
+    #[must_use]
+    pub fn first_offset(&self) -> Offset {
+        Offset(self.start_offset.0.saturating_add(self.id.trimmed()))
+    }
+
+    /// This segment without the records below `first`, in state `CopyStarted`. The caller sets the
+    /// size, the broker and the time. `None` unless `first` divides the segment.
+    #[must_use]
+    pub fn rewritten(&self, first: Offset, random: Uuid) -> Option<Self> {
+        let trimmed = u32::try_from(first.0.checked_sub(self.start_offset.0)?).ok()?;
+        (self.first_offset() < first && first <= self.end_offset).then(|| Self {
+            id: SegmentId::of_rewrite(random, trimmed),
+            custom_metadata: None,
+            state: State::CopyStarted,
+            ..self.clone()
+        })
+    }
+
+    /// Whether both segments are copies of the same records, apart from trimmed ones.
+    pub(crate) fn is_copy_of(&self, other: &Self) -> bool {
+        (self.start_offset, self.end_offset, &self.epochs)
+            == (other.start_offset, other.end_offset, &other.epochs)
+    }
+
     /// Rejects offsets that no log can have, so that arithmetic on them cannot overflow.
     pub(crate) fn check(&self) -> Result<(), Error> {
         let (start, end) = (self.start_offset.0, self.end_offset.0);
-        if start < 0 || end < start || end == i64::MAX {
+        if start < 0 || end < self.first_offset().0 || end == i64::MAX {
             return Err(Error::new(format!("segment {} has offsets {start} to {end}", self.id)));
         }
         Ok(())

@@ -55,9 +55,11 @@ fn a_value_that_was_erased_in_any_way_is_in_no_file() -> Result<()> {
     http.register("kept", &schema("kept_field"))?;
     http.register("erased", &schema("secret_field"))?;
     let tiered = [("remote.storage.enable", "true")];
-    let topics = ["removed", "expired", "trimmed", "compacted", "tiered", "emptied", "kept"];
+    let topics =
+        ["removed", "expired", "trimmed", "compacted", "tiered", "emptied", "divided", "kept"];
     for topic in topics {
-        router.create(topic, &[&[1, 2]], if topic == "tiered" { &tiered } else { &[] })?;
+        let is_tiered = matches!(topic, "tiered" | "divided");
+        router.create(topic, &[&[1, 2]], if is_tiered { &tiered } else { &[] })?;
         let (key, value) = (format!("secret-key-{topic}"), format!("secret-{topic}"));
         let mut records = vec![Record::keyed(&key, &value), Record::keyed("k", "stays")];
         match topic {
@@ -70,14 +72,16 @@ fn a_value_that_was_erased_in_any_way_is_in_no_file() -> Result<()> {
     }
     eventually(|| {
         for text in
-            topics[..6].iter().map(|it| format!("secret-{it}")).chain(["secret_field".into()])
+            topics[..7].iter().map(|it| format!("secret-{it}")).chain(["secret_field".into()])
         {
             ensure!(
                 places.iter().all(|it| !holders(it, &text).is_empty()),
                 "{text} is not everywhere"
             );
         }
-        ensure!(!bucket.objects("tiered", ".log").is_empty(), "nothing is uploaded");
+        for topic in ["tiered", "divided"] {
+            ensure!(!bucket.objects(topic, ".log").is_empty(), "{topic} is not uploaded");
+        }
         ensure!(!holders(&nodes[0].join("kept-0"), "only-copy").is_empty(), "not written");
         Ok(())
     })?;
@@ -87,6 +91,7 @@ fn a_value_that_was_erased_in_any_way_is_in_no_file() -> Result<()> {
 
     kelda("topic delete removed")?;
     kelda("topic trim trimmed --before-offset 1 --execute")?;
+    kelda("topic trim divided --before-offset 1 --execute")?;
     kelda("config set --topic compacted cleanup.policy=compact")?;
     kelda("config set --topic expired retention.ms=1ms")?;
     kelda("config set --topic tiered retention.ms=1ms")?;
@@ -103,7 +108,7 @@ fn a_value_that_was_erased_in_any_way_is_in_no_file() -> Result<()> {
     assert_eq!(holders(&kept, "only-copy").len(), 1);
     assert_eq!(http.get("/subjects")?, serde_json::json!(["kept"]));
     let settings = registry.cluster.nodes[0].settings();
-    for topic in ["trimmed", "compacted"] {
+    for topic in ["trimmed", "divided", "compacted"] {
         let settings = settings.display();
         kelda(&format!("restore {settings} --topic {topic} --as {topic}-restored --apply"))?;
         assert_eq!(values(&router, topic, 0)?, ["stays"]);

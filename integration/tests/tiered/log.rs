@@ -31,6 +31,7 @@ use kafka_protocol::protocol::{Encodable, Request};
 use super::tiers::{
     Bucket, EARLIEST, EARLIEST_LOCAL, EARLIEST_PENDING_UPLOAD, LATEST_TIERED, MAX_TIMESTAMP,
     NO_STATES, TIERED, await_local_start, base, expect, fill, list, local_segments, name, offset,
+    value,
 };
 
 const TOPIC: &str = "tiered";
@@ -221,6 +222,33 @@ fn aborted_transactions_are_hidden_wherever_their_markers_are() -> Result<()> {
         assert_eq!(found, committed[committed.partition_point(|it| *it < from)..], "from {from}");
     }
     Ok(())
+}
+
+#[test]
+fn a_trim_within_a_remote_segment_removes_exactly_the_trimmed_records() -> Result<()> {
+    let mut node = Node::filled(&[])?;
+    // A segment has five batches of two records.
+    for start in [21, 24, 29] {
+        assert_eq!(node.client.delete_records(TOPIC, 0, start), (0, start));
+        eventually(|| {
+            let objects = node.bucket.objects(TOPIC, ".log");
+            let stored = Vec::from_iter(objects.iter().filter_map(|it| fs::read(it).ok()));
+            let stored = String::from_utf8_lossy(&stored.concat()).into_owned();
+            let first = (0..70).find(|offset| stored.contains(&value(*offset)));
+            ensure!(first == Some(start), "the store has record {first:?}");
+            Ok(())
+        })?;
+        expect(&mut node.client, TOPIC, start..100)?;
+        for wanted in start..32 {
+            assert_eq!(node.offset(1_000 + 10 * wanted)?, wanted);
+            let fetched = node.client.fetch(TOPIC, 0, wanted).records.context("records")?;
+            assert_eq!(read(&fetched).1[0].offset, start.max(wanted & !1));
+        }
+        assert_eq!(node.offset(0)?, start);
+    }
+    node.broker.kill();
+    node.start_again();
+    expect(&mut node.client, TOPIC, 29..100)
 }
 
 #[test]

@@ -65,7 +65,8 @@ mod writing;
 
 pub use beginnings::Beginning;
 pub use clean::{
-    Cleanable, CleaningOrder, CleaningOutcome, CleaningReport, Pace, RemovedDeletes, records_from,
+    Cleanable, CleaningOrder, CleaningOutcome, CleaningReport, Pace, RemovedDeletes, TRIM_PASSES,
+    records_from,
 };
 pub use cold::{Cold, ColdFile};
 pub use config::{CleanupPolicy, Durability, LogConfig};

@@ -34,11 +34,9 @@ impl Chain {
 impl Copier {
     /// Replaces that chunk once no retained state has its first records.
     pub(super) async fn trim(&mut self, source: &impl Source) -> Result<(), Error> {
-        // The chunks of a tiered log go when remote segments have their records.
-        let start =
-            source.with_log(|log: &Log| (!log.is_tiered()).then(|| log.log_start_offset()))?;
+        let start = source.with_log(Log::log_start_offset)?;
         let chain = self.index.chains.first_mut().filter(|it| !it.is_closed);
-        let Some((start, chain)) = start.zip(chain) else { return Ok(()) };
+        let Some(chain) = chain else { return Ok(()) };
         self.is_saved &= !chain.note_trim(start, source.now());
         if chain.trimmed.0 == 0 || chain.trimmed > source.retained_since() {
             return Ok(());

@@ -37,7 +37,7 @@ impl Objects {
             return Ok(Rc::clone(objects));
         }
         let store = handle.storage.store();
-        let [records_key, indexes_key, key] = layout::keys(store.prefix(), &handle.name, &segment);
+        let key = layout::key(store.prefix(), &handle.name, &segment, layout::Kind::Manifest);
         let manifest = Manifest::parse(&store.get(&key, None).await?);
         let manifest = manifest.map_err(|error| Error::damaged(&key, error))?;
         if manifest.segment_size() != u64::from(segment.size) {
@@ -47,9 +47,15 @@ impl Objects {
         if manifest.indexes_size() > INDEXES_BYTES_MAX {
             return Err(Error::damaged(&key, "its indexes are too large"));
         }
-        let objects = Rc::new(Self { segment, records_key, indexes_key, manifest });
+        let objects = Self::new(handle, segment, manifest);
         handle.core.remote_logs.reads.remember(&objects);
         Ok(objects)
+    }
+
+    fn new(handle: &Handle, segment: Segment, manifest: Manifest) -> Rc<Self> {
+        let prefix = handle.storage.store().prefix();
+        let [records_key, indexes_key, _] = layout::keys(prefix, &handle.name, &segment);
+        Rc::new(Self { segment, records_key, indexes_key, manifest })
     }
 
     /// Runs `read`, and once more without the cached copy of `key` if that is damaged.
@@ -95,7 +101,7 @@ impl Objects {
 /// Consecutive batches whose checksums match.
 #[derive(Debug, Default)]
 pub(in crate::remote_log) struct Batches {
-    pub(super) bytes: Bytes,
+    pub(in crate::remote_log) bytes: Bytes,
     /// The last offset of each batch, and the position at which it ends.
     pub(super) ends: Vec<(Offset, u32)>,
     pub(super) is_transactional: bool,
@@ -235,16 +241,38 @@ impl Cursor {
         segment: Segment,
         end: Offset,
     ) -> Result<Self, Error> {
-        let (from, is_done) = (segment.start_offset, segment.size == 0);
+        Ok(Self::at_start(Objects::open(handle, segment).await?, end))
+    }
+
+    /// Reads all of a segment whose manifest is not stored yet.
+    pub(in crate::remote_log) fn of_upload(
+        handle: &Handle,
+        segment: Segment,
+        manifest: Manifest,
+    ) -> Self {
+        Self::at_start(Objects::new(handle, segment, manifest), Offset(i64::MAX))
+    }
+
+    fn at_start(objects: Rc<Objects>, end: Offset) -> Self {
+        let (from, is_done) = (objects.segment.start_offset, objects.segment.size == 0);
         let walk = Walk { position: 0, expected: Some(from), from, end, is_done };
-        Ok(Self { objects: Objects::open(handle, segment).await?, walk, needed_bytes: 0 })
+        Self { objects, walk, needed_bytes: 0 }
+    }
+
+    pub(in crate::remote_log) fn manifest(&self) -> &Manifest {
+        &self.objects.manifest
+    }
+
+    /// The position after the batches that were read.
+    pub(in crate::remote_log) fn position(&self) -> u64 {
+        self.walk.position
     }
 
     pub(super) fn segment(&self) -> &Segment {
         &self.objects.segment
     }
 
-    pub(super) fn records_key(&self) -> &str {
+    pub(in crate::remote_log) fn records_key(&self) -> &str {
         &self.objects.records_key
     }
 

@@ -250,8 +250,7 @@ struct Connection;
 impl Backend for Connection {
     async fn put(&self, key: &str, payload: Payload, mode: PutMode) -> Result<(), Error> {
         tracing::debug!(key, "SIM put");
-        let bytes = payload.to_bytes();
-        let bytes = bytes.map_err(|_| Error::new(ErrorKind::Unavailable, key, "cannot be read"))?;
+        let bytes = payload.to_bytes(key).await?;
         BUCKET.with_borrow_mut(|bucket| {
             bucket.check_writer(key);
             if let Some((segment, Kind::Log)) = bucket.segment(key) {

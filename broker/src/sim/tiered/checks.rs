@@ -174,6 +174,19 @@ pub(super) fn deleted_objects_are_gone(workload: &Workload) -> Outcome {
     })
 }
 
+/// No object has a record below the log start.
+pub(super) fn trimmed_records_are_gone(workload: &Workload) -> Outcome {
+    for log in workload.logs().iter().filter(|it| it.retention.get().is_none()) {
+        let start = leader_offsets(&workload.cluster, log)?.start;
+        let first = with_segments(log, |all| {
+            let stored = all.into_iter().filter(|it| it.is_complete());
+            stored.filter_map(|it| Some(it.records.first()?.0)).min()
+        });
+        ensure!(first.is_none_or(|it| it >= start), "{log} starts at {start}, and has {first:?}");
+    }
+    Ok(())
+}
+
 /// A broker that replays the metadata from its log start finds each complete segment in the store.
 pub(super) async fn metadata_lists_the_segments(cluster: &Rc<Cluster>) -> Outcome {
     let (image, index) = (cluster.metadata.image(), PartitionIndex(0));

@@ -101,6 +101,23 @@ pub(super) async fn backlog_with_late_steps() -> usize {
     finish(&workload).await
 }
 
+/// Faults strike while a leader removes trimmed records from a remote segment.
+pub(super) async fn trim_within_a_segment() -> usize {
+    let workload = start(Durability::Fsync).await;
+    let (cluster, log) = (&workload.cluster, workload.create_private_topic(BACKLOG).await);
+    eventually("clients do not finish", async || workload.stop()).await;
+    workload.produce(&log, 50).await;
+    eventually("no trim", async || delete_records(&mut Client::new(cluster), &log).await).await;
+    workload.share(Rc::clone(&log));
+    random::pause(10_000..13_000).await;
+    let _late = random::one_in(2).then(|| delay_steps(cluster));
+    tokio::join!(store_fault(), store_fault(), node_faults(cluster));
+    await_health(cluster).await;
+    let are_gone = async || checks::trimmed_records_are_gone(&workload);
+    within(store_limit(cluster), "trimmed records stay", are_gone).await;
+    finish(&workload).await
+}
+
 fn delay_steps(cluster: &Cluster) -> [Hold; 3] {
     cluster.nodes.each_ref().map(|node| node.machine.conditions.late_steps.hold())
 }
@@ -191,15 +208,20 @@ async fn elect(cluster: &Rc<Cluster>, log: &LogModel, leader: BrokerId) {
     .await;
 }
 
+/// The time for work on the store. After a reboot, a broker that no other admits waits for the end
+/// of all leases.
+fn store_limit(cluster: &Cluster) -> Duration {
+    let has_rebooted = cluster.nodes.iter().any(|node| node.machine.boots.get() > 0);
+    RECOVERY_LIMIT + if has_rebooted { LONG_OUTAGE } else { Duration::ZERO }
+}
+
 pub(super) async fn finish(workload: &Workload) -> usize {
     let cluster = &workload.cluster;
     cluster.nodes.iter().for_each(|node| node.machine.wall_clock_skew_ms.set(0));
     await_health(cluster).await;
     eventually("clients do not finish", async || workload.stop()).await;
     await_health(cluster).await;
-    let has_rebooted = cluster.nodes.iter().any(|node| node.machine.boots.get() > 0);
-    let limit = RECOVERY_LIMIT + if has_rebooted { LONG_OUTAGE } else { Duration::ZERO };
-    // After a reboot, a broker that no other admits waits for the end of all leases.
+    let limit = store_limit(cluster);
     within(limit, "the tiers do not settle", async || checks::tiers_are_settled(workload)).await;
     eventually("replicas are wrong", async || replicas_are_equal(workload).await).await;
     within(limit, "objects stay", async || checks::deleted_objects_are_gone(workload)).await;

@@ -282,6 +282,11 @@ impl Catalog {
         candidates.filter(move |it| it.end < offset.0).map(Entry::segment)
     }
 
+    /// The readable segments of any history whose offsets include `offset`.
+    pub(crate) fn around(&self, offset: Offset) -> impl Iterator<Item = Segment> {
+        self.readable.through(offset.0).map(Entry::segment)
+    }
+
     /// The best span at `offset` among the first `count` segments, which start at or before it.
     fn span_at(&self, count: usize, offset: i64, history: History<'_>) -> Option<Span<'_>> {
         let rank = |span: &Span<'_>| (span.last, span.last == span.entry.end);

@@ -1,4 +1,4 @@
-//! The readable segments of a partition, in a compact array that is sorted by start offset.
+//! The readable segments of a partition, in a compact array that is sorted by first offset.
 //!
 //! Uploads append to the array and retention removes from its front, both in constant time.
 
@@ -12,6 +12,7 @@ use crate::{EpochEntry, History, Segment, SegmentId, State};
 /// A segment in state `CopyFinished`.
 #[derive(Clone, Debug)]
 pub(super) struct Entry {
+    /// [`Segment::first_offset`].
     pub(super) start: i64,
     pub(super) end: i64,
     /// The highest `end` of this entry and all earlier ones.
@@ -47,7 +48,7 @@ impl Entry {
             custom_metadata: segment.custom_metadata.as_deref().map(Box::from),
         });
         Self {
-            start: segment.start_offset.0,
+            start: segment.first_offset().0,
             end: segment.end_offset.0,
             reach: segment.end_offset.0,
             max_timestamp: segment.max_timestamp,
@@ -62,10 +63,14 @@ impl Entry {
         }
     }
 
+    fn start_offset(&self) -> Offset {
+        Offset(self.start - self.id.trimmed())
+    }
+
     fn with_epochs<T>(&self, read: impl FnOnce(&[EpochEntry]) -> T) -> T {
         match &self.rare {
             Some(rare) => read(&rare.epochs),
-            None => read(&[EpochEntry { epoch: self.epoch, start_offset: Offset(self.start) }]),
+            None => read(&[EpochEntry { epoch: self.epoch, start_offset: self.start_offset() }]),
         }
     }
 
@@ -77,7 +82,7 @@ impl Entry {
         let custom_metadata = self.rare.as_ref().and_then(|it| it.custom_metadata.as_deref());
         Segment {
             id: self.id,
-            start_offset: Offset(self.start),
+            start_offset: self.start_offset(),
             end_offset: Offset(self.end),
             size: self.size,
             max_timestamp: self.max_timestamp,
@@ -130,6 +135,11 @@ impl Readable {
     pub(super) fn reaching(&self, offset: i64) -> impl Iterator<Item = &Entry> {
         let first = self.entries.partition_point(|it| it.reach < offset);
         self.entries.range(first..).filter(move |it| it.end >= offset)
+    }
+
+    /// The entries that start at or before `offset`, and end at or after it.
+    pub(super) fn through(&self, offset: i64) -> impl Iterator<Item = &Entry> {
+        self.reaching(offset).take_while(move |it| it.start <= offset)
     }
 
     pub(super) fn insert(&mut self, segment: Segment) {

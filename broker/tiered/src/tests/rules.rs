@@ -119,3 +119,42 @@ fn a_segment_covers_the_offsets_that_compaction_removed_at_the_start_of_an_epoch
     assert_eq!(covered(&[(1, 0), (2, 160)]), 151);
     assert_eq!(covered(&[(1, 0), (3, 160)]), 100);
 }
+
+fn rewrite(of: &Segment, first: i64, random: u128, state: State) -> Segment {
+    let random = protocol_compat::ids::Uuid::from_u128(random);
+    Segment { state, ..of.rewritten(Offset(first), random).expect("divided") }
+}
+
+#[test]
+fn a_divided_segment_goes_only_after_its_rewrite_is_readable() {
+    let mut catalog = catalog(&[(0, 9, DONE), (10, 19, DONE)]);
+    let old = catalog.finished().next().expect("a segment");
+    let due = |catalog: &Catalog, log_start| {
+        let mut found = <(Vec<_>, Vec<_>)>::default();
+        with_tiers(catalog, log_start, &[20, 30], |tiers| {
+            let id = |it: Segment| it.id;
+            found = (tiers.divided().map(id).collect(), tiers.obsolete(None).map(id).collect());
+        });
+        found
+    };
+    assert_eq!(due(&catalog, 0), (vec![], vec![]));
+
+    // The original does not make a rewrite abandoned: a former leader may finish it, and delete the original.
+    let abandoned = rewrite(&old, 4, 1, State::CopyStarted);
+    catalog.insert(abandoned.clone());
+    assert_eq!(due(&catalog, 4), (vec![old.id], vec![]));
+
+    let new = rewrite(&old, 4, 2, DONE);
+    catalog.insert(new.clone());
+    assert_eq!(due(&catalog, 4), (vec![], vec![abandoned.id, old.id]));
+    assert_eq!(due(&catalog, 6), (vec![new.id], vec![abandoned.id, old.id]));
+    assert_eq!(due(&catalog, 3), (vec![old.id], vec![]));
+
+    let epochs = epochs(&[(0, 0)]);
+    let find = |catalog: &Catalog, offset| {
+        catalog.find(Offset(offset), History::new(&epochs, Offset(30))).map(|it| it.segment)
+    };
+    assert_eq!([3, 4].map(|it| find(&catalog, it)), [Some(old.clone()), Some(new)]);
+    catalog.apply(&Record::update(&partition(), &old, State::DeleteStarted, BrokerId(1), 0));
+    assert_eq!((find(&catalog, 3), catalog.deleted_end()), (None, Offset(4)));
+}

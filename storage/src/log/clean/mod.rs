@@ -47,7 +47,7 @@ use crate::format::manifest::SegmentEntry;
 pub use self::report::{Cleanable, CleaningOutcome, CleaningReport, RemovedDeletes};
 pub(super) use self::state::Compaction;
 pub(crate) use self::swap::recover;
-pub use self::trim::records_from;
+pub use self::trim::{TRIM_PASSES, records_from};
 pub(super) use self::work::Cleaner;
 pub use self::work::{CleaningOrder, Pace};
 
@@ -123,8 +123,8 @@ impl Log {
 
     /// Counts a retention pass. Returns whether the active segment must roll to be trimmed.
     pub(super) fn note_trim_pass(&mut self) -> bool {
-        // The metadata log rolls only by its own rules, and the bucket has a tiered log's segments too.
-        if self.tracker().is_none() || self.is_tiered() {
+        // The metadata log rolls only by its own rules.
+        if self.tracker().is_none() {
             return false;
         }
         let (first, start) = (self.first_segment_offset(), self.durable_log_start());
@@ -139,8 +139,7 @@ impl Log {
         let expired_before =
             retention_ms.map(|ms| Timestamp(self.expiry_time(now).0.saturating_sub(ms)));
         let is_ready = Facts::of(first).is_sealed && first.end <= self.high_watermark;
-        (is_ready && start < first.end && !self.is_tiered())
-            .then_some(Trim { start, expired_before })
+        (is_ready && start < first.end).then_some(Trim { start, expired_before })
     }
 
     /// How much the log wants to be cleaned; `None` when it has no use for that, cannot be, or is being cleaned.

@@ -11,7 +11,7 @@ use crate::format::FormatError;
 
 /// A segment is rewritten once this many retention passes have found deleted records in it. Further
 /// deletions often take it whole before, and a series of them causes only one rewrite.
-const PASSES: u32 = 12;
+pub const TRIM_PASSES: u32 = 12;
 
 /// What a log knows of the deleted records in its first segment.
 #[derive(Clone, Copy, Debug, Default)]
@@ -30,7 +30,7 @@ impl Trims {
     }
 
     pub(in crate::log) fn is_due(&self, base: Offset) -> bool {
-        self.waiting.is_some_and(|(waiting, passes)| waiting == base && passes >= PASSES)
+        self.waiting.is_some_and(|(waiting, passes)| waiting == base && passes >= TRIM_PASSES)
     }
 
     pub(super) fn note_done(&mut self, start: Offset) {
