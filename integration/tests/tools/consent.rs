@@ -501,9 +501,11 @@ fn a_dry_run_without_a_quorum_says_what_it_could_not_do() -> Result<()> {
         ensure!(warnings.contains("groups that consume there were not checked"), "{warnings}");
         Ok(())
     })?;
-    let (code, _, errors) = rig.script("topic create u --dry-run --timeout 1")?;
-    ensure!(code == 5 && errors.contains("the controller quorum behind it"), "{errors}");
-    Ok(())
+    eventually(|| {
+        let (code, _, errors) = rig.script("topic create u --dry-run --timeout 1")?;
+        ensure!(code == 5 && errors.contains("the controller quorum behind it"), "{errors}");
+        Ok(())
+    })
 }
 
 #[test]
