@@ -96,6 +96,9 @@ rows! {
     UNSAVED = 10_000, [DeleteRecords], [Response], UNRELEASED,
         "A warning that the last backup before the trim has failed",
         "DELETE on the topic";
+    HIDDEN_TOPICS = 10_000, [OffsetFetch, DescribeShareGroupOffsets], [Response], UNRELEASED,
+        "True if the response omits topics that the sender may not describe",
+        "DESCRIBE on the group";
     REMOTE_SIZE = 10_000, [DescribeLogDirs], [Request, ResponsePartition], "0.3.0",
         "Empty, and the remote bytes of a tiered partition",
         DESCRIBE_CLUSTER;

@@ -212,7 +212,7 @@ pub(crate) async fn describe_offsets(
         }
         groups.push(answer);
     }
-    o::DescribeShareGroupOffsetsResponse { throttle_time_ms: 0, groups }
+    o::DescribeShareGroupOffsetsResponse { groups, ..Default::default() }
 }
 
 /// Where a group starts, and how many records wait for it.

@@ -78,7 +78,7 @@ pub(crate) async fn high_watermarks(
 }
 
 /// What a consumer's ListOffsets returns for the partitions of the sorted `positions`.
-async fn offsets(
+pub(crate) async fn offsets(
     core: &Rc<Core>,
     leader: BrokerId,
     positions: &[Position],

@@ -11,7 +11,6 @@ use protocol_compat::ids::{Offset, PartitionIndex};
 use super::group_lags::GroupLags;
 use super::view::{LedView, PartitionView, Row, Scrape};
 use crate::core::shared::Shared;
-use crate::fetch::remote_offsets::Position;
 
 /// `rows` are the partitions that this broker leads.
 pub(super) fn write_measured(
@@ -80,7 +79,7 @@ pub(crate) struct Lag {
     pub topic: Arc<str>,
     /// The partition.
     pub partition: PartitionIndex,
-    /// What was committed.
+    /// The committed offset, or [`Self::UNCOMMITTED`]. Another negative one is unknown.
     pub committed: i64,
     /// Committed records that the group has not read; `None` if the high watermark is unknown.
     pub records: Option<i64>,
@@ -89,14 +88,21 @@ pub(crate) struct Lag {
 }
 
 impl Lag {
+    pub(super) const UNCOMMITTED: i64 = -1;
+
     pub(super) fn new(topic: &Arc<str>, partition: PartitionIndex, committed: i64) -> Self {
         Self { topic: Arc::clone(topic), partition, committed, records: None, seconds: None }
     }
 
     /// Sets the lag from the high watermark, less the records that a share group has `completed`.
-    pub(super) fn set_end(&mut self, end: Option<Offset>, completed: i64) {
-        let end = end.filter(|_| self.committed >= 0);
-        self.records = end.map(|end| (end.0 - self.committed).saturating_sub(completed).max(0));
+    /// Without a committed offset, it counts from the log start offset.
+    pub(super) fn set_end(&mut self, start: Option<Offset>, end: Option<Offset>, completed: i64) {
+        let next = match self.committed {
+            Self::UNCOMMITTED => start.map(|it| it.0),
+            committed => Some(committed).filter(|it| *it >= 0),
+        };
+        self.records =
+            end.zip(next).map(|(end, next)| (end.0 - next).saturating_sub(completed).max(0));
         self.seconds = (self.records == Some(0)).then_some(0.0);
     }
 }
@@ -116,13 +122,14 @@ pub(crate) struct GroupLag {
     pub partitions: Vec<Lag>,
 }
 
-impl Lags {}
-
 impl GroupLag {
-    pub(super) fn unmeasured(group: &GroupView, offsets: &[Position]) -> Self {
-        // Committing -1 means that the group has no offset.
-        let offsets = offsets.iter().filter(|(.., committed)| committed.0 >= 0);
-        let partitions = offsets.map(|(topic, index, offset)| Lag::new(topic, *index, offset.0));
+    pub(super) fn unmeasured(
+        group: &GroupView,
+        positions: &[(Arc<str>, PartitionIndex, Option<Offset>)],
+    ) -> Self {
+        let partitions = positions.iter().map(|(topic, index, offset)| {
+            Lag::new(topic, *index, offset.map_or(Lag::UNCOMMITTED, |it| it.0))
+        });
         let (group, members) = (Arc::clone(&group.id), group.members);
         Self { group, members, partitions: partitions.collect() }
     }

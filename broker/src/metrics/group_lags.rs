@@ -66,7 +66,7 @@ impl GroupLags {
         let lags = &group.partitions;
         let topics = lags.chunk_by(|a, b| a.topic == b.topic).map(|lags| self.topic(lags));
         let topics = topics.collect();
-        self.unknown += lags.iter().filter(|lag| lag.records.is_none()).count();
+        self.unknown += lags.iter().filter(|lag| lag.seconds.is_none()).count();
         self.size_bytes += size_of::<Group>();
         self.groups.push(Group {
             id: Arc::clone(&group.group),
@@ -79,7 +79,9 @@ impl GroupLags {
     fn topic(&mut self, lags: &[Lag]) -> Topic {
         let mut partitions: Box<[_]> = lags.iter().map(Partition::of).collect();
         // A partial sum would look like progress.
-        let sums = [0, 1].map(|which| partitions.iter().map(|it| it.count(which)).sum());
+        let committed = partitions.iter().filter(|it| it.counts[0] != Lag::UNCOMMITTED);
+        let offsets = committed.map(|it| it.count(0)).reduce(|a, b| Some(a? + b?)).flatten();
+        let sums = [offsets, partitions.iter().map(|it| it.count(1)).sum()];
         match self.room.checked_sub(lags.len()) {
             Some(room) => self.room = room,
             None => self.omitted += std::mem::take(&mut partitions).len(),
@@ -120,7 +122,7 @@ impl GroupLags {
         }
         text.gauge(
             "kelda_group_lag_unknown_partitions",
-            "Group partitions whose lag is unknown because a leader or share coordinator is unavailable.",
+            "Group partitions whose lag in records or in seconds is unknown.",
             self.unknown,
         );
         let seconds = (
@@ -172,7 +174,7 @@ mod tests {
     fn group(id: &str, partitions: i32) -> GroupLag {
         let lags = (0..partitions).map(|index| {
             let mut lag = Lag::new(&"t".into(), PartitionIndex(index), 3);
-            lag.set_end(Some(Offset(10)), 0);
+            lag.set_end(None, Some(Offset(10)), 0);
             Lag { seconds: Some(index.into()), ..lag }
         });
         GroupLag { group: id.into(), members: 1, partitions: lags.collect() }

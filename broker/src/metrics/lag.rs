@@ -1,7 +1,7 @@
 //! Measures the lag of the groups that this broker coordinates, wherever their partitions are led.
 //!
 //! Groups are measured in batches, which bounds the memory. A batch takes up to three steps: share
-//! group offsets, high watermarks, timestamps. Each step queries all brokers concurrently and ends
+//! group offsets, log offsets, timestamps. Each step queries all brokers concurrently and ends
 //! after [`STEP_TIMEOUT`] with the results that it has.
 
 use std::collections::hash_map::Entry;
@@ -31,6 +31,7 @@ use crate::coordination::host;
 use crate::core::Core;
 use crate::core::shared::Shared;
 use crate::fetch::remote_offsets::{self, POSITIONS_MAX, Position};
+use crate::net::peer::requests::{EARLIEST, LATEST};
 use crate::partition::Place;
 use crate::runtime::tasks::{self, Task};
 use crate::share::state;
@@ -50,6 +51,8 @@ const SAMPLE_STEP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The index of a group in [`Lags`], and of a partition in that group.
 type Slot = (usize, usize);
+
+type Offsets = HashMap<(Arc<str>, PartitionIndex), Option<Offset>, FixedState>;
 
 /// The lags in records and seconds. A value that no broker reported in time stays unknown. Returns
 /// `None` if a core is blocked.
@@ -134,7 +137,7 @@ async fn read_offsets(shared: &Shared, groups: &[GroupView], sources: &[GroupSou
     let read = ask_cores(shared, wanted, |core, wanted| async move {
         let (mut found, mut work) = (Vec::new(), 0);
         for (index, shard, id) in wanted {
-            let offsets = core.coordinators.read(shard, |it| it.offsets(&id)).unwrap_or_default();
+            let offsets = core.coordinators.read(shard, |it| it.positions(&id)).unwrap_or_default();
             work += GROUP_ENTRIES + offsets.len();
             found.push((index, offsets));
             end_step(&mut work).await;
@@ -156,7 +159,9 @@ struct Measurement<'a> {
     shared: &'a Arc<Shared>,
     image: Arc<MetadataImage>,
     /// The high watermarks. `None` if the partition has no leader, or its leader reported none.
-    ends: HashMap<(Arc<str>, PartitionIndex), Option<Offset>, FixedState>,
+    ends: Offsets,
+    /// The log start offsets of the partitions in which some group has no offset.
+    starts: Offsets,
     /// The leaders that are not asked: those that have timed out, and in a scrape this broker.
     skipped: BTreeSet<BrokerId>,
     /// The time that is left for each step, over all batches.
@@ -169,16 +174,28 @@ impl<'a> Measurement<'a> {
     fn new(shared: &'a Arc<Shared>, image: Arc<MetadataImage>, timeout: Duration) -> Self {
         // A stalled broker reports only what it knows without further requests.
         let left = if shared.progress.stall().is_some() { Duration::ZERO } else { 2 * timeout };
-        let (ends, skipped) = (HashMap::default(), BTreeSet::new());
-        Self { shared, image, ends, skipped, shares_left: left, ends_left: left, ages_left: left }
+        let (ends, starts, skipped) = Default::default();
+        Self {
+            shared,
+            image,
+            ends,
+            starts,
+            skipped,
+            shares_left: left,
+            ends_left: left,
+            ages_left: left,
+        }
     }
 
-    /// A scrape already has the high watermarks of this broker.
+    /// A scrape already has the offsets of this broker.
     fn of_scrape(shared: &'a Arc<Shared>, scrape: &Scrape) -> Self {
-        let led = scrape.view.partitions.iter().filter(|partition| partition.led.is_some());
-        let ends = led.map(|it| ((Arc::clone(&it.topic), it.index), Some(it.high_watermark)));
-        let new = Self::new(shared, Arc::clone(&scrape.image), STEP_TIMEOUT);
-        Self { ends: ends.collect(), skipped: BTreeSet::from([shared.node_id()]), ..new }
+        let mut new = Self::new(shared, Arc::clone(&scrape.image), STEP_TIMEOUT);
+        for it in scrape.view.partitions.iter().filter(|partition| partition.led.is_some()) {
+            new.starts.insert((Arc::clone(&it.topic), it.index), Some(it.log_start));
+            new.ends.insert((Arc::clone(&it.topic), it.index), Some(it.high_watermark));
+        }
+        new.skipped.insert(shared.node_id());
+        new
     }
 
     async fn fill(&mut self, groups: &[GroupView], lags: &mut Lags) {
@@ -187,13 +204,15 @@ impl<'a> Measurement<'a> {
             add_share_offsets(shared, &image, groups, lags, timeout)
         })
         .await;
-        self.ask_leaders(lags).await;
+        self.ask_leaders(lags, Edge::End).await;
+        self.ask_leaders(lags, Edge::Start).await;
         let mut work = 0;
         for (group_index, group) in lags.0.iter_mut().enumerate() {
             for (index, lag) in group.partitions.iter_mut().enumerate() {
-                let end = self.ends.get(&(Arc::clone(&lag.topic), lag.partition));
+                let key = (Arc::clone(&lag.topic), lag.partition);
+                let [start, end] = [&self.starts, &self.ends].map(|it| *it.get(&key)?);
                 let completed = completed.get(&(group_index, index)).copied().unwrap_or(0);
-                lag.set_end(end.copied().flatten(), completed);
+                lag.set_end(start, end, completed);
             }
             if groups[group_index].kind == GroupKind::Share {
                 let partitions = &mut group.partitions;
@@ -205,12 +224,14 @@ impl<'a> Measurement<'a> {
         }
     }
 
-    /// Asks the leaders for the high watermarks that no earlier batch has asked for.
-    async fn ask_leaders(&mut self, lags: &Lags) {
+    /// Asks the leaders for the offsets that no earlier batch has asked for.
+    async fn ask_leaders(&mut self, lags: &Lags, edge: Edge) {
+        let known = if edge == Edge::Start { &mut self.starts } else { &mut self.ends };
         let (mut new, mut work) = (Vec::new(), 0);
-        for lag in lags.0.iter().flat_map(|group| &group.partitions) {
-            if let Entry::Vacant(end) = self.ends.entry((Arc::clone(&lag.topic), lag.partition)) {
-                end.insert(None);
+        let all = lags.0.iter().flat_map(|group| &group.partitions);
+        for lag in all.filter(|lag| edge == Edge::End || lag.committed == Lag::UNCOMMITTED) {
+            if let Entry::Vacant(entry) = known.entry((Arc::clone(&lag.topic), lag.partition)) {
+                entry.insert(None);
                 new.push((Arc::clone(&lag.topic), lag.partition, Offset(0)));
             }
             work += 1;
@@ -218,25 +239,33 @@ impl<'a> Measurement<'a> {
         }
         let mut wanted = by_leader(&self.image, new.into_iter());
         wanted.retain(|leader, _| self.skipped.insert(*leader));
-        let shared = self.shared;
+        let (shared, jobs) = (self.shared, wanted.into_iter().map(move |job| (job, edge)));
         let ask = |timeout| {
-            gather(shared, timeout, wanted, |core, (leader, positions), results| async move {
-                let ends = match leader == core.shared.node_id() {
-                    true => local_high_watermarks(&core, positions).await,
-                    false => remote_offsets::high_watermarks(&core, leader, &positions).await,
+            gather(shared, timeout, jobs, |core, ((leader, positions), edge), results| async move {
+                let timestamp = if edge == Edge::Start { EARLIEST } else { LATEST };
+                let offsets = match leader == core.shared.node_id() {
+                    true => local_offsets(&core, positions, edge).await,
+                    false => remote_offsets::offsets(&core, leader, &positions, timestamp).await,
                 };
-                let _ = results.send((leader, ends));
+                let _ = results.send((leader, offsets));
             })
         };
-        for (leader, ends) in spend(&mut self.ends_left, ask).await {
+        for (leader, offsets) in spend(&mut self.ends_left, ask).await {
             self.skipped.remove(&leader);
-            self.ends.extend(ends.into_iter().map(|(topic, at, end)| ((topic, at), Some(end))));
+            known.extend(offsets.into_iter().map(|(topic, at, it)| ((topic, at), Some(it))));
         }
     }
 }
 
-/// The high watermarks of those partitions that this broker leads.
-async fn local_high_watermarks(core: &Core, positions: Vec<Position>) -> Vec<Position> {
+/// The log start offset or the high watermark.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Edge {
+    Start,
+    End,
+}
+
+/// The offsets of those partitions that this broker leads.
+async fn local_offsets(core: &Core, positions: Vec<Position>, edge: Edge) -> Vec<Position> {
     fn place(core: &Core, (topic, index, _): &Position) -> Option<Place> {
         Some(core.partitions.topic_by_name(topic)?.place(*index))
     }
@@ -246,15 +275,17 @@ async fn local_high_watermarks(core: &Core, positions: Vec<Position>) -> Vec<Pos
             if let Some(Place::Remote(owner)) = place(core, &position) { owner } else { core.id };
         by_owner.entry(owner).or_default().push(position);
     }
-    let found = ask_cores(&core.shared, by_owner, |core, positions| async move {
+    let jobs = Vec::from_iter(by_owner.into_iter().map(|(owner, all)| (owner, (all, edge))));
+    let found = ask_cores(&core.shared, jobs, |core, (positions, edge)| async move {
         let (mut found, mut work) = (Vec::new(), 0);
         for position in positions {
             if let Some(Place::Online(partition)) = place(&core, &position) {
-                found.push((
-                    position.0,
-                    position.1,
-                    partition.replica.borrow().log().high_watermark(),
-                ));
+                let replica = partition.replica.borrow();
+                let offset = match edge {
+                    Edge::Start => replica.log().log_start_offset(),
+                    Edge::End => replica.log().high_watermark(),
+                };
+                found.push((position.0, position.1, offset));
             }
             work += GROUP_ENTRIES;
             end_step(&mut work).await;
@@ -280,7 +311,7 @@ async fn spend<T: Default, F: Future<Output = T>>(
 }
 
 /// The start offset of a share partition that the group has not fetched from, so it has no lag.
-const NOT_STARTED: i64 = -1;
+const NOT_STARTED: i64 = -3;
 /// The start offset of a share partition whose share coordinator did not respond.
 const UNAVAILABLE: i64 = -2;
 
@@ -335,7 +366,7 @@ async fn add_share_offsets(
     .await;
     let mut completed = HashMap::new();
     for ((group, index), state) in states {
-        let (start_offset, count) = state.unwrap_or((NOT_STARTED, 0));
+        let (start_offset, count) = state.filter(|it| it.0 >= 0).unwrap_or((NOT_STARTED, 0));
         lags.0[group].partitions[index].committed = start_offset;
         completed.insert((group, index), i64::from(count.max(0)));
     }
@@ -361,7 +392,7 @@ async fn fill_ages(shared: &Shared, lags: &mut Lags, now: Timestamp, timeout: Du
 }
 
 fn position(lag: &Lag) -> Position {
-    (Arc::clone(&lag.topic), lag.partition, Offset(lag.committed))
+    (Arc::clone(&lag.topic), lag.partition, Offset(lag.committed.max(0)))
 }
 
 /// The distinct positions, sorted, for each leader.

@@ -133,7 +133,7 @@ impl PartitionView {
 pub(super) struct GroupSource {
     pub(super) core: CoreId,
     pub(super) shard: PartitionIndex,
-    /// The number of its committed offsets.
+    /// About the number of partitions in which it can lag.
     pub(super) offsets: usize,
 }
 

@@ -5,12 +5,17 @@ use integration::harness::{Broker, Cluster, eventually};
 use integration::load::commit;
 use integration::wire::batch::{Batch, Record, now_ms};
 use integration::wire::create_named;
-use integration::wire::requests::text;
+use integration::wire::requests::{text, topic_name};
+use integration::wire::router::{Router, success};
 use integration::wire::transactions::{Generation, Transactional};
 use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
-use kafka_protocol::messages::{FindCoordinatorRequest, GroupId, JoinGroupRequest};
+use kafka_protocol::messages::{
+    ConsumerGroupHeartbeatRequest, FindCoordinatorRequest, GroupId, JoinGroupRequest,
+};
+use serde_json::json;
 
 use super::{kelda, misadvertised};
+use crate::faults::support::produce;
 
 const HOUR_MS: i64 = 3_600_000;
 
@@ -49,6 +54,59 @@ fn lag_in_seconds_is_the_age_of_the_first_unconsumed_record() -> Result<()> {
     assert_eq!(group["lag_seconds"], group["partitions"][0]["lag_seconds"]);
     assert!(kelda(&lag)?.out.lines().next().is_some_and(|head| head.ends_with("LOST  SECONDS")));
     Ok(())
+}
+
+#[test]
+fn lag_counts_partitions_without_a_commit_or_says_that_it_is_partial() -> Result<()> {
+    let mut cluster = Cluster::start(&[
+        ("group.consumer.max.session.timeout.ms", "600000"),
+        ("group.consumer.session.timeout.ms", "600000"),
+        ("offsets.topic.replication.factor", "1"),
+        ("offsets.topic.num.partitions", "3"),
+    ]);
+    let router = Router::new(cluster.nodes.iter().map(|it| it.address().to_string()).collect());
+    router.create("t", &[&[1], &[2], &[3]], &[])?;
+    for index in 0..3 {
+        let records = vec![Record::value("v").at(now_ms() - HOUR_MS); 10];
+        produce(&router, "t", index, &Batch::of(records).bytes())?;
+    }
+    let addresses = [1, 2, 3].map(|id| cluster.node(id).address().to_string());
+    let run = |node: usize, line: &str| kelda(&format!("{line} -b {}", addresses[node - 1]));
+    assert_eq!(run(1, "topic trim t --before-offset 2 --execute")?.code, 0);
+    let heartbeat = ConsumerGroupHeartbeatRequest::default()
+        .with_group_id(GroupId(text("stuck")))
+        .with_member_id(text("m"))
+        .with_rebalance_timeout_ms(60_000)
+        .with_subscribed_topic_names(Some(vec![topic_name("t")]))
+        .with_topic_partitions(Some(Vec::new()));
+    eventually(|| {
+        let response = router.coordinator(0, "stuck")?.try_call(1, &heartbeat)?;
+        success("ConsumerGroupHeartbeat", response.error_code)
+    })?;
+    eventually(|| router.commit("manual", "t", 3))?;
+
+    let all = run(1, "group lag --json")?;
+    let totals = |at: usize| all.json().map(|it| json!([it[at]["lag"], it[at]["is_complete"]]));
+    assert_eq!((all.code, totals(0)?, totals(1)?), (0, json!([7, true]), json!([24, true])));
+    assert!(run(1, "topic describe t --long")?.out.contains("group stuck  lag 24"));
+    let trim = run(1, "topic trim t --all")?;
+    assert!(trim.error.contains("stuck has not consumed 24 records"), "{trim:?}");
+    let coordinator = eventually(|| {
+        let series = r#"kafka_consumergroup_lag_sum{consumergroup="stuck",topic="t"}"#;
+        let id = (1..=3).find(|id| cluster.scrape(*id).value(series) == Some(24.0));
+        id.context("no broker counts the lag")
+    })?;
+    let seconds = r#"kafka_consumergroup_group_max_lag_seconds{group="stuck"}"#;
+    assert!(cluster.scrape(coordinator).value(seconds) >= Some(3_600.0));
+
+    cluster.node(coordinator % 3 + 1).stop();
+    let node = usize::try_from(coordinator)?;
+    eventually(|| {
+        let (lag, list) = (run(node, "group lag stuck --json")?, run(node, "group list")?);
+        ensure!(lag.code == 4 && lag.json()?[0]["is_complete"] == false, "{lag:?}");
+        ensure!(list.code == 4 && list.out.contains("stuck"), "{list:?}");
+        Ok(())
+    })
 }
 
 #[test]

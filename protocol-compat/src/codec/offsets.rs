@@ -9,6 +9,8 @@ use super::{CodecError, decode_request, served};
 use crate::ids::Uuid;
 use crate::wire::{Decoded, Encoded, Field, Reader, Writer, structures};
 
+pub(super) const HIDDEN_TOPICS_TAG: u32 = crate::private_tags::HIDDEN_TOPICS.number.cast_unsigned();
+
 structures! {
     /// A request of key 8.
     pub struct OffsetCommitRequest {
@@ -91,6 +93,7 @@ structures! {
         [(..=7)] topics: Vec<OffsetFetchResponseTopic>,
         [(2..=7)] error_code: i16,
         [(8..)] groups: Vec<OffsetFetchResponseGroup>,
+        [(6..)] @HIDDEN_TOPICS_TAG hides_topics: bool,
     }
     /// The offsets of a group.
     pub struct OffsetFetchResponseGroup {

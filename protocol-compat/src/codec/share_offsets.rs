@@ -3,6 +3,7 @@
 use kafka_protocol::protocol::StrBytes;
 
 use super::fields::messages;
+use super::offsets::HIDDEN_TOPICS_TAG;
 use crate::ids::Uuid;
 use crate::wire::structures;
 
@@ -25,6 +26,7 @@ structures! {
     pub struct DescribeShareGroupOffsetsResponse {
         throttle_time_ms: i32,
         groups: Vec<GroupOffsets>,
+        @HIDDEN_TOPICS_TAG hides_topics: bool,
     }
     /// A group.
     pub struct GroupOffsets {

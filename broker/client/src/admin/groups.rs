@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use controller::acl::AclOperation;
 use kafka_protocol::messages::consumer_group_describe_response::Assignment;
+use kafka_protocol::messages::list_groups_response::ListedGroup;
 use kafka_protocol::messages::metadata_response::MetadataResponseBroker;
 use kafka_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
@@ -12,14 +14,16 @@ use kafka_protocol::messages::offset_delete_request::{
 };
 use kafka_protocol::messages::{
     ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, DeleteGroupsRequest,
-    DeleteGroupsResponse, DescribeGroupsRequest, DescribeGroupsResponse, FindCoordinatorRequest,
-    GroupId, ListGroupsRequest, MetadataRequest, OffsetCommitRequest, OffsetDeleteRequest,
-    OffsetFetchRequest, TopicName,
+    DeleteGroupsResponse, DescribeClusterRequest, DescribeGroupsRequest, DescribeGroupsResponse,
+    FindCoordinatorRequest, GroupId, ListGroupsRequest, MetadataRequest, OffsetCommitRequest,
+    OffsetDeleteRequest, OffsetFetchRequest, TopicName,
 };
 use kafka_protocol::protocol::{Request, StrBytes};
 use protocol_compat::ErrorCode;
+use protocol_compat::private_tags::HIDDEN_TOPICS;
+use protocol_compat::system_topics::OFFSETS;
 
-use super::{Cluster, Place};
+use super::{Cluster, Lag, Lags, Place};
 use crate::client::{name_of, refusal, text};
 use crate::connect::{Failure, missing};
 use crate::error::CliError;
@@ -39,6 +43,17 @@ pub struct Listed {
     pub protocol_type: String,
 }
 
+impl From<&ListedGroup> for Listed {
+    fn from(group: &ListedGroup) -> Self {
+        Self {
+            id: group.group_id.to_string(),
+            kind: group.group_type.to_string(),
+            state: group.group_state.to_string(),
+            protocol_type: group.protocol_type.to_string(),
+        }
+    }
+}
+
 /// A group with its members.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Group {
@@ -48,6 +63,8 @@ pub struct Group {
     pub kind: &'static str,
     /// Such as `Stable` or `Empty`.
     pub state: String,
+    /// As in [`Listed`].
+    pub protocol_type: String,
     /// The assignor.
     pub protocol: String,
     /// `HOST:PORT` of the coordinator.
@@ -143,13 +160,47 @@ impl Cluster {
         Ok(asked.1)
     }
 
-    /// All groups of all brokers, by name.
+    /// All groups that the user may describe, by name.
+    ///
+    /// # Errors
+    /// Also if some groups have no coordinator.
     pub fn list(&mut self) -> Result<Vec<Listed>, CliError> {
+        let groups = self.list_available()?;
+        self.unlisted().map_or(Ok(groups), |reason| Err(CliError::Failed(reason)))
+    }
+
+    /// The groups that have a coordinator. [`Cluster::unlisted`] tells whether those are all.
+    pub fn list_available(&mut self) -> Result<Vec<Listed>, CliError> {
         match self.list_once() {
             // By now the controller has fenced a hung broker, and its groups have moved.
             Err(CliError::TimedOut(_)) => self.list_once(),
             listed => listed,
         }
+    }
+
+    /// Why no broker lists some groups, if that is so.
+    pub fn unlisted(&mut self) -> Option<String> {
+        // A request for the topic by its name would log a denial for most users.
+        let offsets =
+            self.may_describe_cluster().then(|| self.partitions(&[OFFSETS.name.to_owned()]));
+        let offline = match offsets {
+            Some(Ok(partitions)) => partitions.values().any(|it| it.leader.is_none()),
+            _ => false,
+        };
+        offline.then(|| {
+            format!(
+                "some groups are missing, because a partition of {} has no leader",
+                OFFSETS.name
+            )
+        })
+    }
+
+    /// Whether the brokers list every group for this user, whatever the ACLs of the groups say.
+    pub(super) fn may_describe_cluster(&mut self) -> bool {
+        let request =
+            DescribeClusterRequest::default().with_include_cluster_authorized_operations(true);
+        let operations = self.call_any(&request).map_or(0, |it| it.cluster_authorized_operations);
+        operations & (1 << AclOperation::Describe.code()) != 0
     }
 
     fn list_once(&mut self) -> Result<Vec<Listed>, CliError> {
@@ -170,13 +221,7 @@ impl Cluster {
     pub(super) fn list_on(&mut self, address: &str) -> Result<Vec<Listed>, Failure> {
         let response = self.call(address, &ListGroupsRequest::default())?;
         check(response.error_code, None)?;
-        let groups = response.groups.into_iter().map(|group| Listed {
-            id: group.group_id.to_string(),
-            kind: group.group_type.to_string(),
-            state: group.group_state.to_string(),
-            protocol_type: group.protocol_type.to_string(),
-        });
-        Ok(groups.collect())
+        Ok(response.groups.iter().map(Listed::from).collect())
     }
 
     /// The id of the broker at this address.
@@ -240,6 +285,7 @@ impl Cluster {
         });
         Ok(Some(Group {
             kind: "classic",
+            protocol_type: found.protocol_type.to_string(),
             state: found.group_state.to_string(),
             protocol: found.protocol_data.to_string(),
             members: members.collect(),
@@ -275,6 +321,7 @@ impl Cluster {
         });
         Ok(Some(Group {
             kind: "consumer",
+            protocol_type: "consumer".to_owned(),
             state: found.group_state.to_string(),
             protocol: found.assignor_name.to_string(),
             members: members.collect(),
@@ -284,7 +331,7 @@ impl Cluster {
     }
 
     /// What a group has committed.
-    pub fn committed(&mut self, id: &str) -> Result<BTreeMap<Place, Committed>, CliError> {
+    pub(super) fn committed(&mut self, id: &str) -> Result<Lags, CliError> {
         let request =
             OffsetFetchRequest::default().with_group_id(GroupId(text(id))).with_topics(None);
         let answer = self.ask(id, &request, 7, |answer| answer.error_code)?;
@@ -296,17 +343,18 @@ impl Cluster {
             let known = topic.partitions.iter().filter(|part| part.committed_offset >= 0);
             known.map(move |part| {
                 let epoch = Some(part.committed_leader_epoch).filter(|epoch| *epoch >= 0);
-                let committed = Committed { offset: part.committed_offset, epoch };
+                let committed =
+                    Lag { committed: Some(part.committed_offset), epoch, ..Lag::default() };
                 ((name.clone(), part.partition_index), committed)
             })
         });
-        Ok(offsets.collect())
+        let lacks_topics = answer.unknown_tagged_fields.contains_key(&HIDDEN_TOPICS.number);
+        Ok(Lags { partitions: offsets.collect(), lacks_topics })
     }
 
     /// The offsets that a group has committed.
     pub fn offsets(&mut self, id: &str) -> Result<BTreeMap<Place, i64>, CliError> {
-        let committed = self.committed(id)?.into_iter();
-        Ok(committed.map(|(place, committed)| (place, committed.offset)).collect())
+        Ok(self.committed(id)?.positions())
     }
 
     /// Commits offsets; what was refused, with its reason.
@@ -389,7 +437,7 @@ impl Cluster {
 
     /// Says that a group is not there, and which name is near.
     pub fn not_found(&mut self, wanted: &str) -> CliError {
-        let groups = self.list().unwrap_or_default();
+        let groups = self.list_available().unwrap_or_default();
         missing("group", wanted, groups.iter().map(|group| &*group.id))
     }
 }

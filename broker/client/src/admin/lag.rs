@@ -1,14 +1,14 @@
 //! The lag of a group, in records and in seconds.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Deref};
 use std::time::Instant;
 
 use kafka_protocol::messages::FetchRequest;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::fetch_response::PartitionData;
 
-use super::{Cluster, Committed, Member, Place, SHARE, by_topic};
+use super::{Cluster, Group, Listed, Place, SHARE, by_topic};
 use crate::client::ClientError;
 use crate::clock::wall_clock;
 use crate::consumer::{EARLIEST, FETCH_BY_NAME_MAX, LATEST, Position, read_within};
@@ -36,7 +36,7 @@ pub struct Lag {
     pub start: Option<i64>,
     /// The high watermark.
     pub end: Option<i64>,
-    /// The lag in records, if the broker has counted it.
+    /// The lag in records, if the broker has counted it. It is 0 before a share group's first fetch.
     pub told: Option<i64>,
     /// The age of the first unconsumed record. Only [`Cluster::add_seconds`] sets it.
     pub seconds: Option<f64>,
@@ -55,61 +55,117 @@ impl Lag {
         self.committed.zip(self.start).map_or(0, |(committed, start)| (start - committed).max(0))
     }
 
-    /// The next offset that the group can read.
+    /// The next offset that the group can read. Without a commit, that is the log start offset.
     fn next(&self) -> Option<i64> {
-        Some(self.committed?.max(self.start.unwrap_or(0)))
+        self.committed.max(self.start)
+    }
+}
+
+/// How far a group is behind in each partition.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub struct Lags {
+    /// The partitions that the user may describe.
+    pub partitions: BTreeMap<Place, Lag>,
+    /// The group may consume further topics, which the user's ACLs or an error hide.
+    pub lacks_topics: bool,
+}
+
+impl Deref for Lags {
+    type Target = BTreeMap<Place, Lag>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.partitions
+    }
+}
+
+impl Lags {
+    /// The lags of a group with these committed offsets, before the logs' offsets are known.
+    pub(super) fn at(offsets: BTreeMap<Place, i64>) -> Self {
+        let lag = |(place, offset)| (place, Lag { committed: Some(offset), ..Lag::default() });
+        Self { partitions: offsets.into_iter().map(lag).collect(), lacks_topics: false }
+    }
+
+    /// The committed offsets, or the start offsets of a share group.
+    #[must_use]
+    pub fn positions(&self) -> BTreeMap<Place, i64> {
+        self.iter().filter_map(|(place, lag)| Some((place.clone(), lag.committed?))).collect()
+    }
+
+    /// The sum of the known lags.
+    #[must_use]
+    pub fn records(&self) -> i64 {
+        self.values().filter_map(Lag::records).fold(0, i64::saturating_add)
+    }
+
+    /// Whether [`Self::records`] counts every partition.
+    #[must_use]
+    pub fn is_whole(&self) -> bool {
+        !self.lacks_topics && self.values().all(|lag| lag.records().is_some())
     }
 }
 
 impl Cluster {
-    /// The lag in each partition that a group has an offset for, or that one of `members` reads.
-    pub fn lags(
+    /// The lag in each partition that a group consumes.
+    pub fn lags(&mut self, group: &Group) -> Result<Lags, CliError> {
+        self.lags_of(&group.listed(), Some(group.held_topics()))
+    }
+
+    /// As [`Cluster::lags`], for a group that was not described.
+    pub fn lags_of_listed(&mut self, group: &Listed) -> Result<Lags, CliError> {
+        let held = self.held_topics(&[group]).remove(&group.id);
+        self.lags_of(group, held)
+    }
+
+    fn lags_of(
         &mut self,
-        id: &str,
-        kind: &str,
-        members: &[Member],
-    ) -> Result<BTreeMap<Place, Lag>, CliError> {
-        let mut lags = if kind == SHARE {
-            self.share_lags(id)?
-        } else {
-            let lag = |Committed { offset, epoch }| Lag {
-                committed: Some(offset),
-                epoch,
-                ..Lag::default()
-            };
-            self.committed(id)?.into_iter().map(|(place, it)| (place, lag(it))).collect()
-        };
-        for place in members.iter().flat_map(|member| &member.partitions) {
-            lags.entry(place.clone()).or_default();
-        }
-        self.add_bounds(&mut [&mut lags])?;
+        group: &Listed,
+        held: Option<BTreeSet<String>>,
+    ) -> Result<Lags, CliError> {
+        let mut lags = self.recorded(&group.id, group.kind == SHARE)?;
+        self.measure(vec![(group, held, &mut lags)])?;
         Ok(lags)
     }
 
-    /// The lags of many groups, with one request to each coordinator and leader. Share groups and
-    /// groups with an error need [`Cluster::lags`].
+    /// The lags of many groups, with a few requests to each coordinator and leader. Share groups and
+    /// groups with an error need [`Cluster::lags_of_listed`].
     pub fn lags_of_groups(
         &mut self,
-        ids: &[&str],
-    ) -> Result<BTreeMap<String, BTreeMap<Place, Lag>>, CliError> {
-        let lag = |(place, offset)| (place, Lag { committed: Some(offset), ..Lag::default() });
-        let offsets = self.offsets_of_groups(ids)?.into_iter();
-        let mut all: BTreeMap<_, BTreeMap<_, _>> =
-            offsets.map(|(id, offsets)| (id, offsets.into_iter().map(lag).collect())).collect();
-        self.add_bounds(&mut Vec::from_iter(all.values_mut()))?;
-        Ok(all)
+        groups: &[&Listed],
+    ) -> Result<BTreeMap<String, Lags>, CliError> {
+        let mut offsets = self.offsets_of_groups(&Listed::ids_with_offsets(groups))?;
+        let found = groups.iter().filter_map(|it| Some((*it, Lags::at(offsets.remove(&it.id)?))));
+        let (groups, mut lags): (Vec<_>, Vec<_>) = found.unzip();
+        let mut held = self.held_topics(&groups);
+        let all = groups.iter().zip(&mut lags).map(|(it, lags)| (*it, held.remove(&it.id), lags));
+        self.measure(all.collect())?;
+        Ok(groups.iter().map(|it| it.id.clone()).zip(lags).collect())
     }
 
-    /// Sets the log start offset and the high watermark of each partition that has a leader.
-    fn add_bounds(&mut self, groups: &mut [&mut BTreeMap<Place, Lag>]) -> Result<(), CliError> {
-        let places = BTreeSet::from_iter(groups.iter().flat_map(|lags| lags.keys()));
+    /// Adds the partitions without a commit, and the offsets of each log that has a leader. Each
+    /// group comes with the topics that its members hold, if those are known.
+    fn measure(
+        &mut self,
+        mut groups: Vec<(&Listed, Option<BTreeSet<String>>, &mut Lags)>,
+    ) -> Result<(), CliError> {
+        let consumed = Vec::from_iter(groups.iter_mut().map(|(group, held, lags)| {
+            lags.lacks_topics |= held.is_none();
+            group.consumed_topics(held.take().unwrap_or_default(), lags.keys())
+        }));
+        let all = self.places(&consumed.iter().flatten().cloned().collect())?;
+        for ((.., lags), topics) in groups.iter_mut().zip(consumed) {
+            for topic in topics {
+                let mut places = all.range((topic.clone(), 0)..=(topic, i32::MAX)).peekable();
+                lags.lacks_topics |= places.peek().is_none();
+                places.for_each(|it| _ = lags.partitions.entry(it.clone()).or_default());
+            }
+        }
+        let places = BTreeSet::from_iter(groups.iter().flat_map(|(.., lags)| lags.keys()));
         let mut leaders = self.leaders(&places.iter().map(|(topic, _)| topic.clone()).collect())?;
         leaders.retain(|place, _| places.contains(place));
         let starts = self.offsets_at(&leaders, EARLIEST)?;
         let ends = self.offsets_at(&leaders, LATEST)?;
-        for (place, lag) in groups.iter_mut().flat_map(|lags| lags.iter_mut()) {
-            lag.start = starts.get(place).copied().or(lag.start);
-            lag.end = ends.get(place).copied().or(lag.end);
+        for (place, lag) in groups.iter_mut().flat_map(|(.., lags)| &mut lags.partitions) {
+            (lag.start, lag.end) = (starts.get(place).copied(), ends.get(place).copied());
         }
         Ok(())
     }
@@ -223,10 +279,9 @@ mod tests {
         assert_eq!(lag(Some(5), Some(0), Some(9)).records(), Some(4));
         let overtaken = lag(Some(5), Some(7), Some(9));
         assert_eq!((overtaken.records(), overtaken.lost()), (Some(2), 2));
-        assert_eq!(
-            (lag(None, Some(0), Some(9)).records(), lag(None, None, None).lost()),
-            (None, 0)
-        );
+        let uncommitted = lag(None, Some(2), Some(9));
+        assert_eq!((uncommitted.records(), uncommitted.lost()), (Some(7), 0));
+        assert_eq!(lag(None, None, Some(9)).records(), None);
         assert_eq!(lag(Some(12), Some(0), Some(9)).records(), Some(0));
     }
 }

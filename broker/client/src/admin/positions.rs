@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use kafka_protocol::messages::offset_fetch_request::OffsetFetchRequestGroup;
 use kafka_protocol::messages::{FindCoordinatorRequest, GroupId, OffsetFetchRequest};
 use kafka_protocol::protocol::Request;
+use protocol_compat::private_tags::HIDDEN_TOPICS;
 
-use super::{Cluster, Committer, Place, partition_name};
+use super::{Cluster, Committer, Lags, Place, partition_name};
 use crate::client::{ClientError, name_of, text};
 use crate::consumer::{EARLIEST, LATEST};
 use crate::error::CliError;
@@ -100,11 +101,12 @@ impl Cluster {
         id: &str,
         is_share: bool,
     ) -> Result<BTreeMap<Place, i64>, CliError> {
-        if !is_share {
-            return self.offsets(id);
-        }
-        let lags = self.share_lags(id)?.into_iter();
-        Ok(lags.filter_map(|(place, lag)| Some((place, lag.committed?))).collect())
+        Ok(self.recorded(id, is_share)?.positions())
+    }
+
+    /// What the coordinator has recorded of a group's positions.
+    pub(super) fn recorded(&mut self, id: &str, is_share: bool) -> Result<Lags, CliError> {
+        if is_share { self.share_lags(id) } else { self.committed(id) }
     }
 
     /// The groups by the address of their coordinator. A group without one is left out.
@@ -124,8 +126,8 @@ impl Cluster {
         Ok(by_coordinator)
     }
 
-    /// The committed offsets of many groups, with one request to each coordinator. A group with an
-    /// error is left out, and [`Cluster::positions`] can retry it.
+    /// The committed offsets of many groups, with one request to each coordinator. A group that may
+    /// have an error or hidden topics is left out, and [`Cluster::positions`] can retry it.
     pub(crate) fn offsets_of_groups(
         &mut self,
         ids: &[&str],
@@ -139,7 +141,8 @@ impl Cluster {
             client.version(OffsetFetchRequest::KEY, 8, 9)?;
             let response =
                 client.call_up_to(&OffsetFetchRequest::default().with_groups(groups), 9)?;
-            for group in response.groups.into_iter().filter(|it| it.error_code == 0) {
+            let is_whole = !response.unknown_tagged_fields.contains_key(&HIDDEN_TOPICS.number);
+            for group in response.groups.into_iter().filter(|it| is_whole && it.error_code == 0) {
                 let offsets = group.topics.iter().flat_map(|topic| {
                     let known = topic.partitions.iter().filter(|it| it.committed_offset >= 0);
                     known.map(|it| {

@@ -1,37 +1,52 @@
-//! Finds the groups that have positions in some partitions. No API lists them.
+//! Finds the groups that consume some topics. No API lists them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Cluster, Place, SHARE};
+use super::{Cluster, Listed, Place, SHARE};
 use crate::error::CliError;
 
 pub(super) const GROUPS_PER_REQUEST: usize = 100;
 
-type Readers = BTreeMap<String, BTreeMap<Place, i64>>;
+/// A group's part in the wanted topics.
+#[derive(Debug)]
+pub struct Reader {
+    /// Its committed offsets, or the start offsets of a share group.
+    pub positions: BTreeMap<Place, i64>,
+    /// The topics of which it consumes every partition, with or without a position.
+    pub topics: BTreeSet<String>,
+}
+
+type Readers = BTreeMap<String, Reader>;
 
 impl Cluster {
-    /// The positions of each group in the wanted partitions, and the last error. After each group,
-    /// `goes_on` gets the numbers of the checked groups and of all, and may end the search.
+    /// The groups of the wanted topics, and the last error. After each group, `goes_on` gets the
+    /// numbers of the checked groups and of all, and may end the search.
     pub fn readers(
         &mut self,
-        is_wanted: &dyn Fn(&Place) -> bool,
+        is_wanted: &dyn Fn(&String) -> bool,
         goes_on: &mut dyn FnMut(usize, usize) -> bool,
     ) -> (Readers, Result<(), CliError>) {
-        let (mut found, mut outcome, mut done) = (Readers::new(), Ok(()), 0);
-        let groups = match self.list() {
+        let (mut found, mut done) = (Readers::new(), 0);
+        let groups = match self.list_available() {
             Ok(groups) => groups,
             Err(error) => return (found, Err(error)),
         };
-        for batch in groups.chunks(GROUPS_PER_REQUEST) {
-            let ids = batch.iter().filter(|it| it.kind != SHARE).map(|it| it.id.as_str());
-            let mut known = self.offsets_of_groups(&Vec::from_iter(ids)).unwrap_or_default();
+        let mut outcome = self.unlisted().map_or(Ok(()), |reason| Err(CliError::Failed(reason)));
+        for batch in Vec::from_iter(&groups).chunks(GROUPS_PER_REQUEST) {
+            let mut known =
+                self.offsets_of_groups(&Listed::ids_with_offsets(batch)).unwrap_or_default();
+            let mut held = self.held_topics(batch);
             for group in batch {
                 let one = || self.positions(&group.id, group.kind == SHARE);
                 match known.remove(&group.id).map_or_else(one, Ok) {
                     Ok(mut positions) => {
-                        positions.retain(|place, _| is_wanted(place));
-                        found
-                            .extend((!positions.is_empty()).then(|| (group.id.clone(), positions)));
+                        positions.retain(|(topic, _), _| is_wanted(topic));
+                        let held = held.remove(&group.id).unwrap_or_default();
+                        let mut topics = group.consumed_topics(held, positions.keys());
+                        topics.retain(is_wanted);
+                        if !(positions.is_empty() && topics.is_empty()) {
+                            found.insert(group.id.clone(), Reader { positions, topics });
+                        }
                     }
                     // The groups after it would each wait as long.
                     Err(error @ CliError::TimedOut(_)) => return (found, Err(error)),

@@ -15,7 +15,7 @@ use protocol_compat::codec::share_offsets::{
 };
 
 use super::groups::{Group, Member, failed, is_there};
-use super::{Cluster, Lag, Place};
+use super::{Cluster, Lag, Lags, Place};
 use crate::client::{refusal, text};
 use crate::error::CliError;
 
@@ -48,6 +48,7 @@ impl Cluster {
         });
         Ok(Some(Group {
             kind: SHARE,
+            protocol_type: SHARE.to_owned(),
             state: found.group_state.to_string(),
             protocol: found.assignor_name.to_string(),
             members: members.collect(),
@@ -56,15 +57,19 @@ impl Cluster {
     }
 
     /// Where a share group starts, and how much the broker says waits for it.
-    pub(crate) fn share_lags(&mut self, id: &str) -> Result<BTreeMap<Place, Lag>, CliError> {
+    pub(crate) fn share_lags(&mut self, id: &str) -> Result<Lags, CliError> {
         let group = GroupRequest { group_id: text(id), topics: None };
         let request = DescribeShareGroupOffsetsRequest { groups: vec![group] };
         let code = |answer: &DescribeShareGroupOffsetsResponse| {
-            answer.groups.first().map_or(0, |group| group.error_code)
+            let partitions =
+                answer.groups.iter().flat_map(|it| &it.topics).flat_map(|it| &it.partitions);
+            let of_groups = answer.groups.iter().map(|it| it.error_code);
+            of_groups.chain(partitions.map(|it| it.error_code)).find(|it| *it != 0).unwrap_or(0)
         };
         let Some(answer) = self.ask_if_served(id, &request, code)? else {
-            return Ok(BTreeMap::new());
+            return Ok(Lags::default());
         };
+        let lacks_topics = answer.hides_topics;
         let found = is_there(id, code(&answer), answer.groups)?;
         let known = |number: i64| Some(number).filter(|number| *number >= 0);
         let topics = found.into_iter().flat_map(|group| group.topics);
@@ -73,13 +78,13 @@ impl Cluster {
             topic.partitions.into_iter().map(move |part| {
                 let lag = Lag {
                     committed: known(part.start_offset),
-                    told: known(part.lag),
+                    told: if part.start_offset < 0 { Some(0) } else { known(part.lag) },
                     ..Lag::default()
                 };
                 ((name.clone(), part.partition_index), lag)
             })
         });
-        Ok(lags.collect())
+        Ok(Lags { partitions: lags.collect(), lacks_topics })
     }
 
     /// Sets where a share group without members starts; what was refused, with its reason.

@@ -52,6 +52,7 @@ impl Cluster {
         });
         Ok(Some(Group {
             kind: "streams",
+            protocol_type: "streams".to_owned(),
             state: found.group_state.to_string(),
             protocol: found.assignor_name.map(|name| name.to_string()).unwrap_or_default(),
             members: members.collect(),

@@ -1,4 +1,4 @@
-//! The groups that have offsets in one topic, with their lag.
+//! The groups that consume one topic, with their lag.
 //!
 //! Kafka's APIs have no index from a topic to its groups. A page requests the offsets of the groups
 //! in batches, in the order of their ids, and links to the rest when its time is up.
@@ -12,7 +12,7 @@ use kafka_protocol::messages::offset_fetch_request::{
 };
 use kafka_protocol::messages::{OffsetFetchRequest, TopicName};
 use kafka_protocol::protocol::StrBytes;
-use kelda_client::admin::{Lag, Partition, Place, SHARE};
+use kelda_client::admin::{Lag, Lags, Listed, Partition, Place, SHARE};
 use kelda_client::client::text;
 use maud::{Markup, html};
 use protocol_compat::codec::share_offsets::{
@@ -35,7 +35,7 @@ struct Scan<'a> {
     partitions: Vec<i32>,
     /// The log start offsets and the high watermarks.
     bounds: &'a [Numbers; 2],
-    lags: BTreeMap<StrBytes, BTreeMap<Place, Lag>>,
+    lags: BTreeMap<StrBytes, Lags>,
 }
 
 pub(super) fn of_topic(
@@ -58,6 +58,7 @@ pub(super) fn of_topic(
             scan.fetch_committed(visit, broker, &other);
             scan.fetch_share(visit, broker, &share);
         }
+        scan.add_uncommitted(visit, batch);
         scanned += batch.len();
         if scan.lags.len() > ROWS_PER_PAGE || began.elapsed() >= TIME_MAX {
             break;
@@ -84,7 +85,7 @@ pub(super) fn of_topic(
             (html::empty("No group so far", "One page checks a limited number of groups."))
         } @else {
             @let title = if first.is_empty() { "No groups" } else { "No further groups" };
-            (html::empty(title, "A group appears when it has committed an offset in this topic, if you may describe the group."))
+            (html::empty(title, "A group appears when it consumes this topic or has an offset in it, if you may describe the group."))
         }
         @if let Some(next) = next {
             nav.pager {
@@ -98,10 +99,28 @@ pub(super) fn of_topic(
 impl Scan<'_> {
     fn add(&mut self, group: &StrBytes, partition: i32, offset: i64, told: Option<i64>) {
         if offset >= 0 {
-            let place = (self.topic.to_owned(), partition);
-            let [start, end] = self.bounds.each_ref().map(|it| it.get(&place).copied());
-            let lag = Lag { committed: Some(offset), start, end, told, ..Lag::default() };
-            self.lags.entry(group.clone()).or_default().insert(place, lag);
+            let lag = self.entry(group, partition);
+            (lag.committed, lag.told) = (Some(offset), told);
+        }
+    }
+
+    fn entry(&mut self, group: &StrBytes, partition: i32) -> &mut Lag {
+        let place = (self.topic.to_owned(), partition);
+        let [start, end] = self.bounds.each_ref().map(|it| it.get(&place).copied());
+        let lags = &mut self.lags.entry(group.clone()).or_default().partitions;
+        lags.entry(place).or_insert_with(|| Lag { start, end, ..Lag::default() })
+    }
+
+    /// Adds the partitions in which a group that consumes the whole topic has no offset.
+    fn add_uncommitted(&mut self, visit: &mut Visit, groups: &[(ListedGroup, i32)]) {
+        let listed = Vec::from_iter(groups.iter().map(|(group, _)| Listed::from(group)));
+        let is_new = |it: &&Listed| !self.lags.contains_key(&text(&it.id));
+        let held = visit.cluster.held_topics(&Vec::from_iter(listed.iter().filter(is_new)));
+        for group in listed.iter().filter(|it| it.consumes_whole_topics()) {
+            let (id, held) = (text(&group.id), held.get(&group.id));
+            if self.lags.contains_key(&id) || held.is_some_and(|it| it.contains(self.topic)) {
+                self.partitions.clone().into_iter().for_each(|index| _ = self.entry(&id, index));
+            }
         }
     }
 

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use kafka_protocol::messages::ListGroupsRequest;
 use kafka_protocol::messages::list_groups_response::ListedGroup;
-use kelda_client::admin::{ConfigOwner, Group, Lag, Member, Place, SHARE};
+use kelda_client::admin::{ConfigOwner, Group, Lag, Lags, Listed, Member, Place};
 use kelda_client::{CliError, escape, report};
 use kelda_coordinator::group::timeline::{Happening, Told};
 use maud::{Markup, html};
@@ -35,10 +35,11 @@ pub(super) fn state(name: &str) -> Markup {
     badge(tone, name)
 }
 
-pub(super) fn total(lags: &BTreeMap<Place, Lag>) -> String {
-    let sum = lags.values().filter_map(Lag::records).reduce(i64::saturating_add);
-    let has_gaps = lags.values().any(|lag| lag.committed.is_some() && lag.records().is_none());
-    format!("{}{}", if has_gaps && sum.is_some() { "≥ " } else { "" }, count(sum.unwrap_or(-1)))
+pub(super) fn total(lags: &Lags) -> String {
+    match lags.values().any(|lag| lag.records().is_some()) {
+        true => format!("{}{}", if lags.is_whole() { "" } else { "≥ " }, count(lags.records())),
+        false => UNKNOWN.to_owned(),
+    }
 }
 
 fn age(seconds: Option<f64>) -> String {
@@ -65,9 +66,9 @@ struct Summary {
 }
 
 impl Summary {
-    fn of(lags: &BTreeMap<Place, Lag>) -> Self {
+    fn of(lags: &Lags) -> Self {
         Self {
-            records: lags.values().filter_map(Lag::records).fold(0, i64::saturating_add),
+            records: lags.records(),
             total: total(lags),
             topics: topic_links(lags.keys().map(|(topic, _)| topic).collect()),
         }
@@ -82,19 +83,15 @@ fn measure(
 ) -> Vec<Option<Summary>> {
     let (mut summaries, mut size) = (Vec::new(), FIRST_BATCH_GROUPS);
     while summaries.len() < groups.len() && Instant::now() < deadline {
-        let batch = groups.iter().skip(summaries.len()).take(size).map(|(group, _)| group);
-        let ids = batch.clone().filter(|it| it.group_type.as_str() != SHARE);
-        let ids = Vec::from_iter(ids.map(|it| it.group_id.as_str()));
-        let found = visit.cluster.lags_of_groups(&ids).unwrap_or_default();
-        summaries.extend(batch.map(|group| match found.get(group.group_id.as_str()) {
+        let batch = groups.iter().skip(summaries.len()).take(size);
+        let batch = Vec::from_iter(batch.map(|(group, _)| Listed::from(group)));
+        let found = visit.cluster.lags_of_groups(&Vec::from_iter(&batch)).unwrap_or_default();
+        summaries.extend(batch.iter().map(|group| match found.get(&group.id) {
             Some(lags) => Some(Summary::of(lags)),
             None if Instant::now() >= deadline => None,
-            None => {
-                let lags = visit.cluster.lags(&group.group_id, &group.group_type, &[]);
-                lags.ok().as_ref().map(Summary::of)
-            }
+            None => visit.cluster.lags_of_listed(group).ok().as_ref().map(Summary::of),
         }));
-        let widest = found.values().map(BTreeMap::len).max().unwrap_or_default();
+        let widest = found.values().map(|it| it.len()).max().unwrap_or_default();
         size = (BATCH_OFFSETS / widest.max(1)).clamp(1, BATCH_GROUPS_MAX.min(size * 4));
     }
     summaries.resize_with(groups.len(), || None);
@@ -186,9 +183,9 @@ pub(super) fn configs(visit: &mut Visit, query: &Query) -> Rendered {
 pub(super) fn detail(visit: &mut Visit, query: &Query) -> Rendered {
     let id = query.get("id");
     let group = describe(visit, id)?;
-    let lags = visit.cluster.lags(id, group.kind, &group.members).unwrap_or_else(|error| {
+    let lags = visit.cluster.lags(&group).unwrap_or_else(|error| {
         visit.note(format!("The lag is unknown: {error}"));
-        BTreeMap::new()
+        Lags::default()
     });
     let mut ranked: Vec<_> = lags.iter().collect();
     ranked.sort_by_key(|(_, lag)| Reverse(lag.records()));

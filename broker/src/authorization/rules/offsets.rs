@@ -108,15 +108,24 @@ impl Fetched {
         Self::Denied(denied.map(|topic| unfetched(topic, TOPIC_DENIED)).collect())
     }
 
-    fn amend(self, caller: &Caller<'_>, error: i16, topics: &mut Vec<o::OffsetFetchResponseTopic>) {
+    /// Returns whether it removed a topic.
+    fn amend(
+        self,
+        caller: &Caller<'_>,
+        error: i16,
+        topics: &mut Vec<o::OffsetFetchResponseTopic>,
+    ) -> bool {
+        let all = topics.len();
         // This also covers an id that was unknown at first. One that still is has no name.
         topics.retain(|topic| topic.name.is_empty() || caller.may(Describe, Topic, &topic.name));
+        let hides_topics = topics.len() < all;
         // Versions 0 and 1 report the group's error for each partition.
         if let Self::Denied(denied) = self
             && (error == 0 || caller.version() < 2)
         {
             topics.extend(denied);
         }
+        hides_topics
     }
 }
 
@@ -133,7 +142,9 @@ impl Rule for o::OffsetFetchRequest {
             }
             let fetched = Fetched::screen(caller, self.topics.as_mut());
             return Verdict::amend(move |caller, response: &mut Self::Response| {
-                fetched.amend(caller, response.error_code, &mut response.topics);
+                response.hides_topics =
+                    fetched.amend(caller, response.error_code, &mut response.topics)
+                        && caller.version() >= 6;
             });
         }
         self.groups = distinct(std::mem::take(&mut self.groups), |group| group.group_id.clone());
@@ -146,7 +157,7 @@ impl Rule for o::OffsetFetchRequest {
         Verdict::amend(move |caller, response: &mut Self::Response| {
             for group in &mut response.groups {
                 let fetched = fetched.remove(&group.group_id).unwrap_or(Fetched::All);
-                fetched.amend(caller, group.error_code, &mut group.topics);
+                response.hides_topics |= fetched.amend(caller, group.error_code, &mut group.topics);
             }
             response.groups.extend(denied.into_iter().map(|group| o::OffsetFetchResponseGroup {
                 group_id: group.group_id,

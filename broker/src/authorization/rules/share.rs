@@ -103,7 +103,11 @@ impl Rule for o::DescribeShareGroupOffsetsRequest {
             for group in response.groups.iter_mut().filter(|group| group.error_code == 0) {
                 match denied_topics.remove(&group.group_id) {
                     Some(topics) => group.topics.extend(topics.into_iter().map(undescribed)),
-                    None => group.topics.retain(|it| caller.may(Describe, Topic, &it.topic_name)),
+                    None => {
+                        let all = group.topics.len();
+                        group.topics.retain(|it| caller.may(Describe, Topic, &it.topic_name));
+                        response.hides_topics |= group.topics.len() < all;
+                    }
                 }
             }
             response.groups.extend(denied.into_iter().map(|group| o::GroupOffsets {

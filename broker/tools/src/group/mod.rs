@@ -9,7 +9,7 @@ mod timeline;
 use std::collections::{BTreeMap, BTreeSet};
 
 use clap::{Args, Subcommand};
-use kelda_client::admin::{Cluster, Group};
+use kelda_client::admin::{Cluster, Group, Lags, examples};
 use kelda_client::connect::ConnectArgs;
 use kelda_client::error::CliError;
 use kelda_client::escape;
@@ -88,30 +88,13 @@ impl Command {
                 let mut described = Vec::new();
                 for id in &groups {
                     let group = described_group(&mut cluster, id)?;
-                    let lags = cluster.lags(id, group.kind, &group.members)?;
+                    let lags = cluster.lags(&group)?;
                     described.push((group, lags));
                 }
                 print::describe(&described, json);
-                Ok(())
+                check_whole(described.iter().map(|(group, lags)| (&group.id, lags)))
             }
-            Action::Lag { groups, no_seconds, .. } => {
-                let all = cluster.list()?.into_iter().map(|group| (group.id, group.kind));
-                let all: BTreeMap<String, String> = all.collect();
-                let wanted = if groups.is_empty() { all.keys().cloned().collect() } else { groups };
-                let mut found = Vec::new();
-                let progress = Progress::start("Reading", "groups", wanted.len().try_into().ok());
-                for id in wanted.into_iter().inspect(|_| progress.advance()) {
-                    let Some(kind) = all.get(&id) else { return Err(cluster.not_found(&id)) };
-                    let mut lags = cluster.lags(&id, kind, &[])?;
-                    if !no_seconds {
-                        cluster.add_seconds(&mut lags)?;
-                    }
-                    found.push((id, lags));
-                }
-                drop(progress);
-                print::lag(&found, json);
-                Ok(())
-            }
+            Action::Lag { groups, no_seconds, .. } => lag(&mut cluster, groups, !no_seconds, json),
             Action::Reset(reset) => reset.run(&mut cluster),
             Action::Delete(delete) => delete.run(&mut cluster),
         }
@@ -127,10 +110,54 @@ fn list(
     let passes = |wanted: &[String], name: &str| {
         wanted.is_empty() || wanted.iter().any(|wanted| wanted.eq_ignore_ascii_case(name))
     };
-    let mut groups = cluster.list()?;
+    let mut groups = cluster.list_available()?;
     groups.retain(|group| passes(states, &group.state) && passes(kinds, &group.kind));
     print::list(&groups, json);
-    Ok(())
+    check_listed(cluster)
+}
+
+fn lag(
+    cluster: &mut Cluster,
+    ids: Vec<String>,
+    has_ages: bool,
+    json: bool,
+) -> Result<(), CliError> {
+    let all =
+        BTreeMap::from_iter(cluster.list_available()?.into_iter().map(|it| (it.id.clone(), it)));
+    let wants_all = ids.is_empty();
+    let wanted = if wants_all { all.keys().cloned().collect() } else { ids };
+    let mut found = Vec::new();
+    let progress = Progress::start("Reading", "groups", wanted.len().try_into().ok());
+    for id in wanted.into_iter().inspect(|_| progress.advance()) {
+        let mut lags = match all.get(&id) {
+            Some(group) => cluster.lags_of_listed(group)?,
+            None if cluster.unlisted().is_none() => return Err(cluster.not_found(&id)),
+            None => described_group(cluster, &id).and_then(|it| cluster.lags(&it))?,
+        };
+        if has_ages {
+            cluster.add_seconds(&mut lags.partitions)?;
+        }
+        found.push((id, lags));
+    }
+    drop(progress);
+    print::lag(&found, json);
+    check_whole(found.iter().map(|(id, lags)| (id, lags)))?;
+    if wants_all { check_listed(cluster) } else { Ok(()) }
+}
+
+fn check_listed(cluster: &mut Cluster) -> Result<(), CliError> {
+    cluster.unlisted().map_or(Ok(()), |reason| Err(CliError::Incomplete(reason)))
+}
+
+fn check_whole<'a>(groups: impl Iterator<Item = (&'a String, &'a Lags)>) -> Result<(), CliError> {
+    let partial = examples(groups.filter(|(_, lags)| !lags.is_whole()).map(|(id, _)| id.clone()));
+    if partial.is_empty() {
+        return Ok(());
+    }
+    Err(CliError::Incomplete(format!(
+        "the lag of {} omits partitions that have no leader, or topics that you may not describe",
+        escape::line(&partial)
+    )))
 }
 
 fn described_group(cluster: &mut Cluster, id: &str) -> Result<Group, CliError> {

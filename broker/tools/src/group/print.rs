@@ -1,8 +1,6 @@
 //! Groups as text for people and as JSON for programs.
 
-use std::collections::BTreeMap;
-
-use kelda_client::admin::{Group, Lag, Listed, Place};
+use kelda_client::admin::{Group, Lag, Lags, Listed, Place};
 use kelda_client::escape;
 use serde_json::{Value, json};
 
@@ -62,7 +60,7 @@ fn lag_object(((topic, partition), lag): (&Place, &Lag)) -> Value {
     })
 }
 
-pub(super) fn describe(groups: &[(Group, BTreeMap<Place, Lag>)], json: bool) {
+pub(super) fn describe(groups: &[(Group, Lags)], json: bool) {
     if json {
         let groups = groups.iter().map(|(group, lags)| {
             let members = group.members.iter().map(|member| {
@@ -127,10 +125,9 @@ fn row((topic, partition): &Place, lag: &Lag) -> Vec<String> {
     ]
 }
 
-pub(super) fn lag(groups: &[(String, BTreeMap<Place, Lag>)], json: bool) {
+pub(super) fn lag(groups: &[(String, Lags)], json: bool) {
     if json {
         let groups = groups.iter().map(|(id, lags)| {
-            let sum = |each: fn(&Lag) -> i64| lags.values().map(each).sum::<i64>();
             let partitions = lags.iter().map(|(place, lag)| {
                 let mut object = lag_object((place, lag));
                 object["lag_seconds"] = json!(lag.seconds);
@@ -138,9 +135,10 @@ pub(super) fn lag(groups: &[(String, BTreeMap<Place, Lag>)], json: bool) {
             });
             json!({
                 "group": id,
-                "lag": sum(|lag| lag.records().unwrap_or(0)),
-                "lag_seconds": lags.values().filter_map(|lag| lag.seconds).reduce(f64::max),
-                "lost": sum(Lag::lost),
+                "lag": lags.records(),
+                "is_complete": lags.is_whole(),
+                "lag_seconds": lags.values().map(|lag| lag.seconds).reduce(|a, b| Some(a?.max(b?))).flatten(),
+                "lost": lags.values().map(Lag::lost).sum::<i64>(),
                 "partitions": partitions.collect::<Value>(),
             })
         });

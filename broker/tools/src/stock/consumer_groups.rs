@@ -217,7 +217,7 @@ impl ConsumerGroups {
             } else if self.members {
                 self.describe_members(&group);
             } else {
-                let lags = cluster.lags(&id, group.kind, &group.members)?;
+                let lags = cluster.lags(&group)?;
                 self.describe_offsets(&group, &lags);
             }
         }
@@ -316,6 +316,7 @@ impl ConsumerGroups {
         members.sort_by_key(|member| Reverse(member.partitions.len()));
         let owner = |place| members.iter().position(|member| member.partitions.contains(place));
         let mut lags: Vec<_> = lags.iter().map(|(place, lag)| (owner(place), place, lag)).collect();
+        lags.retain(|(owner, _, lag)| owner.is_some() || lag.committed.is_some());
         // Those of who has most come first, those of nobody last.
         lags.sort_by_key(|(owner, ..)| owner.unwrap_or(usize::MAX));
         let rows = lags.into_iter().map(|(owner, place, lag)| {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use indicatif::HumanBytes;
 use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
-use kelda_client::admin::{Cluster, Place, Sizes, examples, partitions_of};
+use kelda_client::admin::{Cluster, Lag, Place, Reader, Sizes, examples, partitions_of};
 use kelda_client::connect::{Connect, name};
 use kelda_client::consumer::{EARLIEST, EARLIEST_LOCAL, LATEST};
 use kelda_client::{CliError, escape};
@@ -35,9 +35,9 @@ fn or_warn<T: Default>(what: &str, result: Result<T, CliError>) -> T {
 }
 
 /// The positions of each group in the wanted topics.
-fn readers(cluster: &mut Cluster, topics: &BTreeSet<String>) -> BTreeMap<String, Offsets> {
+fn readers(cluster: &mut Cluster, topics: &BTreeSet<String>) -> BTreeMap<String, Reader> {
     let mut progress = None;
-    let (found, outcome) = cluster.readers(&|(topic, _)| topics.contains(topic), &mut |_, all| {
+    let (found, outcome) = cluster.readers(&|topic| topics.contains(topic), &mut |_, all| {
         let start = || Progress::start("Reading", "groups", all.try_into().ok());
         progress.get_or_insert_with(start).advance();
         true
@@ -69,13 +69,19 @@ impl Usage {
         leaders.retain(|place, _| sizes.get(place).is_some_and(|it| it.remote.is_some()));
         let local_starts = or_warn("offsets", cluster.offsets_at(&leaders, EARLIEST_LOCAL));
         let (mut groups, known) = (BTreeMap::<_, BTreeMap<_, _>>::new(), partitions_of(topics));
-        for (group, positions) in readers(&mut cluster, &names) {
-            for (place, at) in positions.into_iter().filter(|(place, _)| known.contains_key(place))
-            {
-                let bounds = starts.get(&place).zip(ends.get(&place));
-                let lag = bounds.map(|(start, end)| (end - at.max(*start)).max(0));
-                let sum =
-                    groups.entry(place.0).or_default().entry(group.clone()).or_insert(Some(0_i64));
+        for (group, Reader { positions, topics }) in readers(&mut cluster, &names) {
+            let whole =
+                topics.into_iter().flat_map(|it| known.range((it.clone(), 0)..=(it, i32::MAX)));
+            let committed = positions.keys().filter(|place| known.contains_key(place));
+            for place in BTreeSet::from_iter(whole.map(|(place, _)| place).chain(committed)) {
+                let [committed, start, end] =
+                    [&positions, &starts, &ends].map(|it| it.get(place).copied());
+                let lag = Lag { committed, start, end, ..Lag::default() }.records();
+                let sum = groups
+                    .entry(place.0.clone())
+                    .or_default()
+                    .entry(group.clone())
+                    .or_insert(Some(0_i64));
                 *sum = sum.zip(lag).map(|(sum, lag)| sum.saturating_add(lag));
             }
         }

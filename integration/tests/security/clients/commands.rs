@@ -41,6 +41,24 @@ fn commands_work_over_every_protocol() {
 }
 
 #[test]
+fn totals_and_previews_say_what_acls_hide() {
+    let rig = Rig::start(&[]);
+    for topic in ["open", "secret"] {
+        rig.admin(&format!("topic create {topic} -p 1"), "").ok();
+        rig.admin(&format!("produce {topic}"), "v\n").ok();
+        rig.admin(&format!("group reset g -t {topic} --to-earliest --execute"), "").ok();
+    }
+    rig.add_user("alice", &["-o all --topic open --group g"]);
+    let run = |line: &str| rig.run(&rig.scram("alice"), &format!("kelda {line}"), "");
+    run("group lag g --json").fails(4, &[r#""is_complete":false"#, "you may not describe"]);
+    run("group delete g --dry-run").fails(0, &["1 offset", "loses them too"]);
+    run("topic delete open --dry-run").fails(0, &["only the groups that you may describe"]);
+    assert!(rig.admin("group lag g --json", "").ok().contains(r#""is_complete":true"#));
+    rig.admin("group delete g --dry-run", "").fails(0, &["2 offsets"]);
+    assert!(!rig.admin("topic delete open --dry-run", "").ok().contains("may describe"));
+}
+
+#[test]
 fn kafkas_tool_names_take_client_properties() {
     let rig = Rig::start(&[]);
     rig.add_user("alice", &[EVERYTHING]);

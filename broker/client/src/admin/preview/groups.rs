@@ -23,7 +23,8 @@ impl Cluster {
         offsets: &BTreeMap<Place, i64>,
     ) -> Result<Preview, CliError> {
         let ids = topic_ids(self.bootstrap()?, offsets.keys().map(|(topic, _)| topic.as_str()))?;
-        let mut current = self.positions(group, is_share)?;
+        let recorded = self.recorded(group, is_share)?;
+        let mut current = recorded.positions();
         let is_new = current.is_empty() && self.describe(group)?.is_none();
         current.retain(|place, _| offsets.contains_key(place));
         let extents = self.extents(&offsets.keys().cloned().collect());
@@ -45,7 +46,7 @@ impl Cluster {
             .depends_on((ids, &current, offsets, is_new))
             .with_table(&["Topic", "Partition", "Committed", "New offset", "New lag"], rows);
         if is_new {
-            let all = self.list().unwrap_or_default();
+            let all = self.list_available().unwrap_or_default();
             let near = nearest(group, all.iter().map(|it| it.id.as_str()));
             let near = near.map(|it| format!(" Did you mean `{it}`?")).unwrap_or_default();
             let text = format!("The group `{group}` does not exist, so this creates it.{near}");
@@ -63,6 +64,10 @@ impl Cluster {
                 format!("The group gets its first offset in {}.", counted(first, "partition"));
             preview = preview.say(Weight::Caution, text);
         }
+        if recorded.lacks_topics {
+            let text = "The group keeps its offsets in the topics that you may not describe.";
+            preview = preview.say(Weight::Caution, text);
+        }
         Ok(match offsets.len() - extents.len() {
             0 => preview,
             unknown => preview.say(Weight::Caution, uncounted(unknown)),
@@ -75,7 +80,11 @@ impl Cluster {
         group: &str,
         is_share: bool,
     ) -> Result<Preview, CliError> {
-        Ok(offset_deletion(group, &self.positions(group, is_share)?))
+        let recorded = self.recorded(group, is_share)?;
+        let preview = offset_deletion(group, &recorded.positions());
+        let text =
+            "The group also has offsets in topics that you may not describe, and loses them too.";
+        Ok(if recorded.lacks_topics { preview.say(Weight::Loss, text) } else { preview })
     }
 
     /// The preview of deleting a group's offsets in some topics.

@@ -9,7 +9,7 @@ use protocol_compat::{ErrorCode, system_topics};
 use super::retention::Extent;
 use super::{Preview, Weight, counted};
 use crate::admin::topics::topic_ids;
-use crate::admin::{Cluster, Partition, Place, examples, partitions_of};
+use crate::admin::{Cluster, Partition, Place, Reader, examples, partitions_of};
 use crate::client::name_of;
 use crate::connect::{name, not_found, topics};
 use crate::error::CliError;
@@ -116,13 +116,14 @@ impl Cluster {
         let (began, budget, mut left) = (Instant::now(), self.connect.timeout() / 3, 0);
         let topics = BTreeSet::from_iter(lost.keys().map(|(topic, _)| topic));
         let (readers, outcome) = self.retrying_for(budget, |cluster| {
-            cluster.readers(&|(topic, _)| topics.contains(topic), &mut |done, all| {
+            cluster.readers(&|topic| topics.contains(topic), &mut |done, all| {
                 left = all - done;
                 began.elapsed() < budget
             })
         });
-        let mut behind = readers.iter().filter_map(|(group, positions)| {
-            let topics = BTreeSet::from_iter(positions.keys().map(|(topic, _)| topic));
+        let mut behind = readers.iter().filter_map(|(group, Reader { positions, topics })| {
+            let topics =
+                BTreeSet::from_iter(positions.keys().map(|(topic, _)| topic).chain(topics));
             let partitions = topics
                 .into_iter()
                 .flat_map(|topic| lost.range((topic.clone(), 0)..=(topic.clone(), i32::MAX)));
@@ -147,7 +148,8 @@ impl Cluster {
             Ok(()) if left > 0 => {
                 format!("The preview had no time to check {}.", counted(left, "group"))
             }
-            Ok(()) => return preview,
+            Ok(()) if self.may_describe_cluster() => return preview,
+            Ok(()) => "The preview checked only the groups that you may describe.".to_owned(),
         };
         preview.say(Weight::Caution, gap)
     }
