@@ -68,7 +68,7 @@ impl Cluster {
     }
 
     /// Each partition's offset or error code. The offset is `None` if no record is that new.
-    pub(super) fn list_offsets(
+    pub fn list_offsets(
         &mut self,
         leaders: &BTreeMap<Place, String>,
         timestamp: i64,
