@@ -1,58 +1,23 @@
 //! Selects records by text, and by conditions such as `value.customer.id = 42 and key != "a"`.
 //!
 //! A condition takes one pass over the JSON text and builds no tree, so a large record needs no
-//! further memory, and integers keep their digits.
+//! further memory, and numbers keep their digits.
+
+mod condition;
+mod limit;
+#[cfg(test)]
+mod tests;
 
 use std::borrow::Cow;
-use std::cmp::Ordering;
 
 use protocol_compat::batch::Record;
-use serde_json::value::RawValue;
 
-use crate::ambiguity::check_comma;
-use crate::registry::Side;
+use self::condition::Condition;
+use crate::registry::{RecordType, Side};
 
 /// A search finds text in a JSON string, and in JSON that such a string holds.
 const JSON_DEPTH_MAX: usize = 2;
 const CONDITIONS_MAX: usize = 8;
-/// Deeper values match no condition.
-const DEPTH_MAX: usize = 128;
-
-#[derive(Clone, Copy, PartialEq, Debug)]
-enum Operator {
-    Is(&'static [Ordering]),
-    IsNot,
-    Contains,
-}
-
-/// An operator comes before those that are its prefixes.
-const OPERATORS: [(&str, Operator); 8] = [
-    ("==", Operator::Is(&[Ordering::Equal])),
-    ("=", Operator::Is(&[Ordering::Equal])),
-    ("!=", Operator::IsNot),
-    ("<=", Operator::Is(&[Ordering::Less, Ordering::Equal])),
-    ("<", Operator::Is(&[Ordering::Less])),
-    (">=", Operator::Is(&[Ordering::Greater, Ordering::Equal])),
-    (">", Operator::Is(&[Ordering::Greater])),
-    ("contains ", Operator::Contains),
-];
-
-#[derive(Debug)]
-enum Step {
-    Field(String),
-    Index(usize),
-}
-
-#[derive(Debug)]
-struct Condition {
-    side: Side,
-    path: Vec<Step>,
-    operator: Operator,
-    operand: String,
-    /// Whether the operand is neither a number nor `true`, `false` or `null`.
-    is_string: bool,
-    is_quoted: bool,
-}
 
 /// What a record must contain.
 #[derive(Debug, Default)]
@@ -67,9 +32,9 @@ pub struct Filter {
 pub enum Reading<'a> {
     /// The bytes themselves count.
     Raw,
-    /// JSON or other text.
-    Text(Cow<'a, str>),
-    /// Decoding failed, so no condition holds.
+    /// JSON or other text, and its type if a schema gives one.
+    Text(Cow<'a, str>, Option<RecordType>),
+    /// Decoding failed, so no condition holds, except that the data is not null.
     Failed,
 }
 
@@ -87,7 +52,7 @@ impl Filter {
             }
             let is_new = alternatives.is_empty() || eat(&mut rest, "or ");
             let condition = match is_new || eat(&mut rest, "and ") {
-                true => condition(&mut rest),
+                true => Condition::parse(&mut rest),
                 false => Err("`and`, `or`, or double quotes around text with spaces,"),
             };
             let condition = condition.map_err(|expected| {
@@ -100,7 +65,7 @@ impl Filter {
                      `value.customer.id = 42 and key contains \"eu\"`."
                 )
             })?;
-            condition.check_limit()?;
+            condition.check_operand().map_err(|why| format!("In the field filter, {why}."))?;
             match alternatives.last_mut().filter(|_| !is_new) {
                 Some(all) => all.push(condition),
                 None => alternatives.push(vec![condition]),
@@ -112,7 +77,13 @@ impl Filter {
     /// Whether every record matches.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.text.is_empty() && !self.has_conditions()
+        !self.has_text() && !self.has_conditions()
+    }
+
+    /// Whether the filter looks for a text.
+    #[must_use]
+    pub fn has_text(&self) -> bool {
+        !self.text.is_empty()
     }
 
     /// Whether the filter compares fields.
@@ -121,20 +92,36 @@ impl Filter {
         !self.alternatives.is_empty()
     }
 
-    /// A warning about an operand that is compared as text, but was probably not meant so.
+    /// Whether the result may depend on the content of this side.
+    #[must_use]
+    pub fn reads(&self, side: Side) -> bool {
+        self.has_text() || self.conditions().any(|it| it.side == side)
+    }
+
+    /// Whether a condition needs the text of this side.
+    #[must_use]
+    pub fn compares(&self, side: Side) -> bool {
+        self.conditions().any(|it| it.side == side && !it.is_null_test())
+    }
+
+    fn conditions(&self) -> impl Iterator<Item = &Condition> {
+        self.alternatives.iter().flatten()
+    }
+
+    /// Checks the operands against the schemas of the records so far. After a failure, the results
+    /// of [`Self::matches`] are void.
+    ///
+    /// # Errors
+    /// An operand cannot be read as the type of its field.
+    pub fn check(&self) -> Result<(), String> {
+        self.conditions().find_map(|it| it.refusal.get().cloned()).map_or(Ok(()), Err)
+    }
+
+    /// Why the records so far suggest that the filter has not selected what was meant. Further
+    /// records, with other schemas, may remove the doubt.
     #[must_use]
     pub fn doubt(&self) -> Option<String> {
-        self.alternatives.iter().flatten().find_map(|it| {
-            let (text, digits) = (&it.operand, it.operand.replace(',', ""));
-            if text.starts_with(['“', '„', '‘']) {
-                Some(format!(
-                    "the quotes are part of the text {text:.40}; use straight double quotes"
-                ))
-            } else {
-                (it.is_string && text.contains(',') && number(&digits).is_some())
-                    .then(|| format!("{text:.40} is compared as text; a number has no comma"))
-            }
-        })
+        self.conditions().find_map(Condition::doubt)
     }
 
     /// `decode` is called at most once for each side, and only if the result depends on it.
@@ -151,8 +138,9 @@ impl Filter {
             all.iter().all(|it| {
                 test(it.side, &|reading| match reading {
                     Reading::Raw => it.holds(it.side.of(record)),
-                    Reading::Text(text) => it.holds(Some(text.as_bytes())),
-                    Reading::Failed => false,
+                    Reading::Text(text, None) => it.holds(Some(text.as_bytes())),
+                    Reading::Text(json, Some(record_type)) => it.holds_for(json, record_type),
+                    Reading::Failed => it.holds_for_unreadable(),
                 })
             })
         });
@@ -162,7 +150,7 @@ impl Filter {
         let headers = record.headers.iter().flat_map(|it| it.value.iter().chain([&it.key]));
         let mut parts = record.key.iter().chain(&record.value).chain(headers);
         let has_text =
-            |it: &Reading<'a>| matches!(it, Reading::Text(text) if self.is_in(text.as_bytes()));
+            |it: &Reading<'a>| matches!(it, Reading::Text(text, _) if self.is_in(text.as_bytes()));
         self.text.is_empty()
             || parts.any(|part| self.is_in(part))
             || Side::BOTH.into_iter().any(|side| test(side, &has_text))
@@ -244,159 +232,4 @@ fn eat(rest: &mut &str, prefix: &str) -> bool {
     };
     *rest = after;
     true
-}
-
-/// Removes a JSON string, or the text before white space or one of `ends`.
-fn word(rest: &mut &str, ends: &str) -> Option<String> {
-    let (word, length) = if rest.starts_with('"') {
-        let token = json_tokens(rest).next()?;
-        (serde_json::from_str(token).ok()?, token.len())
-    } else {
-        let word = rest.split(|it: char| it.is_whitespace() || ends.contains(it)).next();
-        word.filter(|it| !it.is_empty()).map(|it| (it.to_owned(), it.len()))?
-    };
-    *rest = &rest[length..];
-    Some(word)
-}
-
-/// The error is what was expected at `rest`.
-fn condition(rest: &mut &str) -> Result<Condition, &'static str> {
-    let side = Side::BOTH.into_iter().find(|it| eat(rest, it.name())).ok_or("`key` or `value`")?;
-    let mut path = Vec::new();
-    loop {
-        if eat(rest, ".") {
-            path.push(Step::Field(word(rest, ".[=!<>").ok_or("a field name")?));
-        } else if eat(rest, "[") {
-            let index = rest.split_once(']').and_then(|it| Some((it.0.parse().ok()?, it.1)));
-            let (index, after) = index.ok_or("an index such as `[0]`")?;
-            path.push(Step::Index(index));
-            *rest = after;
-        } else {
-            break;
-        }
-    }
-    let operator = OPERATORS.into_iter().find(|(name, _)| eat(rest, name));
-    let (_, operator) = operator.ok_or("`=`, `!=`, `<`, `<=`, `>`, `>=` or `contains`")?;
-    *rest = rest.trim_start();
-    let is_quoted = rest.starts_with('"');
-    let operand = word(rest, "'<>").ok_or("a number, a word or text in double quotes")?;
-    let is_string = is_quoted || !(is_keyword(&operand) || number(&operand).is_some());
-    Ok(Condition { side, path, operator, operand, is_string, is_quoted })
-}
-
-fn is_keyword(text: &str) -> bool {
-    matches!(text, "true" | "false" | "null")
-}
-
-fn number(text: &str) -> Option<f64> {
-    text.parse().ok().filter(|it: &f64| it.is_finite())
-}
-
-fn compare_numbers(left: &str, right: &str) -> Option<Ordering> {
-    match (left.parse::<i128>(), right.parse()) {
-        (Ok(left), Ok(right)) => Some(left.cmp(&right)),
-        _ => number(left)?.partial_cmp(&number(right)?),
-    }
-}
-
-/// The content of a string token.
-fn string(token: &str) -> Option<Cow<'_, str>> {
-    match token.strip_prefix('"')?.strip_suffix('"')? {
-        plain if !plain.contains('\\') => Some(plain.into()),
-        _ => serde_json::from_str::<String>(token).ok().map(Into::into),
-    }
-}
-
-impl Condition {
-    /// Refuses a limit such as `> 1,000`, which would be compared as text.
-    fn check_limit(&self) -> Result<(), String> {
-        let is_limit = matches!(self.operator, Operator::Is(it) if it != [Ordering::Equal]);
-        let is_number = self.operand.bytes().all(|byte| b"0123456789-,.".contains(&byte));
-        if is_limit && is_number && !self.is_quoted {
-            check_comma(&self.operand).map_err(|it| format!("In the field filter, {it}."))?;
-        }
-        Ok(())
-    }
-
-    /// Whether a key or value meets the condition. Text that is not JSON counts as one string.
-    fn holds(&self, content: Option<&[u8]>) -> bool {
-        let Ok(text) = content.map_or(Ok("null"), std::str::from_utf8) else { return false };
-        let is_whole = self.path.is_empty();
-        // The key `42` is a number, but `key = "42"` must find it too.
-        let wants_text = self.is_string || self.operator == Operator::Contains;
-        let is_text = is_whole && wants_text && content.is_some() && !text.starts_with('"');
-        if is_text || serde_json::from_str::<&RawValue>(text).is_err() {
-            return is_whole && self.accepts(text, true);
-        }
-        let mut rest = json_tokens(text).filter(|token| !matches!(*token, "," | ":"));
-        rest.next().is_some_and(|first| self.find(first, &mut rest, Some(&self.path), 0))
-    }
-
-    /// Searches the value that starts with `first`, and consumes it unless it has a match. Without
-    /// a `path`, the value is only skipped.
-    fn find<'a>(
-        &self,
-        first: &str,
-        rest: &mut impl Iterator<Item = &'a str>,
-        path: Option<&[Step]>,
-        depth: usize,
-    ) -> bool {
-        match (first, path.filter(|_| depth < DEPTH_MAX)) {
-            ("{", Some([])) if self.operator == Operator::IsNot => return true,
-            ("[", Some([])) if self.operand == "null" && self.operator == Operator::IsNot => {
-                return true;
-            }
-            ("[", Some(path)) => {
-                for index in 0.. {
-                    let Some(item) = rest.next().filter(|it| *it != "]") else { break };
-                    let path = match path {
-                        [Step::Index(wanted), path @ ..] => (*wanted == index).then_some(path),
-                        _ => Some(path),
-                    };
-                    if self.find(item, rest, path, depth + 1) {
-                        return true;
-                    }
-                }
-            }
-            ("{", Some([Step::Field(wanted), path @ ..])) => {
-                while let Some(name) = rest.next().filter(|it| *it != "}") {
-                    let path = string(name).is_some_and(|name| name == **wanted).then_some(path);
-                    if rest.next().is_some_and(|value| self.find(value, rest, path, depth + 1)) {
-                        return true;
-                    }
-                }
-            }
-            ("{" | "[", _) => {
-                let mut open = 1_usize;
-                while open > 0
-                    && let Some(token) = rest.next()
-                {
-                    open += usize::from(matches!(token, "{" | "["));
-                    open -= usize::from(matches!(token, "}" | "]"));
-                }
-            }
-            (_, Some([])) => {
-                let text = string(first);
-                return self.accepts(text.as_deref().unwrap_or(first), text.is_some());
-            }
-            _ => {}
-        }
-        false
-    }
-
-    fn accepts(&self, text: &str, is_string: bool) -> bool {
-        let order = if self.is_string {
-            is_string.then(|| text.cmp(&self.operand))
-        } else if is_keyword(&self.operand) {
-            (!is_string && text == self.operand).then_some(Ordering::Equal)
-        } else {
-            // Protobuf's JSON has 64-bit integers in strings.
-            compare_numbers(text, &self.operand)
-        };
-        match self.operator {
-            Operator::Is(orders) => order.is_some_and(|order| orders.contains(&order)),
-            Operator::IsNot => order != Some(Ordering::Equal),
-            Operator::Contains => (is_string || !is_keyword(text)) && text.contains(&self.operand),
-        }
-    }
 }

@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
+use jiff::civil::DateTime;
 use jiff::fmt::strtime;
 use jiff::tz::Offset;
 use jiff::{Span, SpanRelativeTo, Timestamp};
 
 use crate::ambiguity;
 
+const MILLISECOND_NANOS: i128 = 1_000_000;
 const DAY_SECONDS: u32 = 86_400;
 const YEAR_SECONDS: u32 = 365 * DAY_SECONDS;
 
@@ -17,16 +19,57 @@ pub fn format(ms: i64) -> String {
         .map_or_else(|_| ms.to_string(), |time| time.strftime("%F %T%.3f").to_string())
 }
 
+/// A point in time, as it was written.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Moment {
+    /// Since the epoch. A time without an offset counts as UTC.
+    pub(crate) nanos: i128,
+    pub(crate) form: Form,
+}
+
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub(crate) enum Form {
+    Date,
+    /// A date and a time without an offset.
+    Local,
+    /// A time with an offset, or milliseconds.
+    Absolute,
+    Age(Duration),
+}
+
+impl Moment {
+    fn ms(self) -> i64 {
+        i64::try_from(self.nanos.div_euclid(MILLISECOND_NANOS)).unwrap_or(i64::MAX)
+    }
+}
+
+/// Nanoseconds since the epoch. Unlike [`Timestamp`], this covers 9999-12-31, which databases use
+/// for "never".
+pub(crate) fn to_nanos(time: DateTime, offset: Offset) -> i128 {
+    const EPOCH: DateTime = jiff::civil::datetime(1970, 1, 1, 0, 0, 0, 0);
+    time.duration_since(EPOCH).as_nanos() - offset.duration_since(Offset::UTC).as_nanos()
+}
+
 /// Parses a date with an optional time and UTC offset to milliseconds since the epoch.
 pub fn parse(text: &str) -> Result<i64, String> {
+    parse_date_time(text).map(Moment::ms)
+}
+
+/// As [`parse`], with all digits.
+pub(crate) fn parse_date_time(text: &str) -> Result<Moment, String> {
     ambiguity::check_date_order(text)?;
     let parse = |format: String| {
         let time = strtime::parse(format, text.replacen(' ', "T", 1)).ok()?;
-        time.offset().unwrap_or(Offset::UTC).to_timestamp(time.to_datetime().ok()?).ok()
+        let form = match (time.offset(), time.hour()) {
+            (None, None) => Form::Date,
+            (None, Some(_)) if !text.ends_with('Z') => Form::Local,
+            _ => Form::Absolute,
+        };
+        let offset = time.offset().unwrap_or(Offset::UTC);
+        Some(Moment { nanos: to_nanos(time.to_datetime().ok()?, offset), form })
     };
     let zones = |time| ["", "Z", "%z", "%:::z"].map(|zone| format!("%Y-%m-%d{time}{zone}"));
-    let time = ["", "T%H:%M", "T%H:%M:%S%.f"].into_iter().flat_map(zones).find_map(parse);
-    time.map(Timestamp::as_millisecond).ok_or_else(|| {
+    ["", "T%H:%M", "T%H:%M:%S%.f"].into_iter().flat_map(zones).find_map(parse).ok_or_else(|| {
         format!("{text}: expected a time such as 2026-12-17T06:21:00.000 or 2026-12-17T07:21+01:00")
     })
 }
@@ -87,21 +130,27 @@ pub fn parse_milliseconds(text: &str) -> Result<i64, String> {
 
 /// Parses a time, an age such as `2h`, or milliseconds, to milliseconds since the epoch.
 pub fn parse_instant(text: &str) -> Result<i64, String> {
-    let ms = if text.parse::<i64>().is_ok() {
-        parse_milliseconds(text)?
-    } else if let Ok(ms) = parse(text) {
-        ms
-    } else {
+    // ListOffsets gives negative timestamps other meanings.
+    Ok(parse_moment(text)?.ms().max(0))
+}
+
+/// As [`parse_instant`], with all digits, and also before 1970.
+pub(crate) fn parse_moment(text: &str) -> Result<Moment, String> {
+    if text.parse::<i64>().is_ok() {
+        let nanos = i128::from(parse_milliseconds(text)?) * MILLISECOND_NANOS;
+        return Ok(Moment { nanos, form: Form::Absolute });
+    }
+    parse_date_time(text).or_else(|_| {
         ambiguity::check_date_order(text)?;
         ambiguity::check_clock(text)?;
         check_duration(text)?;
-        let age = parse_duration(text).ok().and_then(|it| i64::try_from(it.as_millis()).ok());
-        let expected =
-            "expected a time such as 2026-12-17T06:00, an age such as 2h, or milliseconds";
-        Timestamp::now().as_millisecond() - age.ok_or(expected)?
-    };
-    // ListOffsets gives negative timestamps other meanings.
-    Ok(ms.max(0))
+        let age = parse_duration(text).ok().filter(|it| i64::try_from(it.as_millis()).is_ok());
+        let age = age.ok_or(
+            "expected a time such as 2026-12-17T06:00, an age such as 2h, or milliseconds",
+        )?;
+        let nanos = Timestamp::now().as_nanosecond() - age.as_nanos().cast_signed();
+        Ok(Moment { nanos, form: Form::Age(age) })
+    })
 }
 
 /// As [`parse_instant`], for a time before which records are deleted. Input that is probably a

@@ -5,14 +5,16 @@
 //! file to be read.
 
 mod avro;
+mod field;
 mod framing;
 mod json;
 mod json_schema;
 mod protobuf;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+pub use self::field::{Field, FieldType};
 pub use self::framing::{Guid, ID_HEADERS, SchemaId, prefix, split_id, split_prefix};
 
 /// The maximum size of a new schema's text.
@@ -105,6 +107,22 @@ fn escape_controls(json: String) -> String {
     }
     escaped
 }
+
+/// A decoded key or value.
+#[derive(Debug, Default)]
+pub struct Datum {
+    /// One line of JSON, in field order.
+    pub json: String,
+    /// Its type within the schema.
+    pub root: Root,
+    /// The first fields that the data has and the JSON lacks, because the schema does not declare
+    /// them.
+    pub dropped: BTreeSet<String>,
+}
+
+/// Which message of a Protobuf schema a record is. Other schemas have only one root.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Root(Option<prost_reflect::MessageDescriptor>);
 
 /// A parsed schema with its references resolved.
 #[derive(Debug)]
@@ -302,21 +320,32 @@ impl Schema {
 
     /// Converts the bytes after the [`prefix`] to one line of JSON, in field order.
     pub fn decode(&self, payload: &[u8]) -> Result<String, Error> {
-        dispatch!(self.decode(payload)).map(escape_controls)
+        self.decode_within(payload, usize::MAX).map(|it| it.json)
     }
 
     /// As [`Self::decode`], but fails early for a record of more than `bytes_max`, encoded or as JSON.
-    pub fn decode_within(&self, payload: &[u8], bytes_max: usize) -> Result<String, Error> {
+    pub fn decode_within(&self, payload: &[u8], bytes_max: usize) -> Result<Datum, Error> {
         let too_large = || Error::new(format!("the record exceeds the limit of {bytes_max} bytes"));
         if payload.len() > bytes_max {
             return Err(too_large());
         }
-        let json = match &self.parsed {
-            Parsed::Avro(avro) => avro.decode_within(payload, bytes_max),
-            Parsed::Protobuf(it) => it.decode_within(payload, bytes_max),
-            _ => dispatch!(self.decode(payload)),
+        let whole = |json| Datum { json, ..Datum::default() };
+        let datum = match &self.parsed {
+            Parsed::Avro(avro) => whole(avro.decode_within(payload, bytes_max)?),
+            Parsed::Protobuf(it) => it.decode_within(payload, bytes_max)?,
+            Parsed::Json(json) => whole(json.decode(payload)?),
         };
-        json.map(escape_controls)
+        Ok(Datum { json: escape_controls(datum.json), ..datum })
+    }
+
+    /// The field at a path of names, in the JSON of the records that have this root.
+    pub fn field(&self, root: &Root, path: &[&str]) -> Field {
+        match (&self.parsed, &root.0) {
+            (Parsed::Avro(avro), _) => avro.field(path),
+            (Parsed::Json(json), _) => json.field(path),
+            (Parsed::Protobuf(it), Some(message)) => it.field(message, path),
+            (Parsed::Protobuf(_), None) => Field::default(),
+        }
     }
 
     /// Converts JSON to the bytes after the [`prefix`]. `message` names a Protobuf message, by
@@ -355,6 +384,23 @@ mod tests {
     }
 
     #[test]
+    fn unknown_fields_are_named_at_every_level() {
+        let text = "syntax = 'proto3'; package p; import 'google/protobuf/any.proto';
+            message M { M m = 1; map<int32, int32> e = 2; google.protobuf.Any a = 3; int32 n = 4; }";
+        let schema = Schema::parse(Format::Protobuf, text, &[]).unwrap();
+        for (payload, expected) in [
+            (&b"\0\x20\x01"[..], None),
+            (b"\0\x48\x01", Some("field 9 of p.M")),
+            (b"\0\x0a\x02\x40\x01", Some("field 8 of p.M")),
+            (b"\0\x12\x02\x18\x01", Some("field 3 of p.M.EEntry")),
+            (b"\0\x1a\x0a\x0a\x04/p.M\x12\x02\x38\x01", Some("field 7 of p.M")),
+        ] {
+            let dropped = schema.decode_within(payload, usize::MAX).unwrap().dropped;
+            assert!(dropped.iter().eq(expected), "{dropped:?}");
+        }
+    }
+
+    #[test]
     fn size_limits_apply_to_new_schemas_and_to_imports() {
         let text = format!("\"int\"{}", " ".repeat(SCHEMA_BYTES_MAX));
         assert!(Schema::parse(Format::Avro, &text, &[]).unwrap().validate().is_err());
@@ -380,7 +426,7 @@ mod tests {
         ] {
             let schema = Schema::parse(format, text, &[]).unwrap();
             assert_eq!(
-                schema.decode_within(&payload, 1 << 20).unwrap(),
+                schema.decode_within(&payload, 1 << 20).unwrap().json,
                 schema.decode(&payload).unwrap()
             );
             assert!(

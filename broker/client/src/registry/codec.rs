@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 
-use kelda_serdes::{Format, Guid, Schema, SchemaId, prefix, split_id};
+use kelda_serdes::{Datum, Format, Guid, Root, Schema, SchemaId, prefix, split_id};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
@@ -60,15 +60,26 @@ struct Imports<'a> {
     bytes: usize,
 }
 
+/// The type of a decoded key or value.
+#[derive(Clone, Debug)]
+pub struct RecordType {
+    /// The schema that it was written with.
+    pub schema: Arc<Schema>,
+    /// Its place in that schema.
+    pub root: Root,
+}
+
 /// A key or value as JSON.
 #[derive(Clone, Debug)]
 pub struct Decoded {
     /// The schema id.
     pub id: i32,
-    /// The format of the schema.
-    pub format: Format,
+    /// The type of the data.
+    pub record_type: RecordType,
     /// One line of JSON.
     pub json: String,
+    /// See [`Datum::dropped`].
+    pub dropped: BTreeSet<String>,
     /// See [`Schema::is_ambiguous`].
     pub is_ambiguous: bool,
 }
@@ -262,14 +273,16 @@ impl Registry<'_> {
             .ok_or_else(|| Error::invalid("the data does not start with a schema id"))?;
         let (id, subject) = self.resolve(id, subject.unwrap_or_default())?;
         let schema = self.schema(id, Some(&*subject).filter(|it| !it.is_empty()))?;
-        let json = schema.decode(payload).map_err(|error| {
-            Error::invalid(format!("the data does not match schema {id}: {error}"))
-        })?;
+        let Datum { json, root, dropped } =
+            schema.decode_within(payload, usize::MAX).map_err(|error| {
+                Error::invalid(format!("the data does not match schema {id}: {error}"))
+            })?;
         Ok(Decoded {
             id,
-            format: schema.format(),
             json,
+            dropped,
             is_ambiguous: schema.is_ambiguous(payload),
+            record_type: RecordType { schema, root },
         })
     }
 

@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-pub use self::codec::{Decoded, Encoder};
+pub use self::codec::{Decoded, Encoder, RecordType};
 pub use self::discovery::RegistryArgs;
 pub use self::error::Error;
 pub use self::http::Http;

@@ -13,6 +13,7 @@ const OUTPUT_BYTES_BASE: usize = 1 << 20;
 const EXPANSION_MAX: usize = 256;
 
 impl Schema {
+    #[cfg(test)]
     pub(crate) fn decode(&self, payload: &[u8]) -> Result<String, Error> {
         self.decode_within(payload, usize::MAX)
     }

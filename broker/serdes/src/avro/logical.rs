@@ -6,6 +6,7 @@ use jiff::{SignedDuration, Timestamp};
 use num_bigint::{BigInt, Sign};
 
 use super::{Fault, Kind};
+use crate::FieldType;
 use crate::json::{Json, Object};
 
 /// Conversion between binary and decimal takes quadratic time.
@@ -66,6 +67,15 @@ enum Clock {
 }
 
 impl Temporal {
+    pub(super) fn field_type(self) -> FieldType {
+        match self.clock {
+            Clock::Date => FieldType::Date,
+            Clock::Time => FieldType::LocalTime,
+            Clock::Utc => FieldType::Timestamp,
+            Clock::Local => FieldType::LocalTimestamp,
+        }
+    }
+
     /// ISO 8601, or `None` outside the years 0 to 9999, or outside the day for a time.
     pub(super) fn format(self, value: i64) -> Option<String> {
         let nanos = i128::from(value) * i128::from(self.unit);

@@ -5,6 +5,7 @@
 mod compatibility;
 mod decode;
 mod encode;
+mod field;
 mod logical;
 mod parse;
 mod print;

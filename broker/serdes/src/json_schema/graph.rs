@@ -1,10 +1,10 @@
-//! A schema as a graph of subschemas, in the terms of draft 2020-12 and without annotations.
+//! A schema as a graph of subschemas, in the terms of draft 2020-12.
 
 use std::hash::{Hash, Hasher};
 use std::ptr;
 
 use super::facets::Facets;
-use crate::Error;
+use crate::{Error, FieldType};
 
 /// Subschemas in a chain of references and combinators that all apply to one value.
 const CHAIN_LENGTH_MAX: usize = 64;
@@ -77,6 +77,8 @@ pub(super) struct Node {
     pub(super) edges: Vec<Edge>,
     /// The cost of reading the node once, in units of the compatibility check's budget.
     pub(super) weight: usize,
+    /// The only annotation that is kept. It constrains nothing.
+    pub(super) format: Option<FieldType>,
 }
 
 impl Node {
@@ -86,7 +88,7 @@ impl Node {
         let texts = facets.required.iter().chain(&facets.pattern).map(String::len);
         let lengths = edges.iter().map(|edge| edge.name.len()).chain(values).chain(texts);
         let weight = 1 + lengths.map(|bytes| 1 + bytes / 32).sum::<usize>();
-        Self { facets, edges, weight }
+        Self { facets, edges, weight, format: None }
     }
 }
 

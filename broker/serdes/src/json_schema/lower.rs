@@ -6,6 +6,7 @@ use std::ptr;
 
 use super::draft::Draft;
 use super::facets::{Facets, read_names};
+use super::field::format_of;
 use super::graph::{Edge, Graph, Keyword, Node};
 use super::resolve::{Located, Resolver};
 use super::text::quoted;
@@ -113,7 +114,7 @@ impl<'a> Lowering<'a, '_> {
                 edges.append(&mut group);
             }
         }
-        Ok(Node::new(Facets::read(at.json, draft), edges))
+        Ok(Node { format: format_of(at.json), ..Node::new(Facets::read(at.json, draft), edges) })
     }
 
     fn references(&mut self, at: Located<'a>, draft: Draft) -> Result<Vec<Edge>, Error> {

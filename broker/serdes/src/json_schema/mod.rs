@@ -7,6 +7,7 @@ mod check;
 mod conventional;
 mod draft;
 mod facets;
+mod field;
 mod graph;
 mod inline;
 mod loadable;

@@ -2,6 +2,8 @@
 //!
 //! prost-reflect's own writer recurses without a limit through `Any`, and fails on an unknown one.
 
+use std::collections::BTreeSet;
+
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use indexmap::IndexMap;
@@ -14,22 +16,24 @@ use super::budget::{Budget, DEPTH_MAX, STEPS_PER_VALUE, descend};
 use super::builtin::{JsonForm, json_form};
 use super::error_at;
 use super::link::{Types, enum_name};
-use crate::Error;
+use crate::{Datum, Error, Root};
 
 const JSON_BYTES_MAX: usize = 32 << 20;
+/// The unknown fields that are named for one record.
+const DROPPED_MAX: usize = 16;
 
 pub(super) fn to_json(
     types: &Types,
     message: &MessageDescriptor,
     bytes: &[u8],
     bytes_max: usize,
-) -> Result<String, Error> {
+) -> Result<Datum, Error> {
     let limit = bytes_max.min(JSON_BYTES_MAX);
-    let mut writer =
-        Writer { types, limit, budget: Budget::for_bytes(bytes_max), out: String::new() };
-    let message = writer.budget.decode(message, bytes, DEPTH_MAX)?;
-    writer.message(&message, DEPTH_MAX)?;
-    Ok(writer.out)
+    let (budget, dropped) = (Budget::for_bytes(bytes_max), BTreeSet::new());
+    let mut writer = Writer { types, limit, budget, out: String::new(), dropped };
+    let content = writer.budget.decode(message, bytes, DEPTH_MAX)?;
+    writer.message(&content, DEPTH_MAX)?;
+    Ok(Datum { json: writer.out, root: Root(Some(message.clone())), dropped: writer.dropped })
 }
 
 pub(super) fn has_only_known_fields(message: &MessageDescriptor, bytes: &[u8]) -> bool {
@@ -57,9 +61,17 @@ struct Writer<'a> {
     budget: Budget,
     out: String,
     limit: usize,
+    dropped: BTreeSet<String>,
 }
 
 impl Writer<'_> {
+    fn note_unknown_fields(&mut self, message: &DynamicMessage) {
+        for field in message.unknown_fields().take(DROPPED_MAX - self.dropped.len()) {
+            let name = message.descriptor();
+            self.dropped.insert(format!("field {} of {:.200}", field.number(), name.full_name()));
+        }
+    }
+
     fn put(&mut self, value: &(impl Serialize + ?Sized)) -> Result<(), Error> {
         self.out += &serde_json::to_string(value).map_err(|error| Error::new(error.to_string()))?;
         if self.out.len() > self.limit {
@@ -85,6 +97,7 @@ impl Writer<'_> {
     }
 
     fn message(&mut self, message: &DynamicMessage, levels: usize) -> Result<(), Error> {
+        self.note_unknown_fields(message);
         let descriptor = message.descriptor();
         let (form, levels) = (json_form(&descriptor), descend(&descriptor, levels)?);
         match (form, descriptor.get_field(1)) {
@@ -143,6 +156,7 @@ impl Writer<'_> {
         };
         let content = self.budget.decode(&descriptor, bytes, levels)?;
         if json_form(&descriptor) == JsonForm::Fields {
+            self.note_unknown_fields(&content);
             return self.fields(&content, descend(&descriptor, levels)?);
         }
         self.key("value")?;
@@ -184,6 +198,7 @@ impl Writer<'_> {
             .collect();
         self.out.push('{');
         for (name, entry) in entries {
+            self.note_unknown_fields(entry);
             self.key(&name)?;
             let implicit = self.types.implicit_value(value).filter(|_| !entry.has_field(value));
             let content = entry.get_field(value);

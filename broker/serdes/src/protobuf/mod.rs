@@ -12,6 +12,7 @@ mod conventional;
 mod decode;
 mod descriptor;
 mod encode;
+mod field;
 mod indexes;
 mod link;
 mod options;
@@ -31,12 +32,13 @@ use std::sync::OnceLock;
 
 use prost_reflect::prost_types::FileDescriptorProto;
 
+pub(crate) use self::field::WellKnown;
 use self::indexes::{Counting, Table};
 use self::link::{Types, WrittenNames};
 use self::options::{Notes, Spelling};
 use self::print::Form;
 pub(crate) use self::repair::repaired;
-use crate::{Error, SCHEMA_BYTES_MAX};
+use crate::{Datum, Error, SCHEMA_BYTES_MAX};
 
 #[derive(Debug)]
 pub(crate) struct Schema {
@@ -180,11 +182,12 @@ impl Schema {
         compatibility::incompatibilities(self, writer)
     }
 
+    #[cfg(test)]
     pub(crate) fn decode(&self, payload: &[u8]) -> Result<String, Error> {
-        self.decode_within(payload, usize::MAX)
+        self.decode_within(payload, usize::MAX).map(|it| it.json)
     }
 
-    pub(crate) fn decode_within(&self, payload: &[u8], bytes_max: usize) -> Result<String, Error> {
+    pub(crate) fn decode_within(&self, payload: &[u8], bytes_max: usize) -> Result<Datum, Error> {
         match indexes::read(self, payload) {
             Ok(named) => decode::to_json(&self.types, &named.message, named.bytes, bytes_max),
             // KafkaJS's serializer omits the indexes and writes the first message.

@@ -1,0 +1,58 @@
+//! The types that a schema declares for a field of its records' JSON.
+
+use std::collections::BTreeSet;
+
+use crate::protobuf::WellKnown;
+
+/// What a JSON value stands for. The more specific types come first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum FieldType {
+    /// An instant.
+    Timestamp,
+    /// A date and a time without a time zone.
+    LocalTimestamp,
+    /// A calendar day.
+    Date,
+    /// A time of day with a UTC offset.
+    Time,
+    /// A time of day without a time zone.
+    LocalTime,
+    /// A length of time.
+    Duration,
+    /// An integer, a float or a decimal, which may be in a string.
+    Number,
+    /// `true` or `false`.
+    Boolean,
+    /// A UUID.
+    Uuid,
+    /// One of [`Field::symbols`].
+    Enum,
+    /// Any other string, including bytes.
+    Text,
+    /// A record, a message or a map.
+    Object,
+    /// The schema does not tell.
+    Any,
+}
+
+/// What a schema says about the values at a path of field names. An array stands for its items.
+#[derive(Clone, Debug, Default)]
+pub struct Field {
+    /// Empty if the schema does not declare the field.
+    pub types: BTreeSet<FieldType>,
+    /// The symbols of its enums.
+    pub symbols: BTreeSet<String>,
+    /// The names in which unions may wrap a value, as in `{"long": 1}`, each with the number of
+    /// the path's names that follow.
+    pub wrappers: Vec<(usize, String)>,
+    /// Whether a time outside the range of its text form appears as a number.
+    pub overflows_to_number: bool,
+    pub(crate) well_known: Option<WellKnown>,
+}
+
+impl Field {
+    /// The JSON scalar for an object that stands for one, such as a `google.type.Date`.
+    pub fn scalar(&self, object: &str) -> Option<String> {
+        self.well_known?.scalar(object)
+    }
+}
