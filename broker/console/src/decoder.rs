@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use kelda_client::encoding::Encoding;
-use kelda_client::registry::Registry;
 pub(crate) use kelda_client::registry::Side;
+use kelda_client::registry::{RecordType, Registry};
 use kelda_serdes::{SchemaId, split_id, split_prefix};
 
 use crate::registry::{self, Source, WAIT_MAX};
@@ -48,6 +48,8 @@ pub(crate) struct Decoder {
     pub(crate) failure: Option<String>,
     /// The first reason why some content was not decoded.
     pub(crate) first_error: Option<String>,
+    /// The type of the content that was decoded last, if it had a schema.
+    pub(crate) last_type: Option<RecordType>,
 }
 
 impl Decoder {
@@ -79,6 +81,7 @@ impl Decoder {
         data: &[u8],
         joined: Option<&[u8]>,
     ) -> Option<Decoded<String>> {
+        self.last_type = None;
         let format = self.formats[side as usize];
         match format {
             Some(Encoding::Text) => return None,
@@ -157,6 +160,7 @@ impl Decoder {
         let json = schema.decode_within(payload, DECODED_BYTES_MAX);
         self.decoding += loaded.elapsed();
         let json = json.map_err(|error| format!("the data does not match the schema: {error}"))?;
-        Ok((schema.format().name().to_owned(), json))
+        self.last_type = Some(RecordType { schema: schema.clone(), root: json.root });
+        Ok((schema.format().name().to_owned(), json.json))
     }
 }

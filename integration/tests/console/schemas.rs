@@ -195,6 +195,12 @@ fn a_super_user_sees_everything(node: &Node) -> Result<()> {
     ] {
         assert_eq!(offsets(&admin, &cookie, "orders", query)?, expected, "{query}");
     }
+    for (filter, status, text) in
+        [("value.total%3Emany", 400, "is a number"), ("value.totl=1", 200, "has the field")]
+    {
+        let path = format!("/topics/orders/records?where={filter}");
+        contains_all(&page(&admin, &cookie, &path, status)?, &[text])?;
+    }
     let record = |offset: i64| -> Result<Value> {
         let path = format!("/topics/orders/records?format=json&from=offset&at={offset}");
         Ok(serde_json::from_str::<Value>(&page(&admin, &cookie, &path, 200)?)?["records"][0].take())

@@ -334,6 +334,7 @@ fn find(
         }
         Ok(fetched)
     })?;
+    filter.check().map_err(Problem::invalid)?;
     let has_more = search.remaining.values().any(|range| !range.is_empty());
     if has_more && search.remaining == unread {
         if visit.notices.is_empty() {
@@ -355,6 +356,7 @@ fn find(
     }
     search.errors.into_iter().for_each(|error| visit.note(error));
     let has_gaps = visit.notices.len() > remarks;
+    filter.doubt().into_iter().for_each(|doubt| visit.note(doubt));
     if has_more && partitions.len() > 1 && !hits.is_empty() && search.budget.is_spent() && !is_exact
     {
         visit.note(
