@@ -66,7 +66,7 @@ pub struct Reader {
     pub committed: bool,
     /// Where to go on, [`EARLIEST`] or [`LATEST`], where the broker has no such offset; without, that is an error.
     pub reset: Option<i64>,
-    reports_resets: bool,
+    resets: Vec<String>,
 }
 
 impl Reader {
@@ -78,13 +78,13 @@ impl Reader {
             positions: BTreeMap::new(),
             committed: true,
             reset: None,
-            reports_resets: false,
+            resets: Vec::new(),
         })
     }
 
-    /// Makes the reader warn on standard error whenever it applies [`Self::reset`].
-    pub fn report_resets(&mut self) {
-        self.reports_resets = true;
+    /// Describes each time that the last poll has applied [`Self::reset`].
+    pub fn resets(&self) -> &[String] {
+        &self.resets
     }
 
     /// The name of the topic.
@@ -138,6 +138,7 @@ impl Reader {
         self.positions.retain(|_, position| position.end.is_none_or(|end| position.next < end));
         let (positions, committed, reset) = (&mut self.positions, self.committed, self.reset);
         let request = request(committed, wait);
+        self.resets.clear();
         let lost = self
             .leaders
             .retry(|leaders| fetch(leaders, positions, &request, take, reset.is_some()))?;
@@ -145,13 +146,10 @@ impl Reader {
             let next = self.offset_at(partition, reset.unwrap_or(LATEST))?;
             let position = self.positions.entry(partition).or_default();
             let missing = std::mem::replace(&mut position.next, next);
-            if self.reports_resets {
-                errln!(
-                    "warning: {}-{partition} has no offset {missing}: {OUT_OF_RANGE}; continuing \
-                     at offset {next}",
-                    self.topic()
-                );
-            }
+            self.resets.push(format!(
+                "{}-{partition} has no offset {missing}: {OUT_OF_RANGE}; continuing at offset {next}",
+                self.leaders.topic
+            ));
         }
         Ok(())
     }

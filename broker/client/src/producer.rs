@@ -92,6 +92,8 @@ pub struct Sender {
     next: i32,
     /// Records that the broker has.
     pub sent: u64,
+    /// Whether a batch was rejected, or its request failed.
+    pub has_failed: bool,
     /// Whether the next batch needs a new producer.
     is_unnamed: bool,
     /// Stamps batches, so that one that is sent again, as after a broken connection, is written once.
@@ -139,6 +141,7 @@ impl Sender {
             bytes: 0,
             next: 0,
             sent: 0,
+            has_failed: false,
             is_unnamed: options.acks == ALL,
             producer: None,
             sequences: BTreeMap::new(),
@@ -255,6 +258,7 @@ impl Sender {
     fn failed(&mut self, error: CliError) -> Result<(), CliError> {
         // The batch may have been written. Another one with its sequence would count as a duplicate.
         self.is_unnamed = self.options.acks == ALL;
+        self.has_failed = true;
         (self.options.refused)(error)
     }
 

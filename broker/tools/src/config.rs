@@ -125,11 +125,7 @@ pub(crate) fn split(item: &str) -> Result<(&str, &str), String> {
 pub(crate) fn pairs(given: &[String]) -> Result<Vec<(String, String)>, CliError> {
     let pair = |item: &String| {
         let (name, value) = split(item)?;
-        let plain = units::plain(name, value)?.into_owned();
-        if let Err(doubt) = units::deliberate(name, value) {
-            errln!("warning: {}", escape::line(&doubt));
-        }
-        Ok((name.to_owned(), plain))
+        Ok((name.to_owned(), units::deliberate(name, value)?.into_owned()))
     };
     given.iter().map(pair).collect::<Result<_, String>>().map_err(CliError::Usage)
 }
@@ -164,9 +160,6 @@ impl Configs {
                 let read = file.as_deref().map(properties::read).transpose()?.unwrap_or_default();
                 let read = read.iter().map(|(name, value)| format!("{name}={value}"));
                 let given = Vec::from_iter(read.chain(configs.iter().cloned()));
-                for (name, value) in given.iter().filter_map(|it| split(it).ok()) {
-                    units::deliberate(name, value).map_err(CliError::Usage)?;
-                }
                 let pairs = pairs(&given)?;
                 let changes = pairs.into_iter().map(|(name, value)| (name, Some(value)));
                 change(&mut connect()?, owner.get(), &Vec::from_iter(changes), mode)

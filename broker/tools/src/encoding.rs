@@ -1,8 +1,10 @@
 //! Opens and reads the files that `kelda produce` and `kelda schema` are given.
 
 use std::fs::File;
-use std::io::{self, Read};
+use std::io::{self, Read, Seek, SeekFrom};
+use std::os::fd::AsFd;
 use std::path::Path;
+use std::sync::LazyLock;
 
 use kelda_client::CliError;
 pub(crate) use kelda_client::encoding::Encoding;
@@ -23,10 +25,25 @@ pub(crate) fn message_indexes(data: &[u8]) -> Option<Vec<i32>> {
     }
 }
 
+/// Standard input at the position that it had at first, if it is a regular file, as after `< FILE`.
+pub(crate) fn redirected_file() -> Option<&'static File> {
+    static FILE: LazyLock<Option<(File, u64)>> = LazyLock::new(|| {
+        let mut file = File::from(io::stdin().as_fd().try_clone_to_owned().ok()?);
+        let start = file.stream_position().ok()?;
+        file.metadata().ok()?.is_file().then_some((file, start))
+    });
+    let (mut file, start) = FILE.as_ref().map(|(file, start)| (file, *start))?;
+    file.seek(SeekFrom::Start(start)).ok().map(|_| file)
+}
+
 /// Opens a file, or standard input for `-`. Returns its name for messages.
 pub(crate) fn open(path: &Path) -> Result<(String, Box<dyn Read>), CliError> {
     if path == Path::new("-") {
-        return Ok(("standard input".to_owned(), Box::new(io::stdin())));
+        let name = "standard input".to_owned();
+        return Ok(match redirected_file() {
+            Some(file) => (name, Box::new(file)),
+            None => (name, Box::new(io::stdin())),
+        });
     }
     let name = path.display().to_string();
     match File::open(path) {

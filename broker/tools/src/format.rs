@@ -1,5 +1,6 @@
 //! How `kelda consume` prints a record: kcat's format texts, or JSON.
 
+use std::collections::BTreeSet;
 use std::io::{self, Write};
 
 use base64::Engine;
@@ -8,7 +9,7 @@ use bytes::Bytes;
 use kelda_client::consumer::Found;
 use kelda_client::error::CliError;
 use kelda_client::escape;
-use kelda_client::registry::Side;
+use kelda_client::registry::{RecordType, Side};
 use protocol_compat::batch::{Record, TimestampType};
 use serde_json::{Value, json};
 
@@ -22,10 +23,18 @@ pub(super) enum Shown {
     Decoded {
         encoding: Encoding,
         text: String,
-        schema: Option<(i32, kelda_serdes::Format)>,
+        schema: Option<Origin>,
     },
     /// The bytes in base64, for this reason.
     Undecodable(String),
+}
+
+/// The schema of a decoded key or value.
+pub(super) struct Origin {
+    pub(super) id: i32,
+    pub(super) record_type: RecordType,
+    /// The fields that the schema does not declare, and that the text therefore lacks.
+    pub(super) dropped: BTreeSet<String>,
 }
 
 impl Shown {
@@ -112,6 +121,15 @@ impl Format {
         Ok(Self::Text(FormatText(pieces)))
     }
 
+    /// Whether the output has the content of keys, or of values.
+    pub(super) fn prints(&self, side: Side) -> bool {
+        let piece = if side == Side::Key { Piece::Key } else { Piece::Value };
+        match self {
+            Self::Json => true,
+            Self::Text(FormatText(pieces)) => pieces.contains(&piece),
+        }
+    }
+
     /// Prints a record.
     pub(super) fn write(
         &self,
@@ -190,13 +208,6 @@ impl Piece {
     }
 }
 
-/// Whether a JSON string cannot hold a part of the record.
-pub(super) fn has_binary(record: &Record, shown: &[Shown; 2]) -> bool {
-    let own = [record.key.as_ref(), record.value.as_ref()];
-    let raw = own.into_iter().zip(shown).filter(|(_, shown)| matches!(shown, Shown::Raw));
-    raw.map(|(bytes, _)| bytes).chain(header_parts(record)).any(is_binary)
-}
-
 fn is_binary(bytes: Option<&Bytes>) -> bool {
     bytes.is_some_and(|bytes| std::str::from_utf8(bytes).is_err())
 }
@@ -231,9 +242,9 @@ fn object(topic: &str, found: &Found<'_>, [key, value]: &[Shown; 2]) -> String {
         let mut set = |suffix: &str, value: Value| object[format!("{name}{suffix}")] = value;
         if let Shown::Decoded { encoding, text, schema } = shown {
             set("_format", encoding.name().into());
-            if let Some((id, format)) = schema {
+            if let Some(Origin { id, record_type, .. }) = schema {
                 set("_schema_id", json!(id));
-                if *format == kelda_serdes::Format::Protobuf {
+                if record_type.schema.format() == kelda_serdes::Format::Protobuf {
                     let joined = side.with_header_id(record);
                     let data = joined.as_deref().or(bytes.as_deref());
                     set("_message_indexes", json!(data.and_then(message_indexes)));

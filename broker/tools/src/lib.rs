@@ -21,6 +21,7 @@ mod diagnosis;
 mod doctor;
 mod encoding;
 mod format;
+mod gaps;
 mod group;
 mod health;
 mod internal_topics;

@@ -22,7 +22,6 @@ use kelda_client::admin::{Cluster, Config, Partition, Place, Sizes, partitions_o
 use kelda_client::client::{Client, refusal, text};
 use kelda_client::connect::{Connect, ConnectArgs, empty, name, not_found, topics};
 use kelda_client::error::CliError;
-use kelda_client::escape;
 use kelda_client::refusal::check;
 use kelda_config::tiered::TOPIC_ENABLE;
 use kelda_config::valid::boolean;
@@ -33,6 +32,7 @@ use serde_json::{Value, json};
 use self::usage::Usage;
 use crate::balance::ReplicationFactor;
 use crate::consent::{Acts, Consent};
+use crate::gaps::Gaps;
 use crate::{config, internal_topics, say};
 
 /// A topic's `resource_type` in requests about configs.
@@ -69,8 +69,11 @@ enum Action {
     },
     /// List the names of topics.
     List {
-        /// Exclude internal topics.
+        /// Also list internal topics, such as __consumer_offsets.
         #[arg(long)]
+        include_internal: bool,
+        /// Exclude internal topics, which is the default.
+        #[arg(long, conflicts_with = "include_internal")]
         exclude_internal: bool,
         /// Also show partitions, records, sizes and consumer groups.
         #[arg(long, short)]
@@ -122,8 +125,8 @@ impl Topic {
                     .with_configs(configs(&config)?);
                 create(&mut client, topic, timeout_ms, if_not_exists, mode.consent())
             }
-            Action::List { exclude_internal, long, json } => {
-                list(&mut client, long.then_some(&connect), exclude_internal, json)
+            Action::List { include_internal, exclude_internal: _, long, json } => {
+                list(&mut client, long.then_some(&connect), include_internal, json)
             }
             Action::Describe { names, long, json } => {
                 describe(&connect, &mut client, &names, long, json)
@@ -226,19 +229,20 @@ fn create(
 fn list(
     client: &mut Client,
     long: Option<&Connect>,
-    exclude_internal: bool,
+    include_internal: bool,
     json: bool,
 ) -> Result<(), CliError> {
     let mut found = topics(client, &[])?;
-    found.retain(|topic| !(exclude_internal && internal_topics::is_internal(topic)));
+    found.retain(|topic| include_internal || !internal_topics::is_internal(topic));
+    let gaps = &Gaps::default();
     if let Some(connect) = long {
-        Usage::of(connect, &found)?.print_list(&found, json);
+        Usage::of(connect, &found, gaps)?.print_list(&found, json);
     } else if json {
         say!("{}", found.iter().map(name).collect::<Value>());
     } else {
         found.iter().for_each(|topic| say!("{}", name(topic)));
     }
-    Ok(())
+    gaps.check()
 }
 
 fn describe(
@@ -252,16 +256,19 @@ fn describe(
     let failed = found.iter().find(|topic| topic.error_code != 0);
     let failed = failed.map(|topic| (name(topic).to_owned(), topic.error_code));
     found.retain(|topic| topic.error_code == 0);
-    let configs = overrides(client, &found)?;
+    let gaps = &Gaps::default();
+    let configs = overrides(client, &found, gaps)?;
     let none = BTreeMap::new();
     let of = |topic: &MetadataResponseTopic| configs.get(name(topic)).unwrap_or(&none);
     let tiered =
         found.iter().filter(|it| of(it).get(TOPIC_ENABLE).and_then(|it| boolean(it)) == Some(true));
     let mut sizes = BTreeMap::new();
-    let usage = long.then(|| Usage::of(connect, &found)).transpose()?;
-    if !long && let Err(error) = leader_sizes(connect, &Vec::from_iter(tiered.cloned()), &mut sizes)
-    {
-        errln!("kelda: some sizes are missing: {}", escape::line(&error.to_string()));
+    let usage = long.then(|| Usage::of(connect, &found, gaps)).transpose()?;
+    if !long {
+        gaps.or_default(
+            "sizes",
+            leader_sizes(connect, &Vec::from_iter(tiered.cloned()), &mut sizes),
+        );
     }
     let (usage, sizes) = (usage.as_ref(), usage.as_ref().map_or(&sizes, |it| &it.sizes));
     if json {
@@ -273,7 +280,7 @@ fn describe(
         found.iter().for_each(|topic| print(topic, of(topic), sizes, usage));
     }
     match failed {
-        None => Ok(()),
+        None => gaps.check(),
         Some((name, code)) if is_denied(code) => done(client, &name, code, None),
         Some((name, _)) => Err(not_found(client, &name)),
     }
@@ -401,6 +408,7 @@ pub(super) fn describe_configs(
 fn overrides(
     client: &mut Client,
     topics: &[MetadataResponseTopic],
+    gaps: &Gaps,
 ) -> Result<BTreeMap<String, BTreeMap<String, String>>, CliError> {
     let own = |result: &DescribeConfigsResult| {
         let own = result.configs.iter().filter(|it| it.config_source == Config::SOURCE_TOPIC);
@@ -410,9 +418,12 @@ fn overrides(
         .collect()
     };
     let results = describe_configs(client, topics)?;
-    for result in results.iter().filter(|result| is_denied(result.error_code)) {
-        let name = escape::line(&result.resource_name);
-        errln!("kelda: the configs of topic {name} are hidden: no ACL allows DESCRIBE_CONFIGS");
+    for result in results.iter().filter(|result| result.error_code != 0) {
+        let why = match result.error_code {
+            code if is_denied(code) => "hidden: no ACL allows DESCRIBE_CONFIGS".to_owned(),
+            code => format!("missing: {}", refusal(code, result.error_message.as_deref())),
+        };
+        gaps.report(&format!("the configs of topic {} are {why}", result.resource_name));
     }
     Ok(results.iter().map(|result| (result.resource_name.to_string(), own(result))).collect())
 }

@@ -115,6 +115,11 @@ fn dump_prints_batches_under_both_names() -> Result<()> {
     let text = String::from_utf8(stock.output()?.stdout)?;
     let payloads = text.lines().filter_map(|line| Some(line.split_once("payload: ")?.1));
     assert_eq!(payloads.collect::<Vec<_>>(), written);
+    // Zeros are preallocated space. Other bytes may be records that the dump lacks.
+    for (tail, code) in [([0; 100], 0), ([7; 100], 4)] {
+        fs::write(&segment, [&fs::read(&segment)?[..], &tail].concat())?;
+        assert_eq!(stock.output()?.status.code(), Some(code));
+    }
     Ok(())
 }
 

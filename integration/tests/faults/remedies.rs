@@ -85,7 +85,7 @@ fn a_trim_frees_the_active_segments() -> Result<()> {
 fn a_lower_retention_time_frees_the_active_segments() -> Result<()> {
     let Some(mut full) = Full::start(FileSystem::Ext4, &[])? else { return Ok(()) };
     let ends = full.ends();
-    full.nodes.kelda("topic alter t --config retention.ms=1")?;
+    full.nodes.kelda("topic alter t --config retention.ms=1ms")?;
     full.await_free(DISK_MIB * MIB / 2, RESUME_LIMIT)?;
     // The new records must not expire while they are read.
     full.nodes.kelda("topic alter t --config retention.ms=1d")?;

@@ -87,7 +87,7 @@ fn a_copy_follows_its_source_and_is_read_only() {
     assert_eq!(refused.error_code, ErrorCode::PolicyViolation.code());
     assert!(refused.error_message.is_some_and(|it| it.contains("mirror old")));
     assert_eq!(mirror.client().delete_records("orders", 0, 3).0, ErrorCode::PolicyViolation.code());
-    for change in ["--partitions 2", "--config retention.ms=1"] {
+    for change in ["--partitions 2", "--config retention.ms=1ms"] {
         assert!(mirror.fail(&format!("topic alter orders {change}"), 1).contains("read-only"));
     }
     assert!(mirror.fail("mirror delete old", 1).contains("still has topic orders"));

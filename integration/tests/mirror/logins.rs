@@ -211,7 +211,7 @@ fn librdkafkas_switch_accepts_another_host_name_but_no_other_ca() {
 fn a_service_without_log_directories_has_no_hung_disk() {
     let gateway = plain_gateway();
     for (line, code, wanted) in
-        [("cluster status", 1, "Unchecked   the disks"), ("doctor", 0, "not checked")]
+        [("cluster status", 1, "Unchecked   the disks"), ("doctor", 4, "not checked")]
     {
         let output = gateway.run(line, PLAIN, &[]);
         let said = text(&output);

@@ -93,7 +93,10 @@ fn the_topic_is_protected_from_deletion_and_retention() -> Result<()> {
     assert_fails(http.register("s", &schema("a")), "set cleanup.policy=compact");
     registry.cluster.alter(TOPIC, "cleanup.policy", "compact");
     assert_eq!(retry_write(|| http.register("s", &schema("a")))?, 1);
-    assert_fails(registry.kelda("topic delete _schemas"), "kelda.schema.registry.listener");
+    assert_fails(
+        registry.kelda("topic delete _schemas --allow-internal"),
+        "kelda.schema.registry.listener",
+    );
     assert_fails(registry.kelda("topic delete _schemas"), "deleting it loses all schemas");
     registry.fill([("not JSON", Some("{}"))])?;
     assert_eq!(http.register("s", &schema("b"))?, 2);

@@ -68,7 +68,7 @@ fn what_is_produced_is_consumed_with_every_codec() {
 #[test]
 fn a_delimiter_that_matches_no_line_is_reported() {
     let output = kelda(&["produce", &topic("cli-delimiter", 1), "-K", ";", "-q"], "a,1\nb,2\n");
-    assert!(output.status.success(), "{output:?}");
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
     assert!(String::from_utf8_lossy(&output.stderr).contains("no line contains the -K delimiter"));
 }
 

@@ -253,6 +253,7 @@ fn consume_filters_like_the_console_and_counts_only_what_it_prints() -> Result<(
         ("-w value.n+>+10 -c 1", "1"),
         ("--key-format int64 -w key=1+or+key>2+and+value.n>0", "03"),
         ("--grep tea", "2"),
+        ("-w key!=null", "0123"),
     ] {
         assert_eq!(
             shell.run(&format!("consume {topic} -e -f %o {options}"), "")?,
@@ -260,9 +261,10 @@ fn consume_filters_like_the_console_and_counts_only_what_it_prints() -> Result<(
             "{options}"
         );
     }
-    shell.says(0, &format!("consume {topic} -e -w value.n=1,000"), "a number has no comma")?;
+    shell.says(2, &format!("consume {topic} -e -w value.n=9,5"), "a number has no comma")?;
+    shell.says(2, &format!("consume {topic} -e -w key=1"), "--key-format")?;
     shell.says(2, &format!("consume {topic} -e -w value.n<1,000"), "write 1000, or 1 ")?;
-    shell.says(0, &format!("consume {topic} -e -w value.m>0"), "matched none of 4 records")?;
+    assert_eq!(shell.run(&format!("consume {topic} -e -w value.m>0"), "")?, "");
     shell.says(2, &format!("consume {topic} -w n=1"), "needs `key` or `value`")
 }
 
@@ -272,12 +274,15 @@ fn produce_checks_its_files_before_it_creates_or_sends_anything() -> Result<()> 
     let (topic, absent) = (shell.topic("-p 4")?, unique("absent"));
     shell.write("a.jsonl", "1\n2\n")?;
     shell.write("bad.jsonl", "1\nx\n")?;
-    shell.says(1, &format!("produce {absent} a.jsonl missing"), "missing")?;
+    shell.says(1, &format!("produce {absent} --whole-files a.jsonl missing"), "missing")?;
     shell.says(1, &format!("produce {absent} --lines bad.jsonl --value-format int32"), "line 2")?;
     shell.says(1, &format!("produce {absent} --json a.jsonl"), "line 1")?;
     shell.says(3, &format!("topic describe {absent}"), "not found")?;
     shell.says(1, &format!("produce {topic} /dev/zero"), "exceeds 256 MiB")?;
-    shell.says(0, &format!("produce {topic} a.jsonl"), "pass --lines")?;
+    shell.says(2, &format!("produce {topic} a.jsonl"), "pass --lines")?;
+    shell.says(2, &format!("produce {topic} -K : /dev/null"), "pass --lines")?;
+    shell.says(1, &format!("produce {absent} -K : --lines a.jsonl"), "no line contains")?;
+    shell.says(0, &format!("produce {topic} --whole-files a.jsonl"), "produced 1 record")?;
     shell.says(0, &format!("produce {topic} --lines a.jsonl"), "produced 2 records")?;
     let strict = shell.topic("-c cleanup.policy=compact -c max.message.bytes=1KiB")?;
     for (last, reason) in
@@ -296,19 +301,17 @@ fn produce_checks_its_files_before_it_creates_or_sends_anything() -> Result<()> 
             )
         }))
     };
-    let warns = |options: &str, input: String| {
-        anyhow::Ok(
-            shell
-                .run(&format!("produce {topic} --json{options}"), &input)?
-                .contains("--repartition"),
-        )
+    let replay = |code, options: &str, input: String| {
+        shell.ends_with(code, &format!("produce {topic} --json{options}"), &input)
     };
-    assert!(warns("", export(|key| key % 2))?);
+    let refusal = replay(1, "", export(|key| key % 2))?;
+    ensure!(refusal.contains("--repartition") && refusal.contains("produced 0"), "{refusal}");
     // librdkafka places this key here, and Java does not.
-    assert!(!warns("", json!({"key": "0", "payload": "", "partition": 1}).to_string())?);
+    replay(0, "", json!({"key": "0", "payload": "", "partition": 1}).to_string())?;
     // Another partitioner on the same number of partitions.
-    assert!(!warns("", export(|key| key % 4))?);
-    assert!(!warns(" --repartition", export(|key| key % 2))?);
+    replay(0, "", export(|key| key % 4))?;
+    replay(0, " --repartition", export(|key| key % 2))?;
+    replay(0, " --keep-partitions", export(|key| key % 2))?;
     Ok(())
 }
 
@@ -346,7 +349,11 @@ fn files_with_schemas_are_read_as_people_save_them() -> Result<()> {
         "{\"at\":\"2026-03-04T10:00:00Z\"}\n".repeat(2)
     );
     shell.says(0, "consume sales -e -d -w value.id=1", "2.0")?;
-    shell.says(0, "consume sales -e -w value.id=1", "pass --decode")?;
+    shell.says(2, "consume sales -e -w value.id=1", "pass --decode")?;
+    shell.says(4, "consume sales -e --grep 2", "pass --decode")?;
+    shell.says(4, "consume sales -e -d -w value.di=1", "has the field `value.di`")?;
+    shell.says(2, "consume times -e -d -w value.at>soon", "is a timestamp")?;
+    assert_eq!(shell.run("consume times -e -d -f %o -w value.at=1772618400000", "")?, "01");
     for (input, reason) in [
         ("[\n{\"id\": 1}\n]\n", "one JSON object on each line"),
         (

@@ -32,7 +32,7 @@ fn with_offsets() -> Broker {
 }
 
 fn has_offsets(broker: &Broker) -> Result<bool> {
-    let topics = run(&format!("kelda topic list -b {}", broker.address()), b"")?;
+    let topics = run(&format!("kelda topic list --include-internal -b {}", broker.address()), b"")?;
     Ok(String::from_utf8(topics)?.contains(OFFSETS))
 }
 
@@ -43,7 +43,7 @@ fn json_keeps_binary_records_and_their_timestamp_type() -> Result<()> {
     let address = broker.address();
     run(&format!("kelda produce t --raw -K : -b {address}"), b"k:\x80\n\xff:v\nk:v\n")?;
     let consumed = output(&format!("kelda consume t -e -J -b {address}"))?;
-    assert_eq!(errors(&consumed).matches("is not UTF-8").count(), 1, "{consumed:?}");
+    assert!(consumed.status.success() && consumed.stderr.is_empty(), "{consumed:?}");
     let rows = serde_json::Deserializer::from_slice(&consumed.stdout).into_iter::<Value>();
     let fields = ["key_base64", "payload_base64", "payload", "tstype"];
     let rows = rows.map(|row| row.map(|row| json!(fields.map(|name| row[name].clone()))));
@@ -59,16 +59,27 @@ fn json_keeps_binary_records_and_their_timestamp_type() -> Result<()> {
 }
 
 #[test]
-fn deleting_an_internal_topic_warns_without_a_terminal() -> Result<()> {
+fn an_internal_topic_is_listed_and_deleted_only_on_request() -> Result<()> {
+    let broker = with_offsets();
+    let call =
+        |command: &str| output(&format!("{command} --bootstrap-server {}", broker.address()));
+    assert_eq!(call("kelda topic list")?.stdout, b"t\n");
     for command in [
-        format!("kelda topic delete t {OFFSETS} -b"),
-        "kafka-topics --delete --topic .* --bootstrap-server".to_owned(),
+        "kelda topic delete t --yes",
+        "kelda topic delete --dry-run",
+        "kafka-topics --delete --topic",
     ] {
-        let broker = with_offsets();
-        let deleted = output(&format!("{command} {}", broker.address()))?;
-        assert!(deleted.status.success() && !has_offsets(&broker)?, "{deleted:?}");
-        assert_eq!(errors(&deleted).matches("is an internal topic").count(), 1, "{deleted:?}");
+        let refused = call(&format!("{command} {OFFSETS}"))?;
+        assert!(
+            !refused.status.success() && errors(&refused).contains("--allow-internal"),
+            "{refused:?}"
+        );
     }
+    assert_eq!(call("kelda topic list")?.stdout, b"t\n");
+    assert!(call("kafka-topics --delete --topic .*")?.status.success());
+    assert!(call("kelda topic list")?.stdout.is_empty() && has_offsets(&broker)?);
+    assert!(call(&format!("kelda topic delete {OFFSETS} --allow-internal"))?.status.success());
+    assert!(!has_offsets(&broker)?);
     Ok(())
 }
 
@@ -80,7 +91,10 @@ fn deleting_an_internal_topic_asks_on_a_terminal() -> Result<()> {
     }
     for (flag, answer, is_deleted) in [("", "\n", false), ("", "y\n", true), ("--yes", "", true)] {
         let broker = with_offsets();
-        let line = format!("\"$KELDA\" topic delete {OFFSETS} {flag} -b {}", broker.address());
+        let line = format!(
+            "\"$KELDA\" topic delete {OFFSETS} --allow-internal {flag} -b {}",
+            broker.address()
+        );
         let mut script = Command::new("script");
         script
             .args(["-qec", &line, "/dev/null"])
@@ -117,6 +131,29 @@ fn a_syntax_error_in_a_json_file_has_its_cause_and_its_line() -> Result<()> {
         assert!(!failed.status.success() && text.contains("trailing comma at line 3"), "{text}");
     }
     Ok(())
+}
+
+#[test]
+fn no_part_of_a_json_file_is_ignored() {
+    let entry = r#"{"topic":"t","partition":0,"replicas":[1]}"#;
+    let (delete, verify) = (
+        "kafka-delete-records --offset-json-file",
+        "kafka-reassign-partitions --verify --reassignment-json-file",
+    );
+    for (command, file, reason) in [
+        (delete, r#"{"partitions":[],"partitions":[]}"#.to_owned(), "\"partitions\" is repeated"),
+        (
+            delete,
+            format!(r#"{{"comment":"a:b","partitions":[{entry}]}}"#),
+            "Unknown field \"replicas\"",
+        ),
+        (verify, format!(r#"{{"Partitions":[{entry}]}}"#), "Unknown field \"Partitions\""),
+        (verify, format!(r#"{{"partitions":[{entry},{entry}]}}"#), "duplicate topic partitions"),
+    ] {
+        let line = format!("{command} /dev/stdin --bootstrap-server {}", Broker::shared());
+        let error = run(&line, file.as_bytes()).expect_err(reason).to_string();
+        assert!(error.contains(reason), "{error}");
+    }
 }
 
 #[test]

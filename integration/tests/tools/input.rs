@@ -106,14 +106,45 @@ fn a_reset_plan_may_come_from_a_spreadsheet() -> Result<()> {
         format!("{topic}\t0\t2\r"),
         format!("\n {topic} , \"0\", 2 \n \t\n"),
     ];
-    let saved = saved_forms(&format!("\"{group}\",{topic},0,2\nother,{topic},0,1\n"));
+    let saved = saved_forms(&format!("\"{group}\",{topic},0,2\n"));
     for plan in saved.into_iter().chain(layouts.map(String::into_bytes)) {
         commit(&mut client, &group, &topic, 0);
         run(&reset, &plan)?;
         assert_eq!(committed(&mut client, &group, &topic), 2, "{}", plan.escape_ascii());
     }
-    let error = run(&reset, format!("{topic},0,\"1,234\"").as_bytes()).expect_err("ambiguous");
-    assert!(error.to_string().contains("line 1: expected TOPIC,PARTITION,OFFSET"), "{error}");
+    for (plan, reason) in [
+        (format!("{topic},0,\"1,234\""), "line 1: expected TOPIC,PARTITION,OFFSET"),
+        (format!("{topic},0,1\nother,{topic},0,1"), "line 2: group other is not selected"),
+        (format!("{topic},0,0\n{topic},0,1"), "line 2: an earlier row has another offset"),
+        (format!("Topic,Partition,Lag\n{topic},0,1"), "line 1: expected"),
+        (format!("{topic},0,4"), "which ends at 3"),
+        (String::new(), "no row has an offset"),
+    ] {
+        let error = run(&reset, plan.as_bytes()).expect_err(reason);
+        assert!(error.to_string().contains(reason), "{error}");
+    }
+    let both = format!("{reset} --group {group}2");
+    let plan = |partition| format!("\"{group}\",{topic},0,1\n\"{group}2\",{topic},{partition},1");
+    assert!(run(&both, plan(7).as_bytes()).is_err());
+    assert_eq!(committed(&mut client, &group, &topic), 2, "a refused file changes nothing");
+    run(&both, plan(0).as_bytes())?;
+    assert_eq!([group.clone(), group + "2"].map(|it| committed(&mut client, &it, &topic)), [1, 1]);
+    Ok(())
+}
+
+#[test]
+fn the_console_producer_fails_unless_it_has_written_every_line() -> Result<()> {
+    let broker = Broker::shared();
+    let topic = create_topic(&mut Client::connect(broker)?, "lines", 1);
+    let produce = format!(
+        "kafka-console-producer --bootstrap-server {broker} --topic {topic} --reader-property parse.key=true"
+    );
+    let large = format!("k\t{}\n", "x".repeat(2 << 20));
+    for (input, reason) in [("k\tv\nno key\n", "line number 2"), (&large, "MESSAGE_TOO_LARGE")] {
+        let error = run(&produce, input.as_bytes()).expect_err(reason);
+        assert!(error.to_string().contains(reason), "{error}");
+    }
+    assert_eq!(run(&format!("kelda consume {topic} -e -b {broker}"), b"")?, b"");
     Ok(())
 }
 
@@ -146,7 +177,7 @@ fn the_consumer_group_tool_does_not_reset_a_streams_group() -> Result<()> {
         "kafka-consumer-groups --bootstrap-server {broker} --group {group} --reset-offsets \
          --topic {topic} --to-earliest --execute"
     );
-    run(&reset, b"")?;
+    assert!(run(&reset, b"").is_err());
     assert_eq!(committed(&mut client, &group, &topic), 2);
     Ok(())
 }

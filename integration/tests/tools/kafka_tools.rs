@@ -37,6 +37,34 @@ use tempfile::TempDir;
 
 const LIMIT: Duration = Duration::from_secs(300);
 
+/// Adds what Kelda's tools print where Kafka's exit with 0 after an error, or with incomplete output.
+fn with_own_exit_codes(recorded: &str) -> String {
+    let with_code = |call: &str| {
+        let (command, output) = call.split_once('\n').unwrap_or((call, ""));
+        let incomplete = |why: &str| {
+            let (before, count) = call.rsplit_once('\n').expect("a count of messages");
+            let end = "kafka-console-consumer: the result is incomplete: see above\nexit 4";
+            format!("{before}\nwarning: {why}\n{count}\n{end}")
+        };
+        match command.split(' ').next() {
+            _ if output.ends_with("exit 1") => call.to_owned(),
+            Some("kafka-consumer-groups") if output.contains("Error: ") => {
+                format!("{call}\nexit 1")
+            }
+            Some("kafka-delete-records") if output.contains("error: ") => format!("{call}\nexit 1"),
+            _ if command.contains("--partition 7 --offset 0") => {
+                incomplete("the topic has no partition 7")
+            }
+            _ if command.contains("--partition 0 --offset 1000") => incomplete(
+                "words-0 has no offset 1000: the records were deleted before they were read, or \
+                 the log is shorter; continuing at offset 15",
+            ),
+            _ => call.to_owned(),
+        }
+    };
+    Vec::from_iter(recorded.trim_end().split("\n$ ").map(with_code)).join("\n$ ")
+}
+
 /// Runs the commands of a recorded transcript, and holds what they say against it. With `programs` they are those of this folder.
 fn say_the_same(broker: &Broker, transcript: &str, programs: Option<&Path>) {
     let file = repository().join("integration/tests/data").join(transcript);
@@ -50,7 +78,10 @@ fn say_the_same(broker: &Broker, transcript: &str, programs: Option<&Path>) {
     if is_recorded {
         fs::write(&file, &said).expect("written");
     }
-    let recorded = fs::read_to_string(&file).expect("recorded");
+    let mut recorded = fs::read_to_string(&file).expect("recorded");
+    if programs.is_some() && !is_recorded {
+        recorded = with_own_exit_codes(&recorded);
+    }
     let differences = tool_differences().expect("differences");
     let is_of = |kind: Kind, line: &str| {
         differences.iter().any(|difference| difference.only == kind && difference.line == line)

@@ -1,4 +1,4 @@
-//! `kelda consume` says so when its output lacks records.
+//! `kelda consume` exits with 4 when its output lacks records, and is silent otherwise.
 
 use std::io::{BufRead, BufReader, Read};
 use std::process::{Child, Command, Stdio};
@@ -44,12 +44,16 @@ impl Topic {
         command
     }
 
-    /// Asserts the values that a successful command prints, and its only warning or none.
+    /// Asserts the values that a command prints, and its only warning or none.
     #[track_caller]
     fn reads(&self, options: &str, values: &str, warning: Option<&str>) {
         let output = self.command(&format!("{options} -f %s")).output().expect("kelda runs");
         let errors = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success() && output.stdout == values.as_bytes(), "{output:?}");
+        let code = if warning.is_some() { 4 } else { 0 };
+        assert!(
+            output.status.code() == Some(code) && output.stdout == values.as_bytes(),
+            "{output:?}"
+        );
         let warnings = Vec::from_iter(errors.lines().filter(|it| it.starts_with("warning")));
         assert_eq!(warnings.len(), usize::from(warning.is_some()), "{options}: {errors}");
         assert!(errors.contains(warning.unwrap_or_default()), "{options}: {errors}");
@@ -83,6 +87,7 @@ fn an_export_names_the_offsets_behind_an_open_transaction() -> Result<()> {
     topic.reads("-e -o 2", "", Some("offsets 2 to 3 of t-0"));
     topic.reads("-e --uncommitted", "axbc", None);
     topic.reads("--until 5000", "a", None);
+    topic.reads("-e -c 1", "a", None);
     producer.end(&mut client, false);
     eventually(|| {
         ensure!(topic.kelda("consume t -e -f %s", "")? == "abc", "the marker is not written yet");
@@ -98,6 +103,7 @@ fn a_start_or_an_end_outside_the_log_is_reported() -> Result<()> {
     let lines = (1..=5).map(|it| format!("{{\"payload\":\"{}\",\"ts\":{it}000}}\n", it - 1));
     topic.kelda("produce t -J", &String::from_iter(lines))?;
     commit(&mut topic.0.connect(), "g", "t", 1);
+    commit(&mut topic.0.connect(), "ahead", "t", 9);
     assert_eq!(topic.0.connect().delete_records("t", 0, 2), (0, 2));
     for (options, values, warning) in [
         ("-e", "234", None),
@@ -111,20 +117,20 @@ fn a_start_or_an_end_outside_the_log_is_reported() -> Result<()> {
         ("-e -c 2", "23", None),
         ("-c 2", "23", None),
         ("-e -c 0 -g h", "", None),
+        ("-e -g ahead", "234", Some("the group's offset 9 is beyond the end")),
+        ("-e --grep x", "", None),
     ] {
         topic.reads(options, values, warning);
     }
-    for (count, is_partial) in [(2, true), (3, false)] {
-        let errors = topic.command(&format!("-e -J -c {count}")).output()?.stderr;
-        assert_eq!(String::from_utf8(errors)?.contains("--count ended the output"), is_partial);
-    }
+    let output = topic.command("-e -J -c 2").output()?;
+    assert!(output.status.success() && output.stderr.is_empty(), "{output:?}");
     Ok(())
 }
 
 #[test]
 fn records_that_are_deleted_ahead_of_the_reader_are_reported() -> Result<()> {
     for (options, code, expected) in
-        [("-e", 1, "the output is incomplete"), ("-r -c 2000", 0, "continuing at offset 4000")]
+        [("-e", 1, "the output is incomplete"), ("-r -c 2000", 4, "continuing at offset 4000")]
     {
         let topic = Topic::new(1);
         let running = topic.stalled(options)?;
@@ -157,7 +163,7 @@ fn a_matching_topic_that_is_deleted_during_an_export_is_reported() -> Result<()>
         Ok(())
     })?;
     let (status, errors) = finish(running)?;
-    assert!(status == Some(0) && errors.contains("t was deleted before all of it"), "{errors}");
+    assert!(status == Some(4) && errors.contains("t was deleted before all of it"), "{errors}");
     Ok(())
 }
 

@@ -20,6 +20,7 @@ use serde_json::{Value, json};
 
 use super::rules::Resource;
 use super::{Operations, Resources, applying, object, principal, warn_of_names};
+use crate::gaps::Gaps;
 use crate::group::table;
 use crate::say;
 
@@ -213,8 +214,9 @@ impl Explain {
         };
         let answers: Vec<_> = questions.into_iter().map(judge).collect();
         print(&answers, json);
+        let gaps = Gaps::default();
         if self.host.is_none() && depends_on_host {
-            errln!("kelda: the principal has ACLs for particular hosts; --host applies them");
+            gaps.report("the principal has ACLs for particular hosts; --host applies them");
         }
         let is_allowed = answers.iter().all(|(.., verdict)| verdict.is_allowed == Some(true));
         if !is_allowed && settings.super_users.is_none() {
@@ -224,7 +226,7 @@ impl Explain {
             );
         }
         let is_check = self.operations.has_role() || !self.operations.operation.is_empty();
-        if is_check && !is_allowed { Err(CliError::Said) } else { Ok(()) }
+        if is_check && !is_allowed { Err(CliError::Said) } else { gaps.check() }
     }
 }
 

@@ -13,6 +13,7 @@ use kelda_tiered::{Catalog, Record, Segment, SegmentId, State, TopicIdPartition}
 use protocol_compat::ids::Offset;
 
 use super::report::{Cause, Orphan};
+use crate::gaps::Gaps;
 
 const FETCH_WAIT: Duration = Duration::from_millis(100);
 
@@ -88,7 +89,7 @@ impl Inventory {
     }
 
     /// Reads the metadata topic from the previous call's end to its current end.
-    pub(super) fn read(&mut self, reader: &mut Reader) -> Result<(), CliError> {
+    pub(super) fn read(&mut self, reader: &mut Reader, gaps: &Gaps) -> Result<(), CliError> {
         for index in 0..reader.partition_count() {
             let (start, end) =
                 (reader.offset_at(index, EARLIEST)?, reader.offset_at(index, LATEST)?);
@@ -102,7 +103,9 @@ impl Inventory {
                     Ok(record) => self.apply(&record),
                     // A segment that this record describes then shows as an orphan or a gap.
                     Err(error) => {
-                        errln!("warning: skipped offset {offset} of {TOPIC}-{index}: {error}")
+                        gaps.report(&format!(
+                            "skipped offset {offset} of {TOPIC}-{index}: {error}"
+                        ));
                     }
                 }
                 Ok(ControlFlow::Continue(()))

@@ -34,6 +34,7 @@ use tokio::runtime::{Builder, Runtime};
 use self::inventory::Inventory;
 use self::report::{Cause, Fault, Orphan, Problem, Report};
 use crate::consent::Acts;
+use crate::gaps::Gaps;
 use crate::{counted, node_config, say};
 
 /// The segments that are checked at the same time.
@@ -82,7 +83,8 @@ fn place(partition: &TopicIdPartition) -> Place {
 impl Verify {
     pub(crate) fn run(self) -> Result<(), CliError> {
         let (store, connect, runtime) = (self.open()?, self.connect.load()?, runtime()?);
-        let (consent, compare) = (self.acts.consent(), || self.compare(&runtime, &store, &connect));
+        let (consent, gaps) = (self.acts.consent(), Gaps::default());
+        let compare = || self.compare(&runtime, &store, &connect, &gaps);
         let mut report =
             consent.confirm_plan(compare()?, compare, |it| self.preview(&store, it))?;
         let count = self.deletable(&report).len();
@@ -96,7 +98,7 @@ impl Verify {
         }
         deletion.map_err(failed)?;
         match report.problems.len() {
-            0 => Ok(()),
+            0 => gaps.check(),
             count => {
                 let kept = if self.delete_orphans { ", so no orphan was deleted" } else { "" };
                 Err(CliError::Unhealthy(format!("found {}{kept}", counted(count, "problem"))))
@@ -150,6 +152,7 @@ impl Verify {
         runtime: &Runtime,
         store: &Store,
         connect: &Connect,
+        gaps: &Gaps,
     ) -> Result<Report, CliError> {
         // A wrong address fails before the listing, which can outlast an idle connection.
         drop(connect.client()?);
@@ -161,7 +164,7 @@ impl Verify {
             Err(CliError::NotFound(_)) => None,
             reader => Some(reader?),
         };
-        metadata.iter_mut().try_for_each(|reader| inventory.read(reader))?;
+        metadata.iter_mut().try_for_each(|reader| inventory.read(reader, gaps))?;
         match (&self.topic, inventory.topics()) {
             (Some(topic), known) if known.is_empty() && before.is_empty() => {
                 return Err(connect::not_found(&mut connect.client()?, topic));
@@ -174,7 +177,7 @@ impl Verify {
         let checks = self.check_segments(store, &inventory, &before, &mut report);
         let faults = runtime.block_on(checks).map_err(failed)?;
 
-        metadata.iter_mut().try_for_each(|reader| inventory.read(reader))?;
+        metadata.iter_mut().try_for_each(|reader| inventory.read(reader, gaps))?;
         let after = offsets(connect, &names, EARLIEST)?;
         for (partition, segment, fault) in faults {
             let is_needed =

@@ -6,15 +6,18 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use kelda_client::connect::{ConnectArgs, Failure, retry};
 use kelda_client::consumer::Found;
-use kelda_client::registry::{Registry, RegistryArgs, Side};
+use kelda_client::registry::{Decoded, Registry, RegistryArgs, Side};
 use kelda_client::{CliError, escape};
 use kelda_serdes::split_prefix;
 
 use crate::encoding::Encoding;
-use crate::format::Shown;
+use crate::format::{Format, Origin, Shown};
+use crate::gaps::Gaps;
 
 /// After this time, a schema id that was unknown is requested again.
 const FAILURES_CACHED_FOR: Duration = Duration::from_secs(30);
+/// The different reports that one command prints.
+const REPORTS_MAX: usize = 100;
 
 #[derive(Debug, Args)]
 pub(super) struct DecodeArgs {
@@ -31,26 +34,37 @@ pub(super) struct DecodeArgs {
     registry: RegistryArgs,
 }
 
-pub(super) struct Decoder {
+pub(super) struct Decoder<'a> {
     /// For keys and for values. `None` decides by the data.
     encodings: [Option<Encoding>; 2],
     registry: Option<Registry<'static>>,
     patience: Duration,
     refreshed: Instant,
-    /// The warnings that were printed.
-    warned: BTreeSet<String>,
+    gaps: &'a Gaps,
+    /// The subjects of the reports that were printed.
+    reported: BTreeSet<String>,
     /// The records with a key or value that could not be decoded.
     pub(super) failures: u64,
 }
 
 impl DecodeArgs {
-    pub(super) fn open(
+    /// For keys and for values, whether no option names their format.
+    pub(super) fn is_unspecified(&self) -> [bool; 2] {
+        [self.key_format.is_none(), self.value_format.is_none()]
+    }
+
+    /// Keys and values stay as they are unless they are `needed`.
+    pub(super) fn open<'a>(
         &self,
         connect: &ConnectArgs,
         patience: Duration,
-    ) -> Result<Decoder, CliError> {
+        needed: [bool; 2],
+        gaps: &'a Gaps,
+    ) -> Result<Decoder<'a>, CliError> {
         let default = (!self.decode && !self.registry.is_given()).then_some(Encoding::Text);
-        let encodings = [self.key_format.or(default), self.value_format.or(default)];
+        let formats = [self.key_format, self.value_format];
+        let encodings = [0, 1]
+            .map(|at| if needed[at] { formats[at].or(default) } else { Some(Encoding::Text) });
         let has_schemas = encodings.iter().any(|it| matches!(it, None | Some(Encoding::Schema)));
         let registry = has_schemas.then(|| self.registry.open(connect)).transpose()?;
         Ok(Decoder {
@@ -58,13 +72,14 @@ impl DecodeArgs {
             registry,
             patience,
             refreshed: Instant::now(),
-            warned: BTreeSet::new(),
+            gaps,
+            reported: BTreeSet::new(),
             failures: 0,
         })
     }
 }
 
-impl Decoder {
+impl Decoder<'_> {
     /// The key and the value. Undecodable data is reported; only a failure of the registry itself
     /// is an error.
     pub(super) fn record(
@@ -101,10 +116,44 @@ impl Decoder {
         Ok(shown)
     }
 
+    /// Names the fields that the output of a record lacks, at the first record that has each.
+    pub(super) fn report_dropped(
+        &mut self,
+        topic: &str,
+        found: &Found<'_>,
+        shown: &[Shown; 2],
+        format: &Format,
+    ) {
+        for side in Side::BOTH {
+            let Shown::Decoded { schema: Some(origin), .. } = &shown[side as usize] else {
+                continue;
+            };
+            for field in origin.dropped.iter().filter(|_| format.prints(side)) {
+                let text = format!(
+                    "the output lacks {field}, which schema {} does not declare",
+                    origin.id
+                );
+                if self.is_new(&text) {
+                    let (part, offset) = (side.name(), found.record.offset);
+                    self.gaps.report(&format!(
+                        "{text}, first in the {part} at offset {offset} of {topic}-{}; an export \
+                         without --decode keeps it",
+                        found.partition
+                    ));
+                }
+            }
+        }
+    }
+
+    fn is_new(&mut self, text: &str) -> bool {
+        !self.reported.contains(text)
+            && self.reported.len() < REPORTS_MAX
+            && self.reported.insert(text.to_owned())
+    }
+
     fn warn(&mut self, text: String) {
-        if !self.warned.contains(&text) {
-            errln!("warning: {}", escape::line(&text));
-            self.warned.insert(text);
+        if self.is_new(&text) {
+            self.gaps.report(&text);
         }
     }
 
@@ -147,7 +196,8 @@ impl Decoder {
                 retry(self.patience, || match registry.decode(data, Some(&subject)) {
                     Ok(decoded) => {
                         ambiguous_id = decoded.is_ambiguous.then_some(decoded.id);
-                        Ok(Ok((decoded.json, Some((decoded.id, decoded.format)))))
+                        let Decoded { id, record_type, json, dropped, .. } = decoded;
+                        Ok(Ok((json, Some(Origin { id, record_type, dropped }))))
                     }
                     // A missing ACL must not make a group commit past all of its records.
                     Err(error) if error.is_about_data() && error.status() != Some(403) => {

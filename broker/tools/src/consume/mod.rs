@@ -16,15 +16,17 @@ use kelda_client::clock::wall_clock;
 use kelda_client::connect::{Connect, ConnectArgs};
 use kelda_client::consumer::{EARLIEST, LATEST, Position, Reader};
 use kelda_client::error::CliError;
+use kelda_client::registry::Side;
 use kelda_client::transport::raise_file_limit;
 use rustix::fs::{FileType, fstat};
 
 use self::decode::DecodeArgs;
-use self::omissions::{Omissions, warn};
+use self::omissions::Omissions;
 use self::poll_loop::{Limits, PollLoop, write_failed};
 use self::select::Selector;
 use self::subscription::Subscription;
-use crate::format::{Format, has_binary};
+use crate::format::Format;
+use crate::gaps::Gaps;
 use crate::group::Membership;
 use crate::progress::Progress;
 use crate::stock::pattern::Pattern;
@@ -83,7 +85,8 @@ pub(super) struct Consume {
     #[arg(long, value_name = "TEXT")]
     grep: Option<String>,
     /// Print only records whose fields match, such as 'value.customer.id = 42 and key != "eu"'.
-    /// Operators: = != < <= > >= contains. Data with a schema also needs --decode.
+    /// Operators: = != < <= > >= contains. Data with a schema also needs --decode, and is compared
+    /// by its types: a time takes the forms of --since.
     #[arg(long = "where", short = 'w', value_name = "CONDITIONS")]
     conditions: Option<String>,
     #[command(flatten)]
@@ -135,14 +138,19 @@ fn uncommitted_offset(reader: &mut Reader, partition: i32, time: i64) -> Result<
 }
 
 /// Where a group continues. After a restore, its offset may lie beyond the end of the log.
-fn resume(reader: &mut Reader, partition: i32, offset: i64) -> Result<Start, CliError> {
+fn resume(
+    reader: &mut Reader,
+    partition: i32,
+    offset: i64,
+    gaps: &Gaps,
+) -> Result<Start, CliError> {
     if offset <= uncommitted_offset(reader, partition, LATEST)? {
         return Ok(Start::At(offset));
     }
     let name = format!("{}-{partition}", reader.topic());
-    errln!(
-        "kelda: the group's offset {offset} is beyond the end of {name}; reading from the start"
-    );
+    gaps.report(&format!(
+        "the group's offset {offset} is beyond the end of {name}; reading from the start"
+    ));
     Ok(Start::Beginning)
 }
 
@@ -156,10 +164,12 @@ impl Consume {
         }
         let [text, conditions] =
             [&self.grep, &self.conditions].map(|it| it.as_deref().unwrap_or_default());
-        let mut selector = Selector::new(text, conditions)?;
+        let gaps = &Gaps::default();
+        let mut selector = Selector::new(text, conditions, self.decoding.is_unspecified(), gaps)?;
         let connect = self.connect.load()?;
         let mut reading = self.subscribe(&connect)?;
-        let mut decoder = self.decoding.open(&self.connect, connect.patience())?;
+        let needed = Side::BOTH.map(|side| format.prints(side) || selector.reads(side));
+        let mut decoder = self.decoding.open(&self.connect, connect.patience(), needed, gaps)?;
         let connect = Connect { timeout: connect.timeout.max(JOIN_TIMEOUT_SECONDS), ..connect };
         let member = self.group.as_ref().map(|it| Membership::new(&connect, it)).transpose()?;
         let initial: BTreeMap<_, _> = reading
@@ -168,7 +178,6 @@ impl Consume {
             .map(|it| (it.topic().to_owned(), it.partition_count()))
             .collect();
         let searches = !self.exit && (self.regex || member.is_some());
-        let mut must_warn = self.json_lines;
         let mut omissions = Omissions::default();
         let is_until_future = self.until.is_some_and(|until| until > wall_clock().0);
         // A pipe may lead to the same terminal.
@@ -183,29 +192,22 @@ impl Consume {
                 metadata_age: if searches { METADATA_AGE } else { Duration::MAX },
                 commits: true,
             },
+            gaps,
             |reader, partition, committed| {
                 // All records of a partition that appeared after the start are new.
                 let is_new = initial.get(reader.topic()).is_none_or(|count| partition >= *count);
                 let start = if is_new { Start::Beginning } else { self.offset };
-                let start = committed.map_or(Ok(start), |it| resume(reader, partition, it))?;
-                reader.report_resets();
-                self.position(reader, partition, start, &mut omissions)
+                let start =
+                    committed.map_or(Ok(start), |it| resume(reader, partition, it, gaps))?;
+                self.position(reader, partition, start, &mut omissions, gaps)
             },
             |out, topic, found| {
                 let shown = decoder.record(topic, found)?;
                 progress.advance();
-                if !selector.selects(found.record, &shown) {
+                if !selector.selects(found.record, &shown)? {
                     return Ok(false);
                 }
-                if must_warn && has_binary(found.record, &shown) {
-                    must_warn = false;
-                    errln!(
-                        "warning: the record at offset {} of partition {} is not UTF-8: for such \
-                         records, only key_base64, payload_base64 and headers_base64 are exact",
-                        found.record.offset,
-                        found.partition
-                    );
-                }
+                decoder.report_dropped(topic, found, &shown, &format);
                 format.write(out, topic, found, &shown).map(|()| true).map_err(write_failed)
             },
         );
@@ -217,34 +219,25 @@ impl Consume {
             return Ok(());
         }
         if self.exit && ended.is_err() && printing.printed > 0 {
-            warn(&format!(
-                "the output is incomplete: it has {}",
-                counted(printing.printed, "record")
-            ));
+            let count = counted(printing.printed, "record");
+            gaps.report(&format!("the output is incomplete: it has {count}"));
         }
         ended?;
-        printing.exit_if_signalled();
-        if printing.is_uncommitted {
-            return Err(CliError::Said);
-        }
+        printing.finish()?;
+        let has_all = self.count == Some(printing.printed);
         drop(printing);
-        if self.exit && reading.readers.iter().any(Reader::has_more) {
-            // Whoever reads an export later does not see the option.
-            if self.json_lines || is_export {
-                warn("--count ended the output before the end of the log");
-            }
-        } else if self.exit && self.count != Some(0) {
-            omissions
-                .at_end(&reading.readers, self.group.as_deref())
-                .iter()
-                .for_each(|it| warn(it));
+        if self.exit && !has_all {
+            let omissions = omissions.at_end(&reading.readers, self.group.as_deref());
+            omissions.iter().for_each(|it| gaps.report(it));
             if is_until_future {
-                warn("--until is in the future, so the output ends at the current end of the log");
+                gaps.report(
+                    "--until is in the future, so the output ends at the current end of the log",
+                );
             }
         }
         selector.finish();
         match decoder.failures {
-            0 => Ok(()),
+            0 => gaps.check(),
             count => Err(CliError::Failed(format!(
                 "{} could not be decoded; the output has the data in base64",
                 counted(count, "record")
@@ -292,6 +285,7 @@ impl Consume {
         partition: i32,
         start: Start,
         omissions: &mut Omissions,
+        gaps: &Gaps,
     ) -> Result<Position, CliError> {
         let name = format!("{}-{partition}", reader.topic());
         // The high watermark is read first, so that only an open transaction makes the end lower.
@@ -310,12 +304,14 @@ impl Consume {
             Start::At(offset) => {
                 let first = at(EARLIEST)?;
                 if offset < first {
-                    warn(&format!(
+                    gaps.report(&format!(
                         "offsets {offset} to {} of {name} were deleted; starting at offset {first}",
                         first - 1
                     ));
                 } else if let Some(end) = high_watermark.filter(|end| offset > *end) {
-                    warn(&format!("offset {offset} is beyond the end of {name}, which is {end}"));
+                    gaps.report(&format!(
+                        "offset {offset} is beyond the end of {name}, which is {end}"
+                    ));
                 }
                 offset.max(first)
             }
@@ -326,7 +322,7 @@ impl Consume {
             Start::Time(time) => {
                 let next = at(time)?;
                 if next > 0 && next == at(EARLIEST)? && next < at(LATEST)? {
-                    warn(&format!(
+                    gaps.report(&format!(
                         "{name} has no record before the start time, and its offsets below {next} \
                          were deleted: some of those may have been in the requested time"
                     ));

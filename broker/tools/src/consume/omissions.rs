@@ -1,15 +1,9 @@
-//! Tells on standard error why the output of `kelda consume` lacks records that the user asked for.
+//! Finds out why the output of `kelda consume` lacks records that the user asked for.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 use kelda_client::consumer::Reader;
-
-use crate::progress::without_line;
-
-pub(super) fn warn(text: &str) {
-    without_line(|| errln!("warning: {text}"));
-}
 
 /// The omissions that are reported after the last record, where the user sees them.
 #[derive(Default)]
@@ -40,10 +34,9 @@ impl Omissions {
             let (assigned, all) = (reader.positions.len(), reader.partition_count());
             if i32::try_from(assigned).is_ok_and(|assigned| assigned < all) {
                 warnings.push(format!(
-                    "the output covers {assigned} of the {all} partitions of {}: group {} has \
+                    "the output covers {assigned} of the {all} partitions of {}: group {group} has \
                      assigned the rest to its other members",
                     reader.topic(),
-                    kelda_client::escape::line(group)
                 ));
             }
         }

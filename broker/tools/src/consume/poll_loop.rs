@@ -15,8 +15,8 @@ use kelda_client::consumer::{Found, Position, Reader};
 use kelda_client::error::CliError;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::omissions::warn;
 use super::subscription::Subscription;
+use crate::gaps::Gaps;
 use crate::group::Membership;
 
 /// How long one round of Fetch requests waits for records.
@@ -61,6 +61,7 @@ pub(crate) struct Limits {
 
 pub(crate) struct PollLoop<'a> {
     limits: Limits,
+    gaps: &'a Gaps,
     seek: Box<Seek<'a>>,
     print: Box<Print<'a>>,
     out: Output,
@@ -68,7 +69,7 @@ pub(crate) struct PollLoop<'a> {
     /// The printed and the skipped records.
     consumed: u64,
     /// Whether the coordinator rejected the latest commit.
-    pub(crate) is_uncommitted: bool,
+    is_uncommitted: bool,
     /// Whether a heartbeat failed during a poll.
     must_join: Arc<AtomicBool>,
     /// The signal that ends the loop, or 0.
@@ -84,6 +85,7 @@ impl<'a> PollLoop<'a> {
     /// `print` writes a record of the named topic, or returns false to skip it.
     pub(crate) fn new(
         limits: Limits,
+        gaps: &'a Gaps,
         seek: impl FnMut(&mut Reader, i32, Option<i64>) -> Result<Position, CliError> + 'a,
         print: impl FnMut(&mut Output, &str, &Found<'_>) -> Result<bool, CliError> + 'a,
     ) -> Self {
@@ -91,6 +93,7 @@ impl<'a> PollLoop<'a> {
         let (seek, print) = (Box::new(seek), Box::new(print));
         Self {
             limits,
+            gaps,
             seek,
             print,
             out,
@@ -107,10 +110,12 @@ impl<'a> PollLoop<'a> {
         self.signal = signal_to_end();
     }
 
-    pub(crate) fn exit_if_signalled(&self) {
+    /// Exits after a signal, and fails if the last commit was rejected.
+    pub(crate) fn finish(&self) -> Result<(), CliError> {
         if let signal @ 1.. = self.signal.load(Ordering::Relaxed) {
             std::process::exit(128 + signal);
         }
+        if self.is_uncommitted { Err(CliError::Said) } else { Ok(()) }
     }
 
     /// Whether the reader of standard output has left, as after `| head`.
@@ -208,7 +213,9 @@ impl<'a> PollLoop<'a> {
                 Err(CliError::NotFound(_)) if may_return => {
                     if self.limits.exits_at_end {
                         let topic = reader.topic();
-                        warn(&format!("topic {topic} was deleted before all of it was read"));
+                        self.gaps.report(&format!(
+                            "topic {topic} was deleted before all of it was read"
+                        ));
                     }
                     reader.positions.clear();
                 }
@@ -229,6 +236,7 @@ impl<'a> PollLoop<'a> {
             Ok(if self.must_pause() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
         });
         let flushed = self.out.flush().map_err(write_failed);
+        reader.resets().iter().for_each(|it| self.gaps.report(it));
         for (partition, earlier) in before {
             // The reader drops finished partitions, and skips the rest of a batch after the end.
             let position = reader.positions.entry(partition).or_insert(earlier);

@@ -64,6 +64,9 @@ enum Level {
     Fail,
 }
 
+/// Begins the text of each finding whose check did not run.
+const NOT_CHECKED: &str = "not checked";
+
 /// The name of a check. Scripts select findings by it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Check(&'static str);
@@ -166,7 +169,10 @@ impl Doctor {
         if !self.json {
             say!("{summary}");
         }
-        Ok(())
+        match findings.iter().filter(|it| it.text.starts_with(NOT_CHECKED)).count() {
+            0 => Ok(()),
+            count => Err(CliError::Incomplete(format!("{} did not run", counted(count, "check")))),
+        }
     }
 
     fn load(&self) -> Result<BrokerConfig, ConfigError> {

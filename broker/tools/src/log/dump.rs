@@ -16,6 +16,7 @@ use protocol_compat::batch::{BATCH_OVERHEAD_BYTES, BatchHeader, Record, Timestam
 use protocol_compat::compression::Codec;
 use storage::format::{marker, offset_index, producer_snapshot, time_index, txn_index};
 
+use crate::gaps::Gaps;
 use crate::output::{exit_at_closed_pipe, payload, print_raw};
 use crate::say;
 
@@ -46,7 +47,9 @@ pub(crate) struct DumpLog {
 impl DumpLog {
     pub(crate) fn run(self) -> Result<(), CliError> {
         exit_at_closed_pipe();
-        self.files.iter().try_for_each(|file| self.options.dump(file))
+        let gaps = Gaps::default();
+        self.files.iter().try_for_each(|file| self.options.dump(file, &gaps))?;
+        gaps.check()
     }
 }
 
@@ -88,16 +91,16 @@ pub(super) fn is_supported(path: &Path) -> bool {
 }
 
 impl DumpOptions {
-    pub(super) fn dump(&self, path: &Path) -> Result<(), CliError> {
+    pub(super) fn dump(&self, path: &Path, gaps: &Gaps) -> Result<(), CliError> {
         say!("Dumping {}", path.display());
         let dumped = match path.extension().and_then(|extension| extension.to_str()) {
-            Some("log" | "checkpoint") => self.segment(path),
+            Some("log" | "checkpoint") => self.segment(path, gaps),
             Some("index") => self.offset_index(path),
             Some("timeindex") => self.time_index(path),
             Some("txnindex") => transaction_index(path),
             Some("snapshot") => producers(path),
             _ => {
-                errln!("Ignoring unknown file {}", path.display());
+                gaps.report(&format!("Ignoring unknown file {}", path.display()));
                 Ok(())
             }
         };
@@ -111,7 +114,7 @@ impl DumpOptions {
             || self.share_group_state_decoder
     }
 
-    fn segment(&self, path: &Path) -> Dumped {
+    fn segment(&self, path: &Path, gaps: &Gaps) -> Dumped {
         let file = File::open(path)?;
         let stem = path.file_stem().unwrap_or_default().to_string_lossy();
         match stem.split('-').map(str::parse::<i64>).collect::<Vec<_>>()[..] {
@@ -120,37 +123,46 @@ impl DumpOptions {
             _ => {}
         }
         let size = file.metadata()?.len().min(self.max_bytes.unwrap_or(u64::MAX));
-        let mut position = 0;
+        let (mut position, mut is_whole) = (0, true);
         while let Some(header) = header_at(&file, position, size)? {
             let mut bytes = vec![0; header.batch_size()];
             file.read_exact_at(&mut bytes, position)?;
             say!("{}", batch_line(&header, position, header.crc_matches(&bytes)));
-            if (self.deep_iteration || self.prints_data())
-                && let Err(error) = self.records(&header, &bytes.into())
-            {
-                say!("| the records cannot be read: {error}");
+            if self.deep_iteration || self.prints_data() {
+                is_whole &= self.records(&header, &bytes.into()).unwrap_or_else(|error| {
+                    say!("| the records cannot be read: {error}");
+                    false
+                });
             }
             position += header.batch_size() as u64;
         }
         if position < size && self.max_bytes.is_none() {
             let name = path.file_name().unwrap_or_default().display();
             say!("Found {} invalid bytes at the end of {name}", size - position);
+            is_whole &= has_only_zeros(&file, position)?;
+        }
+        if !is_whole {
+            gaps.report(&format!("a part of {} cannot be read", path.display()));
         }
         Ok(())
     }
 
-    fn records(&self, header: &BatchHeader, batch: &Bytes) -> Dumped {
+    /// Returns whether the decoder could read each record.
+    fn records(&self, header: &BatchHeader, batch: &Bytes) -> Dumped<bool> {
+        let mut is_whole = true;
         for record in records(batch, BATCH_BYTES_MAX)? {
             let (record, mut line) = (record?, String::new());
             if !self.skip_record_metadata {
                 line += &record_metadata(header, batch, &record);
             }
             if self.prints_data() && !header.attributes.is_control() {
-                line += &self.contents(&record).unwrap_or_else(|error| format!(" error: {error}"));
+                let contents = self.contents(&record);
+                is_whole &= contents.is_ok();
+                line += &contents.unwrap_or_else(|error| format!(" error: {error}"));
             }
             print_raw(&payload(format!("|{line}").as_bytes()));
         }
-        Ok(())
+        Ok(is_whole)
     }
 
     fn contents(&self, record: &Record) -> Dumped<String> {
@@ -230,6 +242,18 @@ fn segment_of(index: &Path) -> Dumped<(i64, File, u64)> {
         .map_err(|error| format!("cannot open its segment: {error}"))?;
     let size = log.metadata()?.len();
     Ok((base.ok_or("the file name is not an offset")?, log, size))
+}
+
+/// Whether the rest of the file is preallocated space.
+fn has_only_zeros(file: &File, mut position: u64) -> Dumped<bool> {
+    let mut bytes = vec![0; 1 << 20];
+    loop {
+        match file.read_at(&mut bytes, position)? {
+            0 => return Ok(true),
+            count if bytes[..count].iter().any(|byte| *byte != 0) => return Ok(false),
+            count => position += count as u64,
+        }
+    }
 }
 
 /// `None` if no complete batch starts at `position`.

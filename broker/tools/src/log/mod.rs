@@ -22,6 +22,7 @@ use uuid::Uuid;
 
 use self::dump::DumpOptions;
 use crate::consent::{Acts, Consent, Plans};
+use crate::gaps::Gaps;
 use crate::progress::Progress;
 use crate::{counted, owner, say};
 
@@ -258,20 +259,27 @@ fn segments(dir: &Path) -> Result<Vec<PathBuf>, CliError> {
 }
 
 fn dump(path: &Path, options: &DumpOptions) -> Result<(), CliError> {
+    let gaps = &Gaps::default();
     if path.is_file() {
         if !dump::is_supported(path) {
             return Err(CliError::NotFound(format!("{} holds no log", path.display())));
         }
-        return options.dump(path);
+        return options.dump(path, gaps).and_then(|()| gaps.check());
     }
     let target = Target::open(path, false)?;
-    if target.needed_replay {
-        errln!("warning: {REPLAY_ADVICE}");
+    // No journal has records for a directory that was set aside.
+    let live = target.log_dir.partitions().map_err(failed)?;
+    if target.partitions.iter().any(|dir| live.contains(dir)) {
+        if target.needed_replay {
+            gaps.report(REPLAY_ADVICE);
+        } else if !set_aside::unreplayed(&target.root).is_empty() {
+            gaps.report("the dump lacks the records that were not replayed");
+        }
     }
     for dir in target.partitions {
-        segments(&dir)?.iter().try_for_each(|segment| options.dump(segment))?;
+        segments(&dir)?.iter().try_for_each(|segment| options.dump(segment, gaps))?;
     }
-    Ok(())
+    gaps.check()
 }
 
 fn verify(target: &Target) -> Result<(), CliError> {

@@ -24,6 +24,8 @@ pub(super) struct Report {
     pub(super) blockers: Vec<String>,
     pub(super) warnings: Vec<String>,
     pub(super) steps: Vec<String>,
+    /// The log directories that could not be read.
+    pub(super) unchecked: usize,
 }
 
 pub(super) fn report(cluster: &ClusterFacts, node: &NodeFacts) -> Report {
@@ -251,9 +253,12 @@ impl Report {
     ) {
         let path = directory.path.display();
         match &directory.identity {
-            Err(reason) => self.warnings.push(format!(
-                "{path} was not checked ({reason}): run this command on the node, as Kafka's user"
-            )),
+            Err(reason) => {
+                self.unchecked += 1;
+                self.warnings.push(format!(
+                    "{path} was not checked ({reason}): run this command on the node, as Kafka's user"
+                ));
+            }
             Ok(found) if found.cluster_id != cluster.id || found.node_id != config.node_id => {
                 let (node, cluster) = (found.node_id, &found.cluster_id);
                 self.blockers.push(format!("{path} belongs to node {node} of cluster {cluster}"));

@@ -42,7 +42,8 @@ impl Migrate {
         let Action::Check { file, json } = self.action;
         let node = NodeFacts::read(&file)?;
         let cluster = ClusterFacts::read(&mut Cluster::connect(&self.connect.load()?)?)?;
-        let Report { summary, blockers, warnings, steps } = findings::report(&cluster, &node);
+        let Report { summary, blockers, warnings, steps, unchecked } =
+            findings::report(&cluster, &node);
         if json {
             let report = json!({
                 "summary": summary, "blockers": blockers, "warnings": warnings, "steps": steps,
@@ -54,10 +55,11 @@ impl Migrate {
             print("Warnings", &warnings, |_| "-".to_owned());
             print("Steps", &steps, |number| format!("{number}."));
         }
-        if blockers.is_empty() {
-            return Ok(());
+        match (blockers.len(), unchecked) {
+            (0, 0) => Ok(()),
+            (0, _) => Err(CliError::Incomplete("a log directory was not checked".to_owned())),
+            (count, _) => Err(CliError::Failed(format!("found {}", counted(count, "blocker")))),
         }
-        Err(CliError::Failed(format!("found {}", counted(blockers.len(), "blocker"))))
     }
 }
 

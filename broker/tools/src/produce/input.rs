@@ -24,11 +24,14 @@ pub(super) struct Input<'a> {
 
 /// Whether the input cannot be read twice.
 pub(super) fn is_pipe(path: &Path) -> bool {
-    path == Path::new("-") || (path.exists() && !path.is_file() && !path.is_dir())
+    if path == Path::new("-") {
+        return encoding::redirected_file().is_none();
+    }
+    path.exists() && !path.is_file() && !path.is_dir()
 }
 
 impl Input<'_> {
-    fn paths(&self) -> impl Iterator<Item = &Path> {
+    pub(super) fn paths(&self) -> impl Iterator<Item = &Path> {
         self.files
             .iter()
             .map(PathBuf::as_path)

@@ -5,7 +5,9 @@ mod export;
 mod input;
 mod limits;
 mod replay;
+mod retention;
 
+use std::cell::Cell;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
@@ -21,6 +23,7 @@ use self::encode::{EncodeArgs, Encoder};
 use self::input::Input;
 use self::limits::Limits;
 use self::replay::Replay;
+use self::retention::Retention;
 use crate::counted;
 use crate::encoding::{self, Encoding};
 use crate::progress::Progress;
@@ -46,6 +49,9 @@ pub(super) struct Produce {
     /// Send one record for each line of the files.
     #[arg(long, short, conflicts_with = "json_lines")]
     lines: bool,
+    /// Send each file as one record, also if its name ends with .csv, .tsv, .jsonl or .ndjson.
+    #[arg(long, requires = "files", conflicts_with_all = ["lines", "json_lines", "key_delimiter"])]
+    whole_files: bool,
     /// Split lines at LF only, and keep CR, a byte order mark and UTF-16 unchanged.
     #[arg(long)]
     raw: bool,
@@ -73,6 +79,12 @@ pub(super) struct Produce {
     /// With --json, partition by key instead of keeping each record's partition.
     #[arg(long, requires = "json_lines", conflicts_with = "partition")]
     repartition: bool,
+    /// With --json, keep each record's partition although producers will send its key to another.
+    #[arg(long, requires = "json_lines", conflicts_with_all = ["partition", "repartition"])]
+    keep_partitions: bool,
+    /// With --json, also write records that the topic's retention deletes at once.
+    #[arg(long, requires = "json_lines")]
+    accept_expired: bool,
     /// With --json, give the records the current time, so that their retention starts again.
     #[arg(long, requires = "json_lines")]
     new_timestamps: bool,
@@ -131,11 +143,12 @@ impl Produce {
         let encoders = self.encoding.open(&self.connect, &self.topic)?;
         // The input is checked first, because opening the sender may create the topic.
         let mut sender = None;
-        let is_unopened = std::cell::Cell::new(false);
+        let is_unopened = Cell::new(false);
         let open =
             || Sender::open(&connect, &self.topic, options).inspect_err(|_| is_unopened.set(true));
         let has_lines = |path: &PathBuf| path.is_file() && has_several_values(path);
-        let is_json_lines = encoders[1].encoding.is_json() && self.files.iter().all(has_lines);
+        let is_json_lines =
+            !self.whole_files && encoders[1].encoding.is_json() && self.files.iter().all(has_lines);
         let result = if self.json_lines {
             self.replay(&connect, Replay::new(&self, &headers, &encoders), &mut sender, open)
         } else if self.lines || self.files.is_empty() || is_json_lines {
@@ -151,10 +164,12 @@ impl Produce {
     }
 
     fn input(&self, connect: &Connect) -> Input<'_> {
-        let has_files = self.files.iter().any(|it| it.is_file());
-        let limits = has_files.then(|| Limits::of(connect, &self.topic, self.compression));
-        let limits = limits.flatten().unwrap_or_default();
-        Input { files: &self.files, is_raw: self.raw, shows_progress: !self.quiet, limits }
+        let (files, limits) = (&self.files, Limits::default());
+        let mut input = Input { files, is_raw: self.raw, shows_progress: !self.quiet, limits };
+        if !input.paths().all(input::is_pipe) {
+            input.limits = Limits::of(connect, &self.topic, self.compression).unwrap_or_default();
+        }
+        input
     }
 
     fn send_lines(
@@ -168,7 +183,7 @@ impl Produce {
         let keeps_blank_lines = self.raw || self.key_delimiter.is_none();
         // Blank text is neither JSON nor a number, but with -Z it is a tombstone.
         let needs_text = encoders[1].encoding.is_json() && !self.null;
-        let mut has_key = false;
+        let has_key = Cell::new(false);
         let mut parse = |line: &[u8]| {
             if (line.is_empty() && !keeps_blank_lines)
                 || (needs_text && line.trim_ascii().is_empty())
@@ -176,16 +191,20 @@ impl Produce {
                 return Ok(None);
             }
             let record = encoded(self.line(line, headers), encoders)?;
-            has_key |= record.key.is_some();
+            has_key.set(has_key.get() || record.key.is_some());
             Ok(Some(record.at(None, None)))
         };
+        let check_keys = |count: u64| match self.key_delimiter {
+            Some(_) if count > 0 && !has_key.get() => Err(CliError::Failed(
+                "no line contains the -K delimiter, so every key is null".to_owned(),
+            )),
+            _ => Ok(()),
+        };
         let total = input.check(&mut parse)?;
+        total.map(check_keys).transpose()?;
         let sender = sender.insert(open()?);
         input.send(sender, total, &mut parse)?;
-        if self.key_delimiter.is_some() && sender.sent > 0 && !has_key {
-            errln!("kelda: no line contains the -K delimiter, so every key is null");
-        }
-        Ok(())
+        check_keys(sender.sent)
     }
 
     fn send_files(
@@ -209,9 +228,11 @@ impl Produce {
             limits.check(&line).map(|()| line).map_err(failed)
         };
         if self.key_delimiter.is_some() {
-            errln!("kelda: -K is ignored because each file is one record; {ADVICE}");
-        } else if self.files.iter().any(|it| is_named_for_lines(it)) {
-            errln!("kelda: each file is one record; {ADVICE}");
+            return Err(CliError::Usage(format!("-K does not apply to whole files; {ADVICE}")));
+        } else if !self.whole_files && self.files.iter().any(|it| is_named_for_lines(it)) {
+            return Err(CliError::Usage(format!(
+                "each file would be one record, which --whole-files confirms; {ADVICE}"
+            )));
         }
         self.files
             .iter()
@@ -237,18 +258,17 @@ impl Produce {
         let input = self.input(connect);
         let mut cluster = Cluster::connect(connect)?;
         if cluster.partitions(std::slice::from_ref(&self.topic)).is_ok_and(|it| it.is_empty()) {
-            input.check(&mut |line| replay.parse(line))?;
-            replay.check_new_topic(&mut cluster)?;
+            replay.check_new_topic(&mut cluster, &input)?;
         }
         let sender = sender.insert(open()?);
         replay.partition_count = Some(sender.partition_count());
+        replay.retention = Retention::of(connect, &mut cluster, &self.topic)?;
+        replay.bytes.clear();
         let total = input.check(&mut |line| replay.parse(line))?;
-        if total.is_some() {
-            replay.warn(connect);
-        }
+        total.map(|_| replay.check_keys()).transpose()?;
+        replay.bytes.clear();
         input.send(sender, total, &mut |line| replay.parse(line))?;
-        replay.warn(connect);
-        Ok(())
+        replay.check_keys()
     }
 
     fn headers(&self) -> Result<Vec<Header>, CliError> {

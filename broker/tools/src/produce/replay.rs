@@ -1,15 +1,20 @@
-//! `kelda produce --json`: what becomes of each exported record, and what may surprise the user.
+//! `kelda produce --json`: what becomes of each exported record, and when a replay is refused.
+
+use std::collections::BTreeMap;
 
 use kafka_protocol::messages::create_topics_request::CreatableTopic;
+use kafka_protocol::messages::create_topics_response::CreatableTopicResult;
 use kafka_protocol::messages::{CreateTopicsRequest, TopicName};
 use kelda_client::CliError;
 use kelda_client::admin::{Cluster, Resource};
 use kelda_client::client::text;
-use kelda_client::connect::Connect;
-use kelda_client::producer::{Header, Record};
+use kelda_client::producer::{Header, Line, Record};
+use protocol_compat::compression::Codec;
 use protocol_compat::hashing::partition_for_key;
 
 use super::encode::Encoder;
+use super::input::Input;
+use super::retention::Retention;
 use super::{Produce, export};
 
 pub(super) struct Replay<'a> {
@@ -18,12 +23,13 @@ pub(super) struct Replay<'a> {
     encoders: &'a [Encoder; 2],
     /// `None` while the topic does not exist.
     pub(super) partition_count: Option<i32>,
-    oldest_ms: Option<i64>,
+    pub(super) retention: Retention,
+    /// The bytes of keys and values in this pass, for each partition and for the records without one.
+    pub(super) bytes: BTreeMap<Option<i32>, i64>,
     /// The highest partition that a record keeps.
     last_partition: i32,
     /// Whether a record keeps another partition than its key selects in Java, and in librdkafka.
     has_misplaced_key: [bool; 2],
-    has_warned: bool,
 }
 
 impl<'a> Replay<'a> {
@@ -37,10 +43,10 @@ impl<'a> Replay<'a> {
             headers,
             encoders,
             partition_count: None,
-            oldest_ms: None,
+            retention: Retention::default(),
+            bytes: BTreeMap::new(),
             last_partition: 0,
             has_misplaced_key: [false; 2],
-            has_warned: false,
         }
     }
 
@@ -67,15 +73,44 @@ impl<'a> Replay<'a> {
         }
         self.last_partition = self.last_partition.max(partition.unwrap_or_default());
         let timestamp = record.timestamp.filter(|_| !options.new_timestamps);
-        self.oldest_ms = timestamp.filter(|it| *it >= 0).into_iter().chain(self.oldest_ms).min();
+        if let Some(timestamp) = timestamp.filter(|it| *it >= 0) {
+            self.retention.check_timestamp(timestamp, options.accept_expired)?;
+        }
+        self.check_size(options.partition.or(partition), &record.line)?;
         Ok(Some(record.line.at(partition, timestamp)))
     }
 
-    /// Fails if the brokers would create the missing topic with too few partitions for the records
-    /// that were parsed so far.
-    pub(super) fn check_new_topic(&self, cluster: &mut Cluster) -> Result<(), CliError> {
-        let (topic, needed) = (&self.options.topic, self.last_partition.saturating_add(1));
-        match (needed > 1).then(|| default_partitions_max(cluster, topic)).flatten() {
+    fn check_size(&mut self, partition: Option<i32>, line: &Line) -> Result<(), String> {
+        let size: usize = line.key.iter().chain(&line.value).map(Vec::len).sum();
+        let bytes = self.bytes.entry(partition).or_default();
+        *bytes = bytes.saturating_add(size.try_into().unwrap_or(i64::MAX));
+        // Retention counts compressed bytes.
+        let is_checked = !self.options.accept_expired && self.options.compression == Codec::None;
+        match partition.map(|_| 1).or(self.partition_count).filter(|it| is_checked && *it > 0) {
+            Some(partitions) => self.retention.check_size(*bytes / i64::from(partitions)),
+            None => Ok(()),
+        }
+    }
+
+    /// Fails if the brokers would create the missing topic with configs or partitions that do not
+    /// fit the records.
+    pub(super) fn check_new_topic(
+        &mut self,
+        cluster: &mut Cluster,
+        input: &Input<'_>,
+    ) -> Result<(), CliError> {
+        let topic = &self.options.topic;
+        let planned = planned_topic(cluster, topic);
+        let configs = planned.iter().flat_map(|it| it.configs.iter().flatten());
+        let configs =
+            configs.map(|it| (it.name.to_string(), it.value.as_deref().map(str::to_owned)));
+        self.retention = Retention::new(&configs.collect());
+        input.check(&mut |line| self.parse(line))?;
+        let needed = self.last_partition.saturating_add(1);
+        match planned
+            .filter(|_| needed > 1)
+            .and_then(|it| partitions_max(cluster, it.num_partitions))
+        {
             Some(count) if count < needed => Err(CliError::Failed(format!(
                 "topic {topic} does not exist, and would get no partition {}; run `kelda topic \
                  create {topic} -p {needed}`, or pass --repartition",
@@ -85,23 +120,18 @@ impl<'a> Replay<'a> {
         }
     }
 
-    /// Prints the warnings about the records that were parsed so far, once.
-    pub(super) fn warn(&mut self, connect: &Connect) {
-        if std::mem::replace(&mut self.has_warned, true) {
-            return;
-        }
+    /// Fails if producers would send the keys that were parsed so far to other partitions.
+    pub(super) fn check_keys(&self) -> Result<(), CliError> {
         let (topic, used) = (&self.options.topic, self.last_partition + 1);
         // With the same count, a misplaced key only shows that its producer hashes in another way.
-        let is_misplaced = self.has_misplaced_key == [true; 2];
-        if let Some(count) = self.partition_count.filter(|it| is_misplaced && *it > used) {
-            errln!(
-                "kelda: topic {topic} has {count} partitions, but the records keep their places in \
-                 {used}. Producers will send their keys to other partitions, which breaks their order \
-                 and compaction; --repartition places them by key, as Java does"
-            );
-        }
-        if let Some(warning) = self.oldest_ms.and_then(|it| timestamp_warning(connect, topic, it)) {
-            errln!("kelda: topic {topic} {warning}");
+        let is_misplaced = self.has_misplaced_key == [true; 2] && !self.options.keep_partitions;
+        match self.partition_count.filter(|it| is_misplaced && *it > used) {
+            Some(count) => Err(CliError::Failed(format!(
+                "topic {topic} has {count} partitions, but the records keep their places in {used}. \
+                 Producers will send their keys to other partitions, which breaks their order and \
+                 compaction; pass --repartition to place them by key, as Java does, or --keep-partitions"
+            ))),
+            None => Ok(()),
         }
     }
 }
@@ -113,34 +143,20 @@ fn librdkafka_partition(key: &[u8], count: i32) -> i64 {
     i64::from(crc.sum()) % i64::from(count)
 }
 
-/// The most partitions that an auto-created topic can get, if the user may know. A broker's own
-/// `num.partitions` overrides the controller's.
-fn default_partitions_max(cluster: &mut Cluster, topic: &str) -> Option<i32> {
+/// The topic that the controller would create, if the user may know.
+fn planned_topic(cluster: &mut Cluster, topic: &str) -> Option<CreatableTopicResult> {
     let new = CreatableTopic::default().with_name(TopicName(text(topic)));
     let new = new.with_num_partitions(-1).with_replication_factor(-1);
     let request = CreateTopicsRequest::default().with_topics(vec![new]).with_validate_only(true);
-    let response = cluster.call_any(&request).ok()?;
-    let mut max = response.topics.first().map(|it| it.num_partitions).filter(|it| *it > 0)?;
+    cluster.call_any(&request).ok()?.topics.pop().filter(|it| it.num_partitions > 0)
+}
+
+/// The most partitions that an auto-created topic can get, if the user may know. A broker's own
+/// `num.partitions` overrides the controller's, which is `max`.
+fn partitions_max(cluster: &mut Cluster, mut max: i32) -> Option<i32> {
     for broker in cluster.brokers().ok()?.iter().filter(|it| !it.is_fenced) {
         let configs = cluster.configs(Resource::Broker(broker.id)).ok()?;
         max = max.max(configs.get("num.partitions")?.value.as_deref()?.parse().ok()?);
     }
     Some(max)
-}
-
-/// How the topic's configs, if the user may read them, defeat a replay with its timestamps.
-fn timestamp_warning(connect: &Connect, topic: &str, oldest: i64) -> Option<&'static str> {
-    let configs = Cluster::connect(connect).ok()?.configs(Resource::Topic(topic)).ok()?;
-    let get = |name| configs.get(name)?.value.as_deref();
-    if get("message.timestamp.type")? == "LogAppendTime" {
-        return Some(
-            "replaces the timestamps, because it has message.timestamp.type=LogAppendTime",
-        );
-    }
-    let age = jiff::Timestamp::now().as_millisecond() - oldest;
-    let has_expired = (0..age).contains(&get("retention.ms")?.parse().ok()?);
-    (has_expired && get("cleanup.policy")?.contains("delete")).then_some(
-        "may soon delete records that are older than its retention.ms; raise it, or replay with \
-         --new-timestamps",
-    )
 }

@@ -21,6 +21,7 @@ use tokio::time::sleep;
 
 use super::block_on;
 use crate::create_topic;
+use crate::gaps::Gaps;
 use crate::say;
 
 const CREATE_TIMEOUT_MS: i32 = 30_000;
@@ -118,11 +119,12 @@ pub(super) fn restore(
             ))),
         })
     })??;
-    commit_offsets(&mut cluster, &plan, name)?;
+    let gaps = Gaps::default();
+    commit_offsets(&mut cluster, &plan, name, &gaps);
     cluster.alter_configs(Resource::Topic(name), &[(PLAN_CONFIG, Some(FINISHED))])?;
     block_on(plan.withdraw(&id))?;
     say!("Restored topic {name}.");
-    Ok(())
+    gaps.check()
 }
 
 /// Returns the id of the plan.
@@ -222,7 +224,7 @@ async fn await_records(
 }
 
 /// A group with members rejects the commit, and keeps what it has.
-fn commit_offsets(cluster: &mut Cluster, plan: &TopicPlan, name: &str) -> Result<(), CliError> {
+fn commit_offsets(cluster: &mut Cluster, plan: &TopicPlan, name: &str, gaps: &Gaps) {
     for (group, offsets) in &plan.groups {
         let offsets = offsets.iter().map(|(index, it)| ((name.to_owned(), index.0), it.0));
         let offsets = BTreeMap::from_iter(offsets);
@@ -232,13 +234,8 @@ fn commit_offsets(cluster: &mut Cluster, plan: &TopicPlan, name: &str) -> Result
         };
         if let Some(reason) = failure {
             let offsets = Vec::from_iter(offsets.iter().map(|(at, it)| format!("{}:{it}", at.1)));
-            errln!(
-                "kelda: group {} did not get its offsets ({}): {}",
-                escape::line(group),
-                offsets.join(", "),
-                escape::line(&reason)
-            );
+            let offsets = offsets.join(", ");
+            gaps.report(&format!("group {group} did not get its offsets ({offsets}): {reason}"));
         }
     }
-    Ok(())
 }

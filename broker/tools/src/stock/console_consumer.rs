@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Parser;
-use kelda_client::consumer::{EARLIEST, LATEST, Position};
+use kelda_client::consumer::{EARLIEST, LATEST, Position, Reader};
 use kelda_client::error::CliError;
 
 use super::formatter::Formatter;
@@ -12,11 +12,14 @@ use super::properties::Properties;
 use super::{KAFKA_VERSION, failed, log, pattern};
 use crate::consume::poll_loop::{Limits, PollLoop, write_failed};
 use crate::consume::subscription::Subscription;
+use crate::gaps::Gaps;
 use crate::group::Membership;
 use crate::say;
 
 /// The default of a consumer.
 const METADATA_AGE_MS: &str = "300000";
+/// A short `--timeout-ms` must not make a healthy broker count as unreachable.
+const PATIENCE_MIN: Duration = Duration::from_secs(10);
 
 /// Print the records of topics.
 #[derive(Debug, Parser)]
@@ -120,6 +123,7 @@ impl ConsoleConsumer {
         let patience = self.timeout_ms.and_then(|ms| u64::try_from(ms).ok());
         let patience = patience.map(Duration::from_millis);
         let formatter = self.formatter()?;
+        let gaps = &Gaps::default();
         let mut printing = PollLoop::new(
             Limits {
                 records: self.max_messages.and_then(|max| u64::try_from(max).ok()),
@@ -129,6 +133,7 @@ impl ConsoleConsumer {
                 commits: client.get("enable.auto.commit").is_none()
                     || client.is("enable.auto.commit"),
             },
+            gaps,
             |reader, partition, committed| {
                 let next = match committed {
                     Some(offset) => offset,
@@ -146,7 +151,8 @@ impl ConsoleConsumer {
             },
         );
         // A topic that is not there may come, and a broker come back.
-        let (server, patient) = (&self.bootstrap_server, patience.unwrap_or(Duration::MAX));
+        let (server, patient) =
+            (&self.bootstrap_server, patience.map_or(Duration::MAX, |it| it.max(PATIENCE_MIN)));
         let connect = client.connect_within(patient, server, "console-consumer");
         let ended = connect.and_then(|connect| {
             let member = group.map(|group| Membership::new(&connect, &group)).transpose()?;
@@ -163,17 +169,23 @@ impl ConsoleConsumer {
             };
             reading.look()?;
             printing.stop_on_signal();
-            printing.run(&mut reading, member)
+            printing.run(&mut reading, member)?;
+            let count = reading.readers.first().map_or(0, Reader::partition_count);
+            if let Some(index) = self.partition.filter(|index| !(0..count).contains(index)) {
+                gaps.report(&format!("the topic has no partition {index}"));
+            }
+            Ok(())
         });
+        errln!("Processed a total of {} messages", printing.printed);
         let ended = match ended {
-            Err(CliError::TimedOut(_)) if patience.is_some() => Ok(()),
-            _ if printing.is_closed() => Ok(()),
+            _ if printing.is_closed() => return Ok(()),
+            Err(CliError::TimedOut(reason)) if patience.is_some() => {
+                gaps.report(&reason);
+                Ok(())
+            }
             ended => ended,
         };
-        // Nobody may read this any more either.
-        errln!("Processed a total of {} messages", printing.printed);
-        printing.exit_if_signalled();
-        ended
+        ended.and(printing.finish()).and_then(|()| gaps.check())
     }
 
     /// Where a partition begins that has no offset yet.

@@ -1,6 +1,6 @@
 //! `kafka-console-producer`: lines of standard input become records.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Parser;
@@ -10,9 +10,9 @@ use kelda_client::producer::{ALL, Header, Line, Options, Sender};
 use protocol_compat::compression::Codec;
 
 use super::properties::Properties;
-use super::{KAFKA_VERSION, log};
+use super::{KAFKA_VERSION, failed, log, told};
 use crate::produce::split_once;
-use crate::say;
+use crate::{encoding, say};
 
 /// How long a batch is tried, as by Kafka's `delivery.timeout.ms`.
 const DELIVERY: Duration = Duration::from_secs(120);
@@ -93,7 +93,7 @@ fn invalid(name: &str, value: &str, valid: &str) -> CliError {
     ))
 }
 
-/// Who does not wait for answers hears of refusals by the log alone.
+/// Without `--sync`, the tool logs an error and continues with the next lines.
 fn tell(refusal: CliError) -> Result<(), CliError> {
     log(&format!("ERROR Error when sending message: {refusal}"));
     Ok(())
@@ -134,13 +134,24 @@ impl ConsoleProducer {
             refused: if self.sync { Err } else { tell },
         };
         let given = [self.property, self.reader_property].concat();
-        let mut lines = Lines::new(&Properties::read(self.reader_config.as_deref(), &given)?);
+        let properties = Properties::read(self.reader_config.as_deref(), &given)?;
+        // A file is checked first, so that an invalid line leaves no partial copy.
+        if let Some(file) = encoding::redirected_file() {
+            let mut lines = Lines::new(&properties);
+            for line in kelda_client::lines::Lines::text(file) {
+                lines.parse(&line.map_err(|error| failed(format!("standard input: {error}")))?)?;
+            }
+        }
+        let mut lines = Lines::new(&properties);
         let connect = client.connect(&self.bootstrap_server, "console-producer")?;
         let connect = Connect { patience: Some(DELIVERY), ..connect };
-        let input = kelda_client::lines::Lines::text(std::io::stdin().lock());
+        let input = kelda_client::lines::Lines::text(encoding::open(Path::new("-"))?.1);
         match Sender::open(&connect, &self.topic, options) {
-            Ok(mut sender) => sender.send_lines(input, |line| lines.parse(line)),
-            Err(error) => (options.refused)(error),
+            Ok(mut sender) => {
+                sender.send_lines(input, |line| lines.parse(line))?;
+                told(sender.has_failed)
+            }
+            Err(error) => (options.refused)(error).and(Err(CliError::Said)),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! `kafka-consumer-groups`. What goes wrong with a group is told on standard output, and is no failure: so it is with Kafka's own.
+//! `kafka-consumer-groups`. It prints errors on standard output, as Kafka's tool does, but then exits with 1.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +15,7 @@ use protocol_compat::hashing::java_string_hash;
 use super::columns::{Column, print};
 use super::properties::Properties;
 use super::reset_offsets::Reset;
-use super::{HASH_MAP_CAPACITY, KAFKA_VERSION, failed, in_hash_order, refused};
+use super::{HASH_MAP_CAPACITY, KAFKA_VERSION, failed, in_hash_order, refused, told};
 use crate::say;
 
 const STATES: [&str; 7] = [
@@ -83,7 +83,7 @@ pub(super) struct ConsumerGroups {
 
 /// Why nothing more is done.
 pub(super) enum Refusal {
-    /// What Java throws, and why. It is told, and is no failure.
+    /// The class of the exception that Java throws, and its message.
     Told(&'static str, String),
     Failed(CliError),
 }
@@ -143,7 +143,7 @@ impl ConsumerGroups {
         } else if self.delete {
             delete(&mut cluster, groups)
         } else if self.reset_offsets {
-            self.reset.run(&mut cluster, groups, &self.topic)
+            self.reset.run(&mut cluster, groups, self.all_groups, &self.topic)
         } else {
             self.delete_offsets(&mut cluster, &groups)
         };
@@ -154,7 +154,7 @@ impl ConsumerGroups {
                 say!("");
                 say!("Error: Executing consumer group command failed due to {why}");
                 errln!("{class}: {}", escape::line(&why));
-                Ok(())
+                Err(CliError::Said)
             }
         }
     }
@@ -343,6 +343,8 @@ impl ConsumerGroups {
         let named = Named::find(cluster, &self.topic)?;
         let places: BTreeSet<_> = named.places.into_keys().collect();
         let (code, codes) = cluster.forget(group, places.clone())?;
+        let has_failed =
+            code != 0 || codes.values().any(|code| *code != 0) || !named.missing.is_empty();
         if code != 0 {
             say!("");
             say!("Error: {}", message(code));
@@ -369,7 +371,7 @@ impl ConsumerGroups {
             .chain(missing.map(|topic| vec![topic, "-".to_owned(), format!("Error: {unknown}")]));
         say!("");
         print(&columns, &rows.collect::<Vec<_>>());
-        Ok(())
+        Ok(told(has_failed)?)
     }
 }
 
@@ -451,7 +453,7 @@ fn delete(cluster: &mut Cluster, mut groups: Vec<String>) -> Result<(), Refusal>
         say!("");
         say!("These consumer groups were deleted successfully: {deleted}");
     }
-    Ok(())
+    Err(CliError::Said.into())
 }
 
 /// A code in words.

@@ -9,7 +9,7 @@ use kelda_client::error::CliError;
 
 use super::exceptions::Thrown;
 use super::json_file::{self, duplicates, field, integer, list, place};
-use super::{KAFKA_VERSION, joined, refused, target};
+use super::{KAFKA_VERSION, joined, refused, target, told};
 use crate::say;
 
 /// Delete the records of partitions before an offset.
@@ -38,7 +38,6 @@ impl DeleteRecords {
         let failure = cluster.delete_records(&offsets, &mut results).err();
         let failure = failure.map(|error| error.to_string()).unwrap_or_default();
         say!("Records delete operation completed:");
-        // Like Kafka's tool, this one exits with 0 after the error of a partition.
         for place in offsets.keys() {
             let result = match results.get(place) {
                 Some(Ok(offset)) => format!("low_watermark: {offset}"),
@@ -47,11 +46,15 @@ impl DeleteRecords {
             };
             say!("partition: {}\t{result}", partition_name(place));
         }
-        Ok(())
+        told(offsets.keys().any(|place| !matches!(results.get(place), Some(Ok(_)))))
     }
 
     fn offsets(&self) -> Result<BTreeMap<Place, i64>, Thrown> {
-        let root = json_file::read(&self.offset_json_file)?;
+        let root = json_file::read(
+            &self.offset_json_file,
+            "partitions",
+            &["topic", "partition", "offset"],
+        )?;
         json_file::check_version(&root)?;
         let entries =
             root.get("partitions").ok_or_else(|| Thrown::operation("Missing partitions field"))?;

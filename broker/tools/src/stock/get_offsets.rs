@@ -4,13 +4,15 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use clap::Parser;
-use kelda_client::admin::Cluster;
-use kelda_client::connect::{name, topics};
+use kelda_client::admin::{Cluster, partition_name, partitions_of};
+use kelda_client::connect::topics;
 use kelda_client::error::CliError;
+use protocol_compat::ErrorCode;
 
 use super::pattern::{Pattern, compile};
 use super::properties::Properties;
-use super::{KAFKA_VERSION, failed, log};
+use super::{KAFKA_VERSION, failed, log, refused};
+use crate::gaps::Gaps;
 use crate::say;
 
 /// Print the offsets of partitions.
@@ -78,27 +80,42 @@ impl Rule {
 
 impl GetOffsets {
     pub(super) fn run(self) -> Result<(), CliError> {
-        self.print().map_err(|error| {
+        let gaps = Gaps::default();
+        self.print(&gaps).map_err(|error| {
             let what = format!("Error occurred: {error}");
             log(&format!("ERROR {error}"));
             failed(what)
-        })
+        })?;
+        gaps.check()
     }
 
-    fn print(&self) -> Result<(), CliError> {
+    fn print(&self, gaps: &Gaps) -> Result<(), CliError> {
         let (time, rules) = (self.time()?, self.rules()?);
         let client = Properties::of_client(self.command_config.as_deref(), &[])?;
         let connect = client.connect(&self.bootstrap_server, "GetOffsetShell")?;
         let mut found = topics(&mut connect.client()?, &[])?;
         found.retain(|topic| !(self.exclude_internal_topics && topic.is_internal));
         let mut cluster = Cluster::connect(&connect)?;
-        let mut places =
-            cluster.leaders(&found.iter().map(|topic| name(topic).to_owned()).collect())?;
+        let mut places = partitions_of(&found);
         places.retain(|(topic, index), _| rules.iter().any(|rule| rule.has(topic, *index)));
         if places.is_empty() {
             return Err(failed("Could not match any topic-partitions with the specified filters"));
         }
-        let mut offsets: Vec<_> = cluster.offsets_at(&places, time)?.into_iter().collect();
+        let mut leaders =
+            cluster.leaders(&places.keys().map(|(topic, _)| topic.clone()).collect())?;
+        leaders.retain(|place, _| places.contains_key(place));
+        let (mut results, mut offsets) = (cluster.list_offsets(&leaders, time)?, Vec::new());
+        for place in places.into_keys() {
+            let leaderless = Err(ErrorCode::LeaderNotAvailable.code());
+            match results.remove(&place).unwrap_or(leaderless) {
+                Ok(offset) => offsets.extend(offset.map(|offset| (place, offset))),
+                Err(code) => gaps.report(&format!(
+                    "the offset of {} is missing: {}",
+                    partition_name(&place),
+                    refused(code, None)
+                )),
+            }
+        }
         // 10 comes before 2.
         offsets.sort_by_key(|((topic, index), _)| (topic.clone(), index.to_string()));
         for ((topic, index), offset) in offsets {

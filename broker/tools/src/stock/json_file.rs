@@ -5,20 +5,56 @@ use std::fs::File;
 use std::path::Path;
 
 use kelda_client::admin::Place;
+use kelda_client::filter::json_tokens;
 use kelda_client::lines::read_text;
 use serde_json::Value;
 
 use super::exceptions::Thrown;
 use crate::encoding::TEXT_MEBIBYTES_MAX;
 
-/// Reads a file. Unlike in Kafka's tools, a syntax error has its cause and its position.
-pub(super) fn read(path: &Path) -> Result<Value, Thrown> {
+/// The fields of a partition in the file of a reassignment.
+pub(super) const PLAN_FIELDS: [&str; 4] = ["topic", "partition", "replicas", "log_dirs"];
+
+/// Reads a file that has a `version`, and a `list` of objects with these `fields`. Unlike in Kafka's
+/// tools, a syntax error has its cause and its position, and no field is ignored.
+pub(super) fn read(path: &Path, list: &str, fields: &[&str]) -> Result<Value, Thrown> {
     let text = File::open(path).and_then(|file| read_text(file, TEXT_MEBIBYTES_MAX));
     let text = text.map_err(|error| Thrown::terse(format!("{}: {error}", path.display())))?;
-    let root: Value = serde_json::from_slice(text.trim_ascii_end()).map_err(|error| {
-        Thrown::operation(format!("The input string is not a valid JSON: {error}"))
-    })?;
-    if root.is_object() { Ok(root) } else { Err(expected("object", &root)) }
+    let invalid =
+        |error| Thrown::operation(format!("The input string is not a valid JSON: {error}"));
+    let root: Value = serde_json::from_slice(text.trim_ascii_end()).map_err(invalid)?;
+    if !root.is_object() {
+        return Err(expected("object", &root));
+    }
+    check_names(&String::from_utf8_lossy(&text), [&["version", list], fields])?;
+    Ok(root)
+}
+
+/// Refuses an unknown or a repeated name in valid JSON. `known` has the names of the outer object,
+/// and those of the objects within it. A `comment` is allowed in both.
+fn check_names(json: &str, known: [&[&str]; 2]) -> Result<(), Thrown> {
+    let (mut open, mut previous) = (Vec::<BTreeSet<String>>::new(), "");
+    for token in json_tokens(json) {
+        match (token, open.len()) {
+            ("{", _) => open.push(BTreeSet::new()),
+            ("}", _) => drop(open.pop()),
+            (":", depth @ 1..) => {
+                let name: String = serde_json::from_str(previous).unwrap_or_default();
+                let known = known[(depth - 1).min(1)];
+                if !known.contains(&&*name) && name.trim_start_matches(['_', '$']) != "comment" {
+                    let known = known.join(", ");
+                    return Err(Thrown::terse(format!(
+                        "Unknown field {previous:.80}; expected {known}"
+                    )));
+                } else if !open[depth - 1].insert(name) {
+                    return Err(Thrown::terse(format!("The field {previous} is repeated")));
+                }
+            }
+            _ => {}
+        }
+        previous = token;
+    }
+    Ok(())
 }
 
 /// Rejects a `version` other than 1.

@@ -1,5 +1,6 @@
 //! Kafka's own tools under their own names: `kelda` called as `kafka-topics` or `kafka-topics.sh` is that tool, as far as health
-//! checks, init containers and start scripts use it. Flags, texts and exit codes are those of Apache Kafka 4.4.0.
+//! checks, init containers and start scripts use it. Flags and texts are those of Apache Kafka 4.4.0. So are the exit
+//! codes, except where Kafka's tool exits with 0 after an error or with incomplete output.
 
 mod acls;
 mod cluster;
@@ -112,12 +113,13 @@ pub fn run(
         ))),
         _ => return None,
     };
-    // Theirs know no other code, and do not say who they are.
-    Some(result.map_err(|error| {
-        if !matches!(error, CliError::Said) {
+    // Kafka's tools fail with 1, and do not print their name.
+    Some(result.map_err(|error| match error {
+        CliError::Said | CliError::Incomplete(_) => error,
+        _ => {
             errln!("{}", escape::lines(&error.to_string()));
+            CliError::Said
         }
-        CliError::Said
     }))
 }
 
@@ -208,6 +210,11 @@ impl Cub {
 
 fn failed(what: impl Into<String>) -> CliError {
     CliError::Failed(what.into())
+}
+
+/// The result of a tool that has already printed its errors.
+fn told(has_failed: bool) -> Result<(), CliError> {
+    if has_failed { Err(CliError::Said) } else { Ok(()) }
 }
 
 /// Prints a line on standard error as Kafka's tools log.

@@ -4,13 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use clap::Args;
+use kelda_client::CliError;
 use kelda_client::admin::{Cluster, Committer, Place};
 use protocol_compat::ErrorCode;
 use protocol_compat::hashing::java_string_hash;
 
 use super::columns::{Column, print};
 use super::consumer_groups::{Named, Refusal, has_consumers, message};
-use super::{HASH_MAP_CAPACITY, failed, in_hash_order, log, partition_hash};
+use super::reset_plan::{self, Plan};
+use super::{HASH_MAP_CAPACITY, failed, in_hash_order, log, partition_hash, told};
 use crate::group::ago;
 use crate::output::{payload, print_raw};
 use crate::{say, time};
@@ -80,6 +82,7 @@ impl Reset {
         &self,
         cluster: &mut Cluster,
         mut groups: Vec<String>,
+        is_all: bool,
         topics: &[String],
     ) -> Result<(), Refusal> {
         if topics.is_empty() && !self.all_topics && self.from_file.is_none() {
@@ -93,7 +96,13 @@ impl Reset {
         }
         let way = self.way()?;
         let is_one = groups.len() == 1;
-        let mut rows = Vec::new();
+        let mut plan = match &self.from_file {
+            Some(path) => reset_plan::read(path, &groups, is_all)
+                .map_err(|error| failed(format!("{}: {error}", path.display())))?,
+            None => Plan::new(),
+        };
+        groups.retain(|id| way.is_some() || plan.contains_key(id));
+        let (mut planned, mut rows, mut is_refused) = (Vec::new(), Vec::new(), false);
         in_hash_order(&mut groups, HASH_MAP_CAPACITY, |group| java_string_hash(group));
         for id in groups {
             let group = cluster.describe(&id)?;
@@ -103,6 +112,7 @@ impl Reset {
                 say!(
                     "Error: '{id}' is a streams group: reset its offsets with `kelda group reset`."
                 );
+                is_refused = true;
                 continue;
             }
             if let Some(group) = group.filter(|group| has_consumers(group) && group.is_live()) {
@@ -111,12 +121,20 @@ impl Reset {
                     "Error: Assignments can only be reset if the group '{id}' is inactive, but the current state is {}.",
                     group.state
                 );
+                is_refused = true;
                 continue;
             }
             let offsets = match way {
                 Some(way) => self.moved(cluster, &id, topics, way)?,
-                None => self.told(cluster, &id, is_one)?,
+                None => within_logs(cluster, &plan.remove(&id).unwrap_or_default())?,
             };
+            planned.push((id, offsets));
+        }
+        // A file is applied whole, or not at all.
+        if is_refused && self.from_file.is_some() {
+            return Err(CliError::Said.into());
+        }
+        for (id, offsets) in planned {
             if self.execute {
                 let refusals = cluster.commit(&id, &Committer::default(), &offsets)?;
                 if let Some(((topic, index), why)) = refusals.first() {
@@ -135,7 +153,7 @@ impl Reset {
                 // `--from-file` reads this back, so group ids stay exact in a file.
                 print_raw(&payload(cells.collect::<Vec<_>>().join(",").as_bytes()));
             }
-            return Ok(());
+            return Ok(told(is_refused)?);
         }
         let columns = [
             Column::wide("GROUP", 15),
@@ -145,7 +163,7 @@ impl Reset {
         ];
         say!("");
         print(&columns, &rows);
-        Ok(())
+        Ok(told(is_refused)?)
     }
 
     /// Where a way leads a group.
@@ -221,23 +239,28 @@ impl Reset {
             return Err(failed(what).into());
         }))
     }
+}
 
-    /// What the file says of a group, within what the logs have.
-    fn told(
-        &self,
-        cluster: &mut Cluster,
-        group: &str,
-        is_one: bool,
-    ) -> Result<BTreeMap<Place, i64>, Refusal> {
-        let Some(path) = &self.from_file else { return Ok(BTreeMap::new()) };
-        let offsets = super::reset_plan::read(path, group, is_one)
-            .map_err(|error| failed(format!("{}: {error}", path.display())))?;
-        let there = cluster.places(&offsets.keys().map(|(topic, _)| topic.clone()).collect())?;
-        let places: BTreeSet<_> = offsets.keys().cloned().collect();
-        none_missing(places.difference(&there))?;
-        let moves = cluster.plan_moves(&places, &offsets, Way::Current)?;
-        Ok(moves.into_iter().map(|(place, step)| (place, step.to)).collect())
+/// The offsets of a file. One whose record was deleted becomes the start of its log.
+fn within_logs(
+    cluster: &mut Cluster,
+    offsets: &BTreeMap<Place, i64>,
+) -> Result<BTreeMap<Place, i64>, Refusal> {
+    let there = cluster.places(&offsets.keys().map(|(topic, _)| topic.clone()).collect())?;
+    let places: BTreeSet<_> = offsets.keys().cloned().collect();
+    none_missing(places.difference(&there))?;
+    let moves = cluster.plan_moves(&places, offsets, Way::Current)?;
+    for (place @ (topic, index), offset) in offsets {
+        let range = format!("offset {offset} is out of range for {topic}-{index}");
+        match moves.get(place).map(|step| step.to) {
+            Some(end) if end < *offset => {
+                return Err(failed(format!("{range}, which ends at {end}")).into());
+            }
+            Some(start) if start > *offset => log(&format!("WARN {range}; using {start}")),
+            _ => {}
+        }
     }
+    Ok(moves.into_iter().map(|(place, step)| (place, step.to)).collect())
 }
 
 /// The time of so long ago: `PT1H`.

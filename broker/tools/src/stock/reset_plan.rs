@@ -10,12 +10,13 @@ use kelda_client::lines::read_text;
 
 use crate::encoding::TEXT_MEBIBYTES_MAX;
 
-/// The offsets of `group`. Rows may omit the group if it is the only one that is reset.
-pub(super) fn read(
-    path: &Path,
-    group: &str,
-    is_only_group: bool,
-) -> Result<BTreeMap<Place, i64>, Box<dyn Error>> {
+/// The offsets of each group.
+pub(super) type Plan = BTreeMap<String, BTreeMap<Place, i64>>;
+
+/// Each row must belong to one of `groups`, and may omit it if it is the only one. Each group needs
+/// a row, unless `groups` are all that exist.
+pub(super) fn read(path: &Path, groups: &[String], is_all: bool) -> Result<Plan, Box<dyn Error>> {
+    let is_only_group = groups.len() == 1;
     let text = read_text(File::open(path)?, TEXT_MEBIBYTES_MAX)?;
     // Only a group id can contain a delimiter, and it is never the last field.
     let delimiter = text.trim_ascii_end().iter().rfind(|byte| b",;\t".contains(byte));
@@ -25,11 +26,11 @@ pub(super) fn read(
         .flexible(true)
         .trim(csv::Trim::All)
         .from_reader(&*text);
-    let mut offsets = BTreeMap::new();
+    let mut plan = Plan::new();
     for row in rows.into_records() {
         let row = row?;
+        let line = row.position().map_or(0, csv::Position::line);
         let invalid = || {
-            let line = row.position().map_or(0, csv::Position::line);
             let group = if is_only_group { "" } else { "GROUP," };
             let found: Vec<_> = row.iter().collect();
             format!("line {line}: expected {group}TOPIC,PARTITION,OFFSET, found {found:?}")
@@ -39,16 +40,36 @@ pub(super) fn read(
         while fields.pop_if(|field| field.is_empty()).is_some() {}
         let (id, topic, partition, offset) = match *fields {
             [] | ["sep="] => continue,
-            [.., header, _] if header.eq_ignore_ascii_case("partition") => continue,
-            [topic, partition, offset] if is_only_group => (group, topic, partition, offset),
+            [.., partition, offset] if is_header(partition, offset) => continue,
+            [topic, partition, offset] if is_only_group => (&*groups[0], topic, partition, offset),
             [_, topic, partition, offset] => (&row[0], topic, partition, offset),
             _ => return Err(invalid().into()),
         };
         let place = (topic.to_owned(), partition.parse().map_err(|_| invalid())?);
         let offset = offset.parse().map_err(|_| invalid())?;
-        if id == group {
-            offsets.insert(place, offset);
+        if !groups.iter().any(|group| group == id) {
+            let why = if is_all { "does not exist" } else { "is not selected" };
+            return Err(format!(
+                "line {line}: group {id} {why}; name it with --group, or remove its rows"
+            )
+            .into());
+        }
+        let earlier = plan.entry(id.to_owned()).or_default().insert(place, offset);
+        if earlier.is_some_and(|earlier| earlier != offset) {
+            return Err(format!(
+                "line {line}: an earlier row has another offset for {topic}-{partition}"
+            )
+            .into());
         }
     }
-    Ok(offsets)
+    match groups.iter().find(|group| !plan.contains_key(*group)) {
+        Some(group) if !is_all || plan.is_empty() => {
+            Err(format!("no row has an offset for group {group}").into())
+        }
+        _ => Ok(plan),
+    }
+}
+
+fn is_header(partition: &str, offset: &str) -> bool {
+    partition.eq_ignore_ascii_case("partition") && offset.to_ascii_lowercase().contains("offset")
 }

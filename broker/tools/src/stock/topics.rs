@@ -149,8 +149,12 @@ impl KafkaTopics {
             let count = self.partitions.unwrap_or_default();
             add_partitions(&mut client, &found, count, &assignment)
         } else {
+            // A pattern such as `.*` means the user's own topics.
+            if !found.iter().all(internal_topics::is_internal) {
+                found.retain(|topic| !internal_topics::is_internal(topic));
+            }
+            internal_topics::refuse_deletion(&found)?;
             let names: Vec<_> = found.iter().map(|topic| name(topic).to_owned()).collect();
-            internal_topics::confirm_deletion(&mut client, &names, true)?;
             let results = delete_topics(&mut client, &names, TIMEOUT_MS)?;
             let mut results = results.iter();
             results.try_for_each(|result| done(result.error_code, result.error_message.as_deref()))

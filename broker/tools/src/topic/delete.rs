@@ -8,7 +8,7 @@ use kelda_client::{CliError, escape};
 use protocol_compat::ErrorCode;
 
 use super::done;
-use crate::consent::{Acts, Consent};
+use crate::consent::Acts;
 use crate::{internal_topics, say};
 
 #[derive(Debug, Args)]
@@ -19,6 +19,9 @@ pub(super) struct Delete {
     /// Succeed if a topic does not exist.
     #[arg(long)]
     if_exists: bool,
+    /// Also delete internal topics, such as __consumer_offsets with the offsets of all groups.
+    #[arg(long)]
+    allow_internal: bool,
     #[command(flatten)]
     mode: Acts,
 }
@@ -26,8 +29,8 @@ pub(super) struct Delete {
 impl Delete {
     pub(super) fn run(self, cluster: &mut Cluster, timeout_ms: i32) -> Result<(), CliError> {
         let consent = self.mode.consent();
-        if consent == Consent::Given {
-            internal_topics::confirm_deletion(cluster.bootstrap()?, &self.names, false)?;
+        if !self.allow_internal {
+            internal_topics::refuse_deletion(&topics(cluster.bootstrap()?, &self.names)?)?;
         }
         let names = Vec::from_iter(self.names.iter().map(String::as_str));
         let results = if consent.obtain(|| cluster.preview_topics_deletion(&names))? {

@@ -1,16 +1,17 @@
-//! The sizes, offsets and groups of topics, for `--long`. A part that fails is left out.
+//! The sizes, offsets and groups of topics, for `--long`. A part that fails is left out, and reported.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use indicatif::HumanBytes;
 use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
-use kelda_client::admin::{Cluster, Place, Sizes, examples, partitions_of};
+use kelda_client::CliError;
+use kelda_client::admin::{Cluster, Place, Sizes, examples, partition_name, partitions_of};
 use kelda_client::connect::{Connect, name};
 use kelda_client::consumer::{EARLIEST, EARLIEST_LOCAL, LATEST};
-use kelda_client::{CliError, escape};
 use serde_json::{Value, json};
 
 use super::leader_sizes;
+use crate::gaps::Gaps;
 use crate::group::table;
 use crate::progress::Progress;
 use crate::say;
@@ -27,15 +28,12 @@ pub(super) struct Usage {
     groups: BTreeMap<String, BTreeMap<String, Option<i64>>>,
 }
 
-fn or_warn<T: Default>(what: &str, result: Result<T, CliError>) -> T {
-    result.unwrap_or_else(|error| {
-        errln!("kelda: some {what} are missing: {}", escape::line(&error.to_string()));
-        T::default()
-    })
-}
-
 /// The positions of each group in the wanted topics.
-fn readers(cluster: &mut Cluster, topics: &BTreeSet<String>) -> BTreeMap<String, Offsets> {
+fn readers(
+    cluster: &mut Cluster,
+    topics: &BTreeSet<String>,
+    gaps: &Gaps,
+) -> BTreeMap<String, Offsets> {
     let mut progress = None;
     let (found, outcome) = cluster.readers(&|(topic, _)| topics.contains(topic), &mut |_, all| {
         let start = || Progress::start("Reading", "groups", all.try_into().ok());
@@ -43,7 +41,7 @@ fn readers(cluster: &mut Cluster, topics: &BTreeSet<String>) -> BTreeMap<String,
         true
     });
     drop(progress);
-    or_warn("groups", outcome);
+    gaps.or_default("groups", outcome);
     found
 }
 
@@ -59,17 +57,25 @@ impl Usage {
     pub(super) fn of(
         connect: &Connect,
         topics: &[MetadataResponseTopic],
+        gaps: &Gaps,
     ) -> Result<Self, CliError> {
         let (mut cluster, mut sizes) = (Cluster::connect(connect)?, BTreeMap::new());
-        or_warn("sizes", leader_sizes(connect, topics, &mut sizes));
+        gaps.or_default("sizes", leader_sizes(connect, topics, &mut sizes));
         let names: BTreeSet<_> = topics.iter().map(|it| name(it).to_owned()).collect();
         let mut leaders = cluster.leaders(&names)?;
-        let [starts, ends] =
-            [EARLIEST, LATEST].map(|at| or_warn("offsets", cluster.offsets_at(&leaders, at)));
+        let [starts, ends] = [EARLIEST, LATEST]
+            .map(|at| gaps.or_default("offsets", cluster.offsets_at(&leaders, at)));
+        let is_silent = |place: &Place| !starts.contains_key(place) || !ends.contains_key(place);
+        let silent = examples(
+            topics.iter().flat_map(places).filter(is_silent).map(|it| partition_name(&it)),
+        );
+        if !silent.is_empty() {
+            gaps.report(&format!("no leader has reported the offsets of {silent}"));
+        }
         leaders.retain(|place, _| sizes.get(place).is_some_and(|it| it.remote.is_some()));
-        let local_starts = or_warn("offsets", cluster.offsets_at(&leaders, EARLIEST_LOCAL));
+        let local_starts = gaps.or_default("offsets", cluster.offsets_at(&leaders, EARLIEST_LOCAL));
         let (mut groups, known) = (BTreeMap::<_, BTreeMap<_, _>>::new(), partitions_of(topics));
-        for (group, positions) in readers(&mut cluster, &names) {
+        for (group, positions) in readers(&mut cluster, &names, gaps) {
             for (place, at) in positions.into_iter().filter(|(place, _)| known.contains_key(place))
             {
                 let bounds = starts.get(&place).zip(ends.get(&place));

@@ -31,11 +31,17 @@ fn ids_in_headers_are_decoded_and_replayed_and_integer_keys_are_left_alone() -> 
     eventually(|| client.try_offset("orders", 0, -1))?;
     assert_eq!(client.produce("orders", 0, batch.build()?.to_vec()).error_code, 0);
 
-    let [export, warning] = shell.run("consume orders -e --decode -J", "", 0);
+    let [export, warning] = shell.run("consume orders -e --decode -J", "", 4);
     assert!(warning.contains("keys of 8 bytes are not decoded"), "{warning}");
     assert!(!export.contains("key_schema_id"), "{export}");
     shell.run("produce orders -J --value-format schema --value-message Voided", &export, 0);
     assert_eq!(shell.ok("consume orders -e --decode"), "{\"v\":7}\n".repeat(4));
+
+    // `Paid` has no field 2.
+    shell.run("produce orders --value-format hex", "00000000010008011005", 0);
+    let [decoded, warning] = shell.run("consume orders -e --decode -o 4", "", 4);
+    assert!(decoded == "{\"n\":1}\n" && warning.contains("lacks field 2 of Paid"), "{warning}");
+    assert_eq!(shell.ok("consume orders -e --decode -w value.n=1 -f %o"), "4");
     Ok(())
 }
 

@@ -60,7 +60,33 @@ fn an_export_is_replayed_byte_for_byte() -> Result<()> {
     shell.ok("produce small -J export --repartition --new-timestamps");
     assert_eq!(shell.ok("consume small -e --since 1h -f x").len(), 25);
     shell.ok("topic create brief -p 3 -c retention.ms=60000");
-    shell.says("produce brief -J", &export, 0, "retention.ms");
+    let fresh = "{\"payload\":\"new\"}\n";
+    shell.says("produce brief -J", &format!("{fresh}{export}"), 1, "retention.ms=60000");
+    assert_eq!(shell.ok("consume brief -e"), "", "a redirected file is checked first");
+    shell.ok("produce brief -J export --accept-expired");
+    let large = format!("{{\"payload\":\"{:1000}\"}}\n", "").repeat(1_100);
+    for (topic, configs, input, reason) in [
+        (
+            "stamped",
+            "message.timestamp.type=LogAppendTime",
+            r#"{"payload":"","ts":5}"#,
+            "--new-timestamps",
+        ),
+        (
+            "strict",
+            "message.timestamp.after.max.ms=1h",
+            r#"{"payload":"","ts":99999999999999}"#,
+            "after.max.ms",
+        ),
+        ("tiny", "retention.bytes=1KiB -c segment.bytes=1MiB", &large, "retention.bytes"),
+    ] {
+        shell.ok(&format!("topic create {topic} -p 1 -c {configs}"));
+        shell.says(&format!("produce {topic} -J"), &format!("{fresh}{input}"), 1, reason);
+        assert_eq!(shell.ok(&format!("consume {topic} -e")), "");
+    }
+    shell.ok("config set --cluster log.retention.ms=1d");
+    shell.says("produce absent -J export --repartition", "", 1, "would expire at once");
+    shell.says("topic describe absent", "", 3, "not found");
     Ok(())
 }
 
@@ -100,7 +126,7 @@ fn a_group_commits_exactly_what_was_printed() -> Result<()> {
     let lines: Vec<_> = (1..=6).map(|it| format!(r#"{{"payload":"{it}","ts":{it}000}}"#)).collect();
     shell.run("produce t -J", &lines.join("\n"), 0);
     assert_eq!(shell.ok("consume t --since 2000 --until 1970-01-01T00:00:04 -f %s"), "23");
-    assert_eq!(shell.ok("consume t -o -2 --until 2100-01-01 -f %s"), "56");
+    assert_eq!(shell.run("consume t -o -2 --until 2100-01-01 -f %s", "", 4)[0], "56");
     let full = shell.command("consume t -g g -e").stdout(File::create("/dev/full")?).output()?;
     assert_eq!(full.status.code(), Some(1));
     for (limit, expected) in
@@ -109,7 +135,11 @@ fn a_group_commits_exactly_what_was_printed() -> Result<()> {
         assert_eq!(shell.ok(&format!("consume t -g g -f %s {limit}")), expected, "{limit}");
     }
     commit(&mut broker.connect(), "g", "t", 99);
-    assert_eq!(shell.ok("consume t -g g -f %s -e"), "123456", "an offset beyond the end");
+    assert_eq!(
+        shell.run("consume t -g g -f %s -e", "", 4)[0],
+        "123456",
+        "an offset beyond the end"
+    );
     Ok(())
 }
 

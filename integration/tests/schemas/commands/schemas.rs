@@ -112,6 +112,7 @@ fn keys_and_values_of_each_format_round_trip_with_references() -> Result<()> {
         let produce = format!("produce {topic} -K | --key-format schema --value-format schema");
         let invalid = format!("{RECORD}|{}", r#"{"order":{"name":"a","count":"many"}}"#);
         shell.says(&produce, &format!("{line}\n{invalid}"), 1, "line 3: invalid value");
+        shell.run(&produce, &line, 0);
         assert_eq!(shell.ok(&format!(r"consume {topic} -e -d -f %k|%s\n")), line);
         let id = shell.json(&format!("schema show {topic}-value"))["id"].as_i64().expect("an id");
         let hex = format!("consume {topic} -e --value-format hex");
@@ -225,10 +226,13 @@ fn a_command_says_what_it_has_changed_and_changes_nothing_else() -> Result<()> {
 
 #[test]
 fn a_guessed_context_is_reported() -> Result<()> {
-    let (_registry, shell) = start()?;
+    let (registry, shell) = start()?;
     shell.ok("schema register :.qa:other order.avsc");
     shell.ok("topic create events");
     shell.run("produce events --value-subject :.qa:other", RECORD, 0);
-    shell.says("consume events -e --decode", "", 0, "URL/contexts/NAME");
+    shell.says("consume events -e --decode", "", 4, "URL/contexts/NAME");
+    shell.ok(&format!("consume events -e --schema-registry {}/contexts/.qa", registry.url(1)));
+    shell.run("produce other --value-subject orders-value", RECORD, 0);
+    shell.ok(&format!("consume other -e --schema-registry {}/contexts/.", registry.url(1)));
     Ok(())
 }

@@ -224,6 +224,14 @@ fn errors_name_the_cause_and_the_fix() {
         let denied = rig.run(&rig.scram("alice"), &format!("kelda {line}"), "v\n");
         denied.fails(1, &[&format!("{cause}_AUTHORIZATION_FAILED"), "kelda acl explain"]);
     }
+
+    rig.add_user("writer", &["-o write --topic t"]);
+    let writer = |line: &str, input: &str| rig.run(&rig.scram("writer"), line, input);
+    writer("kelda topic describe t", "").fails(4, &["no ACL allows DESCRIBE_CONFIGS"]);
+    writer("kelda topic list --long", "").fails(4, &["some sizes are missing"]);
+    let old = r#"{"payload":"v","ts":1600000000000}"#;
+    writer("kelda produce t --json", old).fails(1, &["retention.ms is hidden"]);
+    writer("kelda produce t --json --accept-expired", old).ok();
 }
 
 #[test]

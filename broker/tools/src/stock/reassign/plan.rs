@@ -11,7 +11,9 @@ use serde_json::{Value, json};
 use super::directories::Directories;
 use crate::stock::exceptions::Thrown;
 use crate::stock::joined;
-use crate::stock::json_file::{self, bracketed, duplicates, field, integer, list, place, string};
+use crate::stock::json_file::{
+    self, PLAN_FIELDS, bracketed, duplicates, field, integer, list, place, string,
+};
 
 /// The log directory that lets the broker choose.
 const ANY: &str = "any";
@@ -31,10 +33,16 @@ pub(super) struct Plan {
 
 impl Plan {
     pub(super) fn read(path: &Path) -> Result<Self, Thrown> {
-        let root = json_file::read(path)?;
+        let root = json_file::read(path, "partitions", &PLAN_FIELDS)?;
         json_file::check_version(&root)?;
         let mut plan = Self::default();
         root.get("partitions").map(|all| list(all, |entry| plan.add(entry))).transpose()?;
+        if !plan.repeated.is_empty() {
+            let names = joined(plan.repeated.iter().map(partition_name));
+            return Err(Thrown::command(format!(
+                "Partition reassignment contains duplicate topic partitions: {names}"
+            )));
+        }
         Ok(plan)
     }
 
@@ -70,9 +78,6 @@ impl Plan {
             "Partition reassignment list cannot be empty".to_owned()
         } else if self.replicas.values().any(Vec::is_empty) {
             "Partition replica list cannot be empty".to_owned()
-        } else if !self.repeated.is_empty() {
-            let names = joined(self.repeated.iter().map(partition_name));
-            format!("Partition reassignment contains duplicate topic partitions: {names}")
         } else if !twice.is_empty() {
             format!(
                 "Partition replica lists may not contain duplicate entries: {}",
@@ -106,7 +111,7 @@ pub(super) fn to_json(assignment: &Assignment, directories: &Directories) -> Str
 
 /// The content of `--topics-to-move-json-file`.
 pub(super) fn read_topics(path: &Path) -> Result<Vec<String>, Thrown> {
-    let root = json_file::read(path)?;
+    let root = json_file::read(path, "topics", &["topic"])?;
     json_file::check_version(&root)?;
     let topics = root.get("topics").map(|all| list(all, |it| string(field(it, "topic")?)));
     let topics = topics.transpose()?.unwrap_or_default();

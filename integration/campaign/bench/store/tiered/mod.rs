@@ -119,7 +119,7 @@ impl Entrant {
     /// Creates a topic of two partitions, whose sealed segments leave the broker's disk at once.
     fn create(&self, topic: &str, segment_bytes: u32) -> Result<()> {
         let configs = match self.name {
-            OFF => "retention.bytes=1",
+            OFF => "retention.bytes=1B",
             _ => "local.retention.bytes=1 --config remote.storage.enable=true",
         };
         let segments = format!("--config segment.bytes={segment_bytes}");

@@ -249,7 +249,9 @@ impl Episode {
     /// Checks that `kelda log dump` prints the lost records that were acknowledged after `moment`.
     pub(super) fn check_set_aside(&self, id: i32, it: Partition, moment: Moment) -> Result<()> {
         let dir = self.await_set_aside(id, it)?;
-        let dump = self.nodes.kelda(id, &format!("log dump {dir} --print-data-log"))?.exited(0)?;
+        let dump = self.nodes.kelda(id, &format!("log dump {dir} --print-data-log"))?;
+        // A kill may have left a part of a batch at the end, which makes the dump incomplete.
+        let dump = if dump.code == Some(4) { dump.text } else { dump.exited(0)? };
         self.clients.ledger.check_dump(it, moment, &dump)
     }
 
