@@ -234,8 +234,9 @@ impl Registry<'_> {
     /// Whether the registry has several contexts, and `subject` cannot tell which of them an id is from.
     pub fn lacks_context(&mut self, subject: &str) -> bool {
         if self.cache.has_contexts.is_none() {
-            let contexts = self.get::<Vec<IgnoredAny>>("/contexts");
-            self.cache.has_contexts = Some(contexts.is_ok_and(|it| it.len() > 1));
+            let has_several =
+                || self.get::<Vec<IgnoredAny>>("/contexts").is_ok_and(|it| it.len() > 1);
+            self.cache.has_contexts = Some(!self.transport.names_context() && has_several());
         }
         self.cache.has_contexts == Some(true) && !self.may_have_subject(subject)
     }

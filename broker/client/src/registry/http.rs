@@ -213,6 +213,10 @@ fn tls_client(properties: &Properties, is_broker: bool) -> Result<kelda_tls::Cli
 }
 
 impl Transport for Http {
+    fn names_context(&self) -> bool {
+        self.servers.iter().all(|server| server.base.contains("/contexts/"))
+    }
+
     fn send(&self, method: &str, path: &str, body: Option<&[u8]>) -> Result<(u16, Vec<u8>), Error> {
         self.exchange(method, path, |client, url, headers| client.send(method, url, headers, body))
     }

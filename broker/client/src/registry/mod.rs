@@ -22,6 +22,11 @@ pub use self::side::Side;
 pub trait Transport {
     /// Returns the status and the body of the response. `path` starts with `/` and has the query.
     fn send(&self, method: &str, path: &str, body: Option<&[u8]>) -> Result<(u16, Vec<u8>), Error>;
+
+    /// Whether the registry's URL selects a context.
+    fn names_context(&self) -> bool {
+        false
+    }
 }
 
 /// A schema's import of a version of another subject.

@@ -231,8 +231,10 @@ fn a_guessed_context_is_reported() -> Result<()> {
     shell.ok("topic create events");
     shell.run("produce events --value-subject :.qa:other", RECORD, 0);
     shell.says("consume events -e --decode", "", 4, "URL/contexts/NAME");
-    shell.ok(&format!("consume events -e --schema-registry {}/contexts/.qa", registry.url(1)));
+    let options =
+        format!("-e --value-format schema --schema-registry {}/contexts", registry.url(1));
+    assert_eq!(shell.ok(&format!("consume events {options}/.qa")), format!("{RECORD}\n"));
     shell.run("produce other --value-subject orders-value", RECORD, 0);
-    shell.ok(&format!("consume other -e --schema-registry {}/contexts/.", registry.url(1)));
+    assert_eq!(shell.ok(&format!("consume other {options}/.")), format!("{RECORD}\n"));
     Ok(())
 }
