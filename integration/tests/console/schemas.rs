@@ -198,7 +198,7 @@ fn a_super_user_sees_everything(node: &Node) -> Result<()> {
     for (filter, status, text) in
         [("value.total%3Emany", 400, "is a number"), ("value.totl=1", 200, "has the field")]
     {
-        let path = format!("/topics/orders/records?where={filter}");
+        let path = format!("/topics/orders/records?from=oldest&where={filter}");
         contains_all(&page(&admin, &cookie, &path, status)?, &[text])?;
     }
     let record = |offset: i64| -> Result<Value> {

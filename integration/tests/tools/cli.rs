@@ -574,16 +574,17 @@ fn a_refusal_keeps_no_other_partition_from_its_records() {
 fn a_refused_record_costs_the_console_producer_no_other() {
     let topic = topic("cli-console", 1);
     let others = |count| (0..count).map(|number| format!("{number}\n")).collect::<String>();
-    let file = tempfile::NamedTempFile::new().expect("a file");
     let lines = format!("{}{}\n{}", others(5), "x".repeat(2_000_000), others(5000));
-    std::fs::write(file.path(), lines).expect("written");
-    let output = Command::new(build_kelda())
+    let mut child = Command::new(build_kelda())
         .arg0("kafka-console-producer")
         .args(["--bootstrap-server", Broker::shared(), "--topic", &topic])
-        .stdin(file.reopen().expect("the file"))
-        .output()
+        .stdin(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
         .expect("the tool starts");
-    assert!(output.status.success(), "{output:?}");
+    child.stdin.take().expect("a pipe").write_all(lines.as_bytes()).expect("written");
+    let output = child.wait_with_output().expect("the tool ends");
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
     assert!(String::from_utf8_lossy(&output.stderr).contains("MESSAGE_TOO_LARGE"), "{output:?}");
     assert_eq!(printed(&["consume", &topic, "-e"], ""), others(5) + &others(5000));
 }
@@ -638,8 +639,8 @@ fn a_console_consumer_with_a_limit_does_not_wait_for_a_topic() {
     let words = ["--bootstrap-server", &address, "--topic", "none", "--timeout-ms", "300"];
     let output = tool("kafka-console-consumer", None, &words);
     let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(output.status.success(), "{said}");
-    assert!(said.ends_with("Processed a total of 0 messages\n"), "{said}");
+    assert_eq!(output.status.code(), Some(4), "{said}");
+    assert!(said.contains("Processed a total of 0 messages\n"), "{said}");
 }
 
 #[test]

@@ -134,7 +134,8 @@ fn a_syntax_error_in_a_json_file_has_its_cause_and_its_line() -> Result<()> {
 }
 
 #[test]
-fn no_part_of_a_json_file_is_ignored() {
+fn no_part_of_a_json_file_is_ignored() -> Result<()> {
+    let path = tempfile::NamedTempFile::new()?.into_temp_path();
     let entry = r#"{"topic":"t","partition":0,"replicas":[1]}"#;
     let (delete, verify) = (
         "kafka-delete-records --offset-json-file",
@@ -150,10 +151,16 @@ fn no_part_of_a_json_file_is_ignored() {
         (verify, format!(r#"{{"Partitions":[{entry}]}}"#), "Unknown field \"Partitions\""),
         (verify, format!(r#"{{"partitions":[{entry},{entry}]}}"#), "duplicate topic partitions"),
     ] {
-        let line = format!("{command} /dev/stdin --bootstrap-server {}", Broker::shared());
-        let error = run(&line, file.as_bytes()).expect_err(reason).to_string();
-        assert!(error.contains(reason), "{error}");
+        std::fs::write(&path, file)?;
+        let failed = output(&format!(
+            "{command} {} --bootstrap-server {}",
+            path.display(),
+            Broker::shared()
+        ))?;
+        let text = errors(&failed) + &String::from_utf8_lossy(&failed.stdout);
+        assert!(!failed.status.success() && text.contains(reason), "{text}");
     }
+    Ok(())
 }
 
 #[test]

@@ -133,13 +133,13 @@ fn a_reset_plan_may_come_from_a_spreadsheet() -> Result<()> {
 }
 
 #[test]
-fn the_console_producer_fails_unless_it_has_written_every_line() -> Result<()> {
+fn the_console_producer_checks_a_file_before_it_writes() -> Result<()> {
     let broker = Broker::shared();
     let topic = create_topic(&mut Client::connect(broker)?, "lines", 1);
     let produce = format!(
         "kafka-console-producer --bootstrap-server {broker} --topic {topic} --reader-property parse.key=true"
     );
-    let large = format!("k\t{}\n", "x".repeat(2 << 20));
+    let large = format!("k\tv\nk\t{}\n", "x".repeat(2 << 20));
     for (input, reason) in [("k\tv\nno key\n", "line number 2"), (&large, "MESSAGE_TOO_LARGE")] {
         let error = run(&produce, input.as_bytes()).expect_err(reason);
         assert!(error.to_string().contains(reason), "{error}");

@@ -52,12 +52,16 @@ fn with_own_exit_codes(recorded: &str) -> String {
                 format!("{call}\nexit 1")
             }
             Some("kafka-delete-records") if output.contains("error: ") => format!("{call}\nexit 1"),
+            // Kafka's tool only logs the error, which the transcript omits.
+            Some("kafka-console-producer") if command.contains("'bad name'") => {
+                format!("{call}\nexit 1")
+            }
             _ if command.contains("--partition 7 --offset 0") => {
                 incomplete("the topic has no partition 7")
             }
             _ if command.contains("--partition 0 --offset 1000") => incomplete(
                 "words-0 has no offset 1000: the records were deleted before they were read, or \
-                 the log is shorter; continuing at offset 15",
+                 the log is shorter; continuing at offset 21",
             ),
             _ => call.to_owned(),
         }

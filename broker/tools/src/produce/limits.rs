@@ -7,14 +7,14 @@ use protocol_compat::compression::Codec;
 
 /// The default has no limits.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Limits {
+pub(crate) struct Limits {
     needs_key: bool,
     bytes_max: Option<usize>,
 }
 
 impl Limits {
     /// `None` if the topic does not exist yet, or the user may not read its configs.
-    pub(super) fn of(connect: &Connect, topic: &str, codec: Codec) -> Option<Self> {
+    pub(crate) fn of(connect: &Connect, topic: &str, codec: Codec) -> Option<Self> {
         let configs = Cluster::connect(connect).ok()?.configs(Resource::Topic(topic)).ok()?;
         let get = |name| configs.get(name)?.value.as_deref();
         // The limit applies after compression.
@@ -25,7 +25,7 @@ impl Limits {
         })
     }
 
-    pub(super) fn check(self, line: &Line) -> Result<(), String> {
+    pub(crate) fn check(self, line: &Line) -> Result<(), String> {
         let bytes: usize = line.key.iter().chain(&line.value).map(Vec::len).sum();
         if self.needs_key && line.key.is_none() {
             Err("INVALID_RECORD: the topic is compacted, so each record needs a key".to_owned())

@@ -3,7 +3,7 @@
 mod encode;
 mod export;
 mod input;
-mod limits;
+pub(crate) mod limits;
 mod replay;
 mod retention;
 

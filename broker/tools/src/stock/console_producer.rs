@@ -11,6 +11,7 @@ use protocol_compat::compression::Codec;
 
 use super::properties::Properties;
 use super::{KAFKA_VERSION, failed, log, told};
+use crate::produce::limits::Limits;
 use crate::produce::split_once;
 use crate::{encoding, say};
 
@@ -135,16 +136,21 @@ impl ConsoleProducer {
         };
         let given = [self.property, self.reader_property].concat();
         let properties = Properties::read(self.reader_config.as_deref(), &given)?;
+        let connect = client.connect(&self.bootstrap_server, "console-producer")?;
+        let connect = Connect { patience: Some(DELIVERY), ..connect };
         // A file is checked first, so that an invalid line leaves no partial copy.
         if let Some(file) = encoding::redirected_file() {
+            let limits = Limits::of(&connect, &self.topic, options.codec).unwrap_or_default();
             let mut lines = Lines::new(&properties);
             for line in kelda_client::lines::Lines::text(file) {
-                lines.parse(&line.map_err(|error| failed(format!("standard input: {error}")))?)?;
+                let line = line.map_err(|error| failed(format!("standard input: {error}")))?;
+                let checked = limits.check(&lines.parse(&line)?);
+                checked.map_err(|why| {
+                    failed(format!("standard input, line {}: {why}", lines.number))
+                })?;
             }
         }
         let mut lines = Lines::new(&properties);
-        let connect = client.connect(&self.bootstrap_server, "console-producer")?;
-        let connect = Connect { patience: Some(DELIVERY), ..connect };
         let input = kelda_client::lines::Lines::text(encoding::open(Path::new("-"))?.1);
         match Sender::open(&connect, &self.topic, options) {
             Ok(mut sender) => {
