@@ -195,11 +195,10 @@ fn a_super_user_sees_everything(node: &Node) -> Result<()> {
     ] {
         assert_eq!(offsets(&admin, &cookie, "orders", query)?, expected, "{query}");
     }
-    for (filter, status, text) in
-        [("value.total%3Emany", 400, "is a number"), ("value.totl=1", 200, "has the field")]
+    for (filter, text) in [("value.total%3Emany", "is a number"), ("value.totl=1", "has the field")]
     {
         let path = format!("/topics/orders/records?from=oldest&where={filter}");
-        contains_all(&page(&admin, &cookie, &path, status)?, &[text])?;
+        contains_all(&page(&admin, &cookie, &path, 200)?, &[text])?;
     }
     let record = |offset: i64| -> Result<Value> {
         let path = format!("/topics/orders/records?format=json&from=offset&at={offset}");

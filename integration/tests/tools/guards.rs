@@ -145,8 +145,8 @@ fn no_part_of_a_json_file_is_ignored() -> Result<()> {
         (delete, r#"{"partitions":[],"partitions":[]}"#.to_owned(), "\"partitions\" is repeated"),
         (
             delete,
-            format!(r#"{{"comment":"a:b","partitions":[{entry}]}}"#),
-            "Unknown field \"replicas\"",
+            r#"{"comment":"a:b","partitions":[{"ofset":1}]}"#.to_owned(),
+            "Unknown field \"ofset\"",
         ),
         (verify, format!(r#"{{"Partitions":[{entry}]}}"#), "Unknown field \"Partitions\""),
         (verify, format!(r#"{{"partitions":[{entry},{entry}]}}"#), "duplicate topic partitions"),

@@ -19,6 +19,8 @@ const ADVICE: &str = "or pass --new-timestamps; --accept-expired writes the reco
 /// The default keeps every record.
 #[derive(Default)]
 pub(super) struct Retention {
+    /// Ages count from this time, so that no record expires between its check and its sending.
+    began_ms: i64,
     is_hidden: bool,
     replaces_timestamps: bool,
     ms: Option<i64>,
@@ -36,6 +38,7 @@ impl Retention {
         let deletes = get("cleanup.policy").is_some_and(|it| it.contains("delete"));
         let bytes = number("retention.bytes").zip(number("segment.bytes"));
         Self {
+            began_ms: wall_clock().0,
             is_hidden: false,
             replaces_timestamps: get("message.timestamp.type") == Some("LogAppendTime"),
             ms: number("retention.ms").filter(|_| deletes),
@@ -59,9 +62,11 @@ impl Retention {
             Err(Refusal::Broker(code, _)) if code == unknown => {
                 Err(Failure::Passing(format!("topic {topic} has no configs yet")))
             }
-            Err(Refusal::Broker(..)) => {
-                Ok(Self { is_hidden: true, ms: Some(ASSUMED_RETENTION_MS), ..Self::default() })
-            }
+            Err(Refusal::Broker(..)) => Ok(Self {
+                is_hidden: true,
+                ms: Some(ASSUMED_RETENTION_MS),
+                ..Self::new(&BTreeMap::new())
+            }),
             Err(error) => Err(Failure::Lasting(error.into())),
         })
     }
@@ -72,14 +77,15 @@ impl Retention {
         timestamp: i64,
         accepts_expired: bool,
     ) -> Result<(), String> {
-        let age = wall_clock().0.saturating_sub(timestamp);
+        let (age, lead) =
+            (self.began_ms.saturating_sub(timestamp), timestamp.saturating_sub(wall_clock().0));
         let record = || format!("the record of {} UTC", time::format(timestamp));
         let exceeds = |limit: Option<i64>, ms: i64| limit.is_some_and(|limit| ms > limit);
         if self.replaces_timestamps {
             Err("the topic would replace the timestamp, because it has \
                  message.timestamp.type=LogAppendTime; change that, or pass --new-timestamps"
                 .to_owned())
-        } else if exceeds(self.before_max_ms, age) || exceeds(self.after_max_ms, -age) {
+        } else if exceeds(self.before_max_ms, age) || exceeds(self.after_max_ms, lead) {
             let side = if age > 0 { "before" } else { "after" };
             Err(format!(
                 "INVALID_TIMESTAMP: {} exceeds the topic's message.timestamp.{side}.max.ms; raise \

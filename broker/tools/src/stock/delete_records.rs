@@ -8,7 +8,7 @@ use kelda_client::admin::{Place, TrimResults, partition_name};
 use kelda_client::error::CliError;
 
 use super::exceptions::Thrown;
-use super::json_file::{self, duplicates, field, integer, list, place};
+use super::json_file::{self, PARTITION_FIELDS, duplicates, field, integer, list, place};
 use super::{KAFKA_VERSION, joined, refused, target, told};
 use crate::say;
 
@@ -50,11 +50,7 @@ impl DeleteRecords {
     }
 
     fn offsets(&self) -> Result<BTreeMap<Place, i64>, Thrown> {
-        let root = json_file::read(
-            &self.offset_json_file,
-            "partitions",
-            &["topic", "partition", "offset"],
-        )?;
+        let root = json_file::read(&self.offset_json_file, "partitions", &PARTITION_FIELDS)?;
         json_file::check_version(&root)?;
         let entries =
             root.get("partitions").ok_or_else(|| Thrown::operation("Missing partitions field"))?;

@@ -12,8 +12,9 @@ use serde_json::Value;
 use super::exceptions::Thrown;
 use crate::encoding::TEXT_MEBIBYTES_MAX;
 
-/// The fields of a partition in the file of a reassignment.
-pub(super) const PLAN_FIELDS: [&str; 4] = ["topic", "partition", "replicas", "log_dirs"];
+/// The fields of a partition. One file may serve a reassignment, an election and a deletion.
+pub(super) const PARTITION_FIELDS: [&str; 5] =
+    ["topic", "partition", "replicas", "log_dirs", "offset"];
 
 /// Reads a file that has a `version`, and a `list` of objects with these `fields`. Unlike in Kafka's
 /// tools, a syntax error has its cause and its position, and no field is ignored.

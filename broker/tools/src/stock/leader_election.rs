@@ -9,7 +9,7 @@ use kelda_client::error::CliError;
 use protocol_compat::ErrorCode;
 
 use super::exceptions::Thrown;
-use super::json_file::{self, PLAN_FIELDS, bracketed, duplicates, list, place};
+use super::json_file::{self, PARTITION_FIELDS, bracketed, duplicates, list, place};
 use super::{
     HASH_MAP_CAPACITY, KAFKA_VERSION, failed, in_hash_order, partition_hash, refused, target,
 };
@@ -103,8 +103,7 @@ impl LeaderElection {
 }
 
 fn read(path: &Path) -> Result<BTreeSet<Place>, Thrown> {
-    // The file of a reassignment may name the partitions too.
-    let root = json_file::read(path, "partitions", &PLAN_FIELDS)?;
+    let root = json_file::read(path, "partitions", &PARTITION_FIELDS)?;
     let missing = || Thrown::operation("Replica election data is missing \"partitions\" field");
     let places = list(root.get("partitions").ok_or_else(missing)?, place)?;
     let repeated = duplicates(&places);

@@ -12,7 +12,7 @@ use super::directories::Directories;
 use crate::stock::exceptions::Thrown;
 use crate::stock::joined;
 use crate::stock::json_file::{
-    self, PLAN_FIELDS, bracketed, duplicates, field, integer, list, place, string,
+    self, PARTITION_FIELDS, bracketed, duplicates, field, integer, list, place, string,
 };
 
 /// The log directory that lets the broker choose.
@@ -33,7 +33,7 @@ pub(super) struct Plan {
 
 impl Plan {
     pub(super) fn read(path: &Path) -> Result<Self, Thrown> {
-        let root = json_file::read(path, "partitions", &PLAN_FIELDS)?;
+        let root = json_file::read(path, "partitions", &PARTITION_FIELDS)?;
         json_file::check_version(&root)?;
         let mut plan = Self::default();
         root.get("partitions").map(|all| list(all, |entry| plan.add(entry))).transpose()?;
