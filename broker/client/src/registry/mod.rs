@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-pub use self::codec::{Decoded, Encoder};
+pub use self::codec::{Decoded, Encoder, RecordType};
 pub use self::discovery::RegistryArgs;
 pub use self::error::Error;
 pub use self::http::Http;
@@ -22,6 +22,11 @@ pub use self::side::Side;
 pub trait Transport {
     /// Returns the status and the body of the response. `path` starts with `/` and has the query.
     fn send(&self, method: &str, path: &str, body: Option<&[u8]>) -> Result<(u16, Vec<u8>), Error>;
+
+    /// Whether the registry's URL selects a context.
+    fn names_context(&self) -> bool {
+        false
+    }
 }
 
 /// A schema's import of a version of another subject.
