@@ -17,6 +17,9 @@ pub enum CliError {
     /// What was named does not exist: 3.
     #[error("{0}")]
     NotFound(String),
+    /// The command printed a result, but a part of it is missing: 4.
+    #[error("{0}")]
+    Incomplete(String),
     /// The broker is not ready: 6.
     #[error("{0}")]
     Unhealthy(String),
@@ -33,6 +36,7 @@ impl CliError {
             Self::Failed(_) | Self::Said => 1,
             Self::Usage(_) => 2,
             Self::NotFound(_) => 3,
+            Self::Incomplete(_) => 4,
             Self::TimedOut(_) => 5,
             Self::Unhealthy(_) => 6,
         }
