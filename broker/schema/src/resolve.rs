@@ -37,7 +37,11 @@ impl<'a> Imports<'a> {
         }
         let (context, reference) = own.map_or((context, reference), |own| (self.context, own));
         let target = subject::qualify(context, &reference.subject);
-        let target = self.state.version(&target, reference.version);
+        let target = match reference.version {
+            // Another registry may have stored this for the latest version.
+            -1 => self.state.live(&target).next_back(),
+            number => self.state.version(&target, number),
+        };
         let fault = if target.is_some() { "has another type" } else { "does not exist" };
         let Some(target) = target.filter(|it| it.content.format == self.root.format) else {
             let (Reference { name, subject, version }, format) =

@@ -254,6 +254,16 @@ impl Schema {
         before != schema.message_indexes()
     }
 
+    /// Lets `other` decode the Avro records that do not fit this schema. It has the same text, with
+    /// the references that other writers resolve it to.
+    #[must_use]
+    pub fn or_else(mut self, other: Self) -> Self {
+        if let (Parsed::Avro(own), Parsed::Avro(other)) = (&mut self.parsed, other.parsed) {
+            own.fallback = Some(other);
+        }
+        self
+    }
+
     /// Whether the top-level record, object or one of the top-level messages has this field.
     pub fn has_field(&self, name: &str) -> bool {
         dispatch!(self.has_field(name))

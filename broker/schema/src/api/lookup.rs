@@ -6,7 +6,7 @@
 //! lookup, which Confluent's registry lets succeed.
 //!
 //! A request without references also gets the id of a version with references: Java's generated Avro
-//! classes hold all of their types. Only a lookup matches the other spellings of references.
+//! classes hold all of their types, and Protobuf's known imports need none. Only a lookup matches the other spellings of references.
 
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
@@ -89,6 +89,11 @@ impl Submitted {
         let [own, other] = [&self.content.references, &other.references];
         own == other || BTreeSet::from_iter(own) == BTreeSet::from_iter(other)
     }
+
+    /// Whether it is a Protobuf file that parses without the references that a stored one may have.
+    fn needs_no_references(&self) -> bool {
+        self.content.format == Format::Protobuf && self.content.references.is_empty()
+    }
 }
 
 impl<'a> Call<'a> {
@@ -107,6 +112,11 @@ impl<'a> Call<'a> {
                 .is_ok_and(|mut it| it.count_entries_in_place())
     }
 
+    /// A match would reveal the content of the references.
+    fn may_read_references(&self, version: &Version) -> bool {
+        matches!(self.hidden_reference(version.context(), &version.content), Ok(None))
+    }
+
     /// Matches a version that has other references than the request.
     fn inlined_match(
         &self,
@@ -119,13 +129,13 @@ impl<'a> Call<'a> {
         let is_same =
             own.references.is_empty() && (own.format == Format::Avro || old.text == own.text);
         let rank = if is_same { Match::Same } else { Match::Equivalent };
-        // A match would reveal the content of the references.
-        let is_readable = || matches!(self.hidden_reference(version.context(), old), Ok(None));
         if old.format != own.format || rank > least {
             return None;
         }
         let (hash, identity) = inlined.as_ref()?;
-        if old.inlined_hash.get().is_some_and(|it| *it != Some(*hash)) || !is_readable() {
+        if old.inlined_hash.get().is_some_and(|it| *it != Some(*hash))
+            || !self.may_read_references(version)
+        {
             return None;
         }
         let found = self.parse(version.context(), old).ok()?.inlined_identity();
@@ -135,7 +145,7 @@ impl<'a> Call<'a> {
 
     fn text_match(&self, new: &Submitted, identity: &str, version: &Version) -> Option<Match> {
         let (old, references) = (&*version.content, &new.content.references);
-        let has_same_references = old.references == *references;
+        let has_same_references = old.references == *references || new.needs_no_references();
         let is_former = new.former_text.as_ref() == Some(&old.text) && has_same_references;
         if is_former && old.format == new.content.format && !self.is_ambiguous(version) {
             // A readable text may also be what this release has printed for another schema.
@@ -147,13 +157,14 @@ impl<'a> Call<'a> {
                 Match::Equivalent
             });
         }
-        if old.format != new.content.format
-            || old.identity_hash.get().is_some_and(|it| *it != xxh3_64(identity.as_bytes()))
-        {
+        if old.format != new.content.format {
             return None;
         }
         if old.text == new.content.text && has_same_references {
             return Some(if self.is_ambiguous(version) { Match::Ambiguous } else { Match::Same });
+        }
+        if old.identity_hash.get().is_some_and(|it| *it != xxh3_64(identity.as_bytes())) {
+            return None;
         }
         let mut schema = self.parse(version.context(), old).ok()?;
         let own = schema.identity();
@@ -203,7 +214,11 @@ impl<'a> Call<'a> {
                 || version.content.is_misprinted()
                 || new.former_text.as_ref() == Some(&version.content.text)
                 || version.content.text == new.content.text;
-            let rank = if new.has_references_of(&version.content) {
+            let compares_texts = new.has_references_of(&version.content)
+                || new.needs_no_references()
+                    && (version.content.text == new.content.text
+                        || self.may_read_references(version));
+            let rank = if compares_texts {
                 may_match.then(|| self.text_match(new, &identity, version)).flatten()
             } else {
                 self.inlined_match(new, &inlined, version, least)

@@ -83,3 +83,32 @@ fn a_reference_that_cannot_be_inlined_matches_no_other_version_of_its_target() {
         assert_eq!(it.call("POST /subjects/s", &body(2)), 40_403, "{text}");
     }
 }
+
+#[test]
+fn a_protobuf_file_is_found_without_the_reference_to_a_known_import() {
+    let body = |text: &str| json!({"schemaType": "PROTOBUF", "schema": format!("syntax = 'proto3'; {text}")});
+    let (mut it, name) = (Registry::default(), "google/protobuf/empty.proto");
+    it.register("known", &body("package google.protobuf; message Empty {}"));
+    let visit = |kind| body(&format!("import '{name}'; message Visit {{ {kind} at = 1; }}"));
+    let references = json!([{"name": name, "subject": "known", "version": 1}]);
+    assert_eq!(
+        it.register("s", &with(visit("google.protobuf.Empty"), "references", references)),
+        2
+    );
+    assert_eq!(it.register("s", &visit("google.protobuf.Empty")), 2);
+    for (kind, expected) in
+        [("google.protobuf.Empty", true), (".google.protobuf.Empty", true), ("bool", false)]
+    {
+        assert_eq!(it.call("POST /subjects/s", &visit(kind))["id"] == 2, expected, "{kind}");
+    }
+}
+
+#[test]
+fn a_stored_reference_to_the_latest_version_resolves() {
+    let mut it = Registry::default();
+    it.register("r", &record("a"));
+    let mut order = with(referring("Order", "R", "r"), "id", 2);
+    order["references"][0]["version"] = (-1).into();
+    it.store("s", 1, order);
+    assert_eq!(it.call("POST /subjects/s", &inlined("a"))["id"], 2);
+}

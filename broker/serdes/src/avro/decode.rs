@@ -18,6 +18,15 @@ impl Schema {
     }
 
     pub(crate) fn decode_within(&self, payload: &[u8], bytes_max: usize) -> Result<String, Error> {
+        self.decode_own(payload, bytes_max).or_else(|error| {
+            self.fallback
+                .as_ref()
+                .and_then(|it| it.decode_own(payload, bytes_max).ok())
+                .ok_or(error)
+        })
+    }
+
+    fn decode_own(&self, payload: &[u8], bytes_max: usize) -> Result<String, Error> {
         // Serializers omit the length of a value that is nothing but bytes.
         let mut framed = Vec::new();
         let mut payload = payload;

@@ -34,6 +34,8 @@ pub(crate) struct Schema {
     root: Id,
     /// The nodes before this one belong to references.
     first_own: Id,
+    /// Decodes the records that do not fit.
+    pub(crate) fallback: Option<Box<Self>>,
 }
 
 impl Schema {

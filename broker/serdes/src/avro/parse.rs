@@ -49,7 +49,7 @@ impl Schema {
         let root = parser.document(text)?;
         parser.count_shapes();
         parser.nodes.shrink_to_fit();
-        let schema = Self { nodes: parser.nodes, root, first_own };
+        let schema = Self { nodes: parser.nodes, root, first_own, fallback: None };
         // Printing moves each definition to its first use, which can nest it deeper.
         if parser.has_forward_reference && Json::parse(&schema.canonical()).is_err() {
             return Err(Error::new(format!(

@@ -117,7 +117,7 @@ pub(super) fn read<'a>(schema: &Schema, mut payload: &'a [u8]) -> Result<Named<'
         0 => vec![0],
         count => (0..count.min(LEVELS_MAX)).map(|_| next()).collect::<Result<_, _>>()?,
     };
-    let (table, file) = (schema.table(), &schema.file);
+    let (table, file) = (schema.table(), schema.indexed_file());
     let own = table.binary_search_by(|it| it.1.cmp(&indexes)).ok().map(|at| &table[at].0);
     let mut others = Vec::new();
     if indexes.len() > 1 || !file.extension.is_empty() {

@@ -31,6 +31,8 @@ pub(super) struct Types {
     pub(super) pool: DescriptorPool,
     proto3_files: HashSet<String>,
     map_entries: HashSet<String>,
+    /// The imported file, if the schema's own file does nothing but export it.
+    pub(super) exported: Option<FileDescriptorProto>,
 }
 
 impl Types {
@@ -167,6 +169,9 @@ pub(super) fn link(
         })?;
         exports.insert(file.name().to_owned(), exported);
         let Some(importer) = importers.pop() else { break };
+        if importer.0.name() == ROOT && is_wrapper(&importer.0) {
+            types.exported = Some(file);
+        }
         (file, next) = importer;
     }
     let written = tree::type_references(&file).cloned().collect();
@@ -174,6 +179,13 @@ pub(super) fn link(
         qualify(&mut file, linked.file_descriptor_proto());
     }
     Ok((file, types, written))
+}
+
+/// Whether a file has one public import and no declaration.
+fn is_wrapper(file: &FileDescriptorProto) -> bool {
+    let declared =
+        file.message_type.len() + file.enum_type.len() + file.service.len() + file.extension.len();
+    (file.dependency.len(), file.public_dependency.len(), declared) == (1, 1, 0)
 }
 
 fn in_file(name: &str, error: Error) -> Error {

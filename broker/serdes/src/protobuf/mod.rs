@@ -99,13 +99,19 @@ impl Schema {
             it.nested_type.iter().zip(is_implicit).filter(|it| it.1).map(|it| it.0.name())
         });
         let implicit: HashSet<_> = implicit.collect();
-        if self.written.iter().flatten().all(|it| it.starts_with('.') || implicit.contains(&**it)) {
+        let is_qualified = |it: &String| it.starts_with('.') || implicit.contains(&**it);
+        if self.types.exported.is_none() && self.written.iter().flatten().all(is_qualified) {
             (self.counting, self.table) = (Counting::InPlace, OnceLock::new());
         }
     }
 
+    /// The file whose messages records name. Java's serializers look through a wrapper.
+    fn indexed_file(&self) -> &FileDescriptorProto {
+        self.types.exported.as_ref().unwrap_or(&self.file)
+    }
+
     fn table(&self) -> &Table {
-        self.table.get_or_init(|| self.counting.messages(&self.file))
+        self.table.get_or_init(|| self.counting.messages(self.indexed_file()))
     }
 
     pub(crate) fn message_indexes(&self) -> &[(String, Vec<usize>)] {
@@ -128,7 +134,7 @@ impl Schema {
     }
 
     pub(crate) fn has_field(&self, name: &str) -> bool {
-        self.file.message_type.iter().flat_map(|it| &it.field).any(|it| it.name() == name)
+        self.indexed_file().message_type.iter().flat_map(|it| &it.field).any(|it| it.name() == name)
     }
 
     pub(crate) fn tolerates(&self, writer: &Self) -> bool {

@@ -181,6 +181,18 @@ fn a_record_is_read_wherever_its_writer_has_declared_the_maps() {
 }
 
 #[test]
+fn a_file_that_only_exports_another_has_its_messages() {
+    let leaf = proto3("package p; message A { map<bool, bool> m = 1; message B { bool b = 1; } }");
+    let wrapper = |body| Schema::parse(&proto3(body), &[("leaf", &leaf)]).unwrap();
+    let schema = wrapper("import public 'leaf';");
+    assert_eq!(schema.encode(r#"{"b":true}"#, Some("B")).unwrap(), [4, 0, 0, 8, 1]);
+    assert_eq!(schema.decode(&[4, 0, 0, 8, 1]).unwrap(), r#"{"b":true}"#);
+    for body in ["import 'leaf';", "import public 'leaf'; enum E { Z = 0; }"] {
+        assert_error(wrapper(body).decode(&[0]), "no message with index 0");
+    }
+}
+
+#[test]
 fn defaults_are_read_as_the_serializers_of_java_and_go_print_them() {
     for (kind, printed, valid) in [
         ("bytes", "a.b-c", "'a.b-c'"),
