@@ -268,7 +268,8 @@ pub const SCHEMAS: TopicRules = TopicRules {
         ("cleanup.policy", "compact"),
         ("compression.type", "producer"),
         ("max.message.bytes", "8388608"),
-        ("segment.bytes", "104857600"),
+        // The registry recognises the topics of Kelda 0.3.0 by their 100 MiB.
+        ("segment.bytes", "67108864"),
         ("unclean.leader.election.enable", "false"),
     ],
     deletion_loses: "all schemas, so that the records that refer to them cannot be decoded",
