@@ -14,6 +14,7 @@ use protocol_compat::api_table::ListenerKind;
 use protocol_compat::frame::RequestHeader;
 use tokio::time::{sleep, timeout};
 
+use super::origin::may_be_of_0_3;
 use super::{REQUEST_TIMEOUT, Service, UNAVAILABLE, View, overloaded};
 use crate::authorization::{Caller, Origin, SCHEMA_REGISTRY_API};
 use crate::net::connection::Peer;
@@ -219,8 +220,10 @@ impl Call {
             largest.update(|it: usize| it.max(bytes));
             largest.get() <= allowed_bytes
         };
+        let is_of_0_3 =
+            shared.controller.image().configs().of_topic(TOPIC).is_some_and(may_be_of_0_3);
         let environment = environment
-            .with_takeover(shared.config.settings.flag("kelda.schema.registry.taken.over"))
+            .with_takeover(!is_of_0_3)
             .with_deadline(&is_overdue)
             .with_memory(&has_memory);
         let response = self.request.decide(&view.state, &environment);

@@ -15,6 +15,7 @@
 mod call;
 mod direct;
 mod lane;
+mod origin;
 mod reader;
 mod writer;
 

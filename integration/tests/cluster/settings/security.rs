@@ -7,7 +7,7 @@ use std::fs;
 use integration::harness::repository;
 
 /// For each file, lines of the form `TEST: SETTING...`.
-const TESTS: [(&str, &[&str]); 29] = [
+const TESTS: [(&str, &[&str]); 28] = [
 ("integration/tests/console/actions.rs", &["an_action_needs_the_setting_this_origin_and_the_acls: kelda.console.actions"]),
 ("integration/tests/tiered/restore/schemas.rs", &["schemas_keep_their_ids_and_new_ones_skip_what_may_be_lost:
             kelda.schema.registry.listener"]),
@@ -15,7 +15,6 @@ const TESTS: [(&str, &[&str]); 29] = [
             kelda.console.schema.registry.url kelda.console.schema.registry.config"]),
 ("integration/tests/schemas/access.rs", &["passwords_tokens_and_certificates_name_the_same_user:
             kelda.schema.registry.security.protocol"]),
-("integration/tests/schemas/commands/framing.rs", &["a_text_of_another_registry_counts_messages_as_java_does: kelda.schema.registry.taken.over"]),
 ("integration/tests/mirror/access.rs", &["a_wrong_address_password_or_acl_is_named_and_the_mirror_recovers: kelda.mirror.dir"]),
 ("integration/tests/schemas/api.rs", &["bad_requests_get_an_error_object: kelda.schema.registry.max.bytes"]),
     (

@@ -1,6 +1,6 @@
 //! How records name their schema, and what only looks like a schema id.
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use integration::harness::eventually;
 use integration::harness::registry::Registry;
 use protocol_compat::batch::{BatchBuilder, BatchOptions, NewRecord};
@@ -52,8 +52,9 @@ fn a_change_that_can_break_a_reader_is_accepted_with_a_warning() -> Result<()> {
 }
 
 #[test]
-fn a_text_of_another_registry_counts_messages_as_java_does() -> Result<()> {
-    let registry = Registry::start(1, &[("kelda.schema.registry.taken.over", "true")])?;
+fn only_a_text_of_kelda_0_3_counts_map_entries() -> Result<()> {
+    // A file with this former setting still starts.
+    let registry = Registry::start(1, &[("kelda.schema.registry.taken.over", "false")])?;
     let shell = Shell::of(&registry.bootstrap());
     let text = "syntax = 'proto3'; message E { map<bool, bool> m = 1; message Voided {} }";
     let body = json!({"schemaType": "PROTOBUF", "schema": text, "id": 1});
@@ -70,5 +71,15 @@ fn a_text_of_another_registry_counts_messages_as_java_does() -> Result<()> {
     assert!(export.contains(r#"_message_indexes":[0,0]"#), "{export}");
     assert!(!warnings.contains("follows a map"), "{warnings}");
     shell.says("schema register e-value -", text, 0, "version 1");
+
+    // That release created the topic with these configs.
+    shell.ok("topic alter _schemas --config compression.type=producer \
+         --config max.message.bytes=8388608 --config segment.bytes=104857600");
+    eventually(|| {
+        shell.run("produce e --value-message Voided", "{}", 0);
+        let export = shell.ok("consume e -e --decode -J");
+        ensure!(export.contains(r#"_message_indexes":[0,1]"#), "{export}");
+        Ok(())
+    })?;
     Ok(())
 }
