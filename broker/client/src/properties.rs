@@ -28,10 +28,12 @@ const FILE_VARIABLE: &str = "KELDA_CLIENT_CONFIG";
 const PREFIX: &str = "KELDA_CLIENT_";
 
 /// Client properties, besides the `ssl.*` and `sasl.*` settings that brokers have too.
-const KNOWN: [&str; 38] = [
+const KNOWN: [&str; 40] = [
     "basic.auth.credentials.source",
     "basic.auth.user.info",
     "bearer.auth.credentials.source",
+    "bearer.auth.identity.pool.id",
+    "bearer.auth.logical.cluster",
     "bearer.auth.token",
     "bootstrap.controllers",
     "bootstrap.servers",

@@ -29,8 +29,7 @@ pub struct Reply {
     pub retry_after: Option<Duration>,
 }
 
-/// Sends each request on a new connection. It uses no proxy and follows no redirect, so credentials
-/// reach only the host in the URL.
+/// Uses no proxy and follows no redirect, so credentials reach only the host in the URL.
 pub struct Client {
     agent: Agent,
     timeout: Duration,
@@ -38,12 +37,19 @@ pub struct Client {
 
 impl Client {
     /// A client for `https:` URLs if `tls` is given, or else for `http:` URLs. `timeout` bounds a
-    /// whole request.
+    /// whole request, and each request has a new connection.
     pub fn new(tls: Option<kelda_tls::Client>, timeout: Duration) -> Self {
+        Self::pooled(tls, timeout, 0)
+    }
+
+    /// A client that keeps up to `idle` connections for later requests. Its caller must repeat a
+    /// request that fails, because the server may have closed such a connection just then.
+    pub fn pooled(tls: Option<kelda_tls::Client>, timeout: Duration, idle: usize) -> Self {
         // ureq adds the timeout to an `Instant`, which must not overflow.
         let timeout = timeout.min(Duration::from_secs(u32::MAX.into()));
-        let config = config(tls.is_some()).max_redirects(0).timeout_global(Some(timeout)).build();
-        Self { agent: agent(config, tls), timeout }
+        let config = config(tls.is_some()).max_redirects(0).timeout_global(Some(timeout));
+        let config = config.max_idle_connections(idle).max_idle_connections_per_host(idle);
+        Self { agent: agent(config.build(), tls), timeout }
     }
 
     /// Returns the status and the body, of at most 16 MiB.

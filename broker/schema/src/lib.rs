@@ -14,6 +14,7 @@ mod content;
 pub mod copy;
 mod error;
 mod ids;
+pub mod listing;
 mod misprint;
 mod record;
 #[cfg(test)]

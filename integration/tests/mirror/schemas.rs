@@ -3,6 +3,7 @@
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -10,6 +11,7 @@ use anyhow::Result;
 use integration::harness::registry::{Http, PASSWORD, Registry};
 use integration::harness::{eventually, free_port_pair, retry_write, wait_for};
 use integration::wire::create_named;
+use protocol_compat::threads;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -242,11 +244,13 @@ fn some_topics_are_not_promoted_while_the_topic_of_the_schemas_is_not_copied() -
 /// A whole HTTP response for a path, or `None` to leave the connection silent.
 type Respond = Box<dyn FnMut(&str) -> Option<String> + Send>;
 
+#[derive(Clone)]
 struct Mock {
     url: String,
     respond: Arc<Mutex<Respond>>,
     /// The time and the head of each request.
     requests: Arc<Mutex<Vec<(Instant, String)>>>,
+    connections: Arc<AtomicUsize>,
 }
 
 impl Mock {
@@ -257,25 +261,30 @@ impl Mock {
             url,
             respond: Arc::new(Mutex::new(Box::new(respond))),
             requests: Arc::default(),
+            connections: Arc::default(),
         };
-        let (respond, requests) = (Arc::clone(&mock.respond), Arc::clone(&mock.requests));
-        let serve = move || {
-            let mut silent = Vec::<TcpStream>::new();
-            for mut stream in listener.incoming().flatten() {
-                let lines = BufReader::new(&stream).lines().map_while(Result::ok);
-                let head = Vec::from_iter(lines.take_while(|it| !it.is_empty())).join("\n");
-                let path = head.split(' ').nth(1).unwrap_or_default().to_owned();
-                requests.lock().expect("a lock").push((Instant::now(), head));
-                let response = respond.lock().expect("a lock")(&path);
-                match response {
-                    // The client may stop reading a large body.
-                    Some(response) => drop(stream.write_all(response.as_bytes())),
-                    None => silent.push(stream),
-                }
+        let shared = mock.clone();
+        let accept = move || {
+            for stream in listener.incoming().flatten() {
+                let mock = shared.clone();
+                mock.connections.fetch_add(1, Ordering::Relaxed);
+                threads::spawn("registry", None, move || mock.serve(&stream)).expect("a thread");
             }
         };
-        protocol_compat::threads::spawn("registry", None, serve).expect("a thread");
+        threads::spawn("registry", None, accept).expect("a thread");
         mock
+    }
+
+    fn serve(&self, mut stream: &TcpStream) {
+        let mut lines = BufReader::new(stream).lines().map_while(Result::ok);
+        loop {
+            let head = Vec::from_iter(lines.by_ref().take_while(|it| !it.is_empty())).join("\n");
+            let Some(path) = head.split(' ').nth(1).map(str::to_owned) else { return };
+            self.requests.lock().expect("a lock").push((Instant::now(), head));
+            let response = self.respond.lock().expect("a lock")(&path);
+            // The client may stop reading a large body.
+            drop(stream.write_all(response.unwrap_or_default().as_bytes()));
+        }
     }
 
     fn set(&self, respond: impl FnMut(&str) -> Option<String> + Send + 'static) {
@@ -290,7 +299,7 @@ impl Mock {
 /// `head` is the status, and may continue with headers.
 fn response(head: &str, body: &Value) -> String {
     let body = body.to_string();
-    format!("HTTP/1.1 {head}\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{body}", body.len())
+    format!("HTTP/1.1 {head}\r\nContent-Length: {}\r\n\r\n{body}", body.len())
 }
 
 /// A registry without contexts and GUIDs, whose subject `a` has one version with the id 100001.
@@ -298,7 +307,7 @@ fn one(path: &str) -> Option<String> {
     let body = match path.split('?').next()? {
         "/subjects" => json!(["a"]),
         "/subjects/a/versions" => json!([1]),
-        "/subjects/a/versions/1" => {
+        "/subjects/a/versions/1" | "/subjects/a/versions/latest" => {
             json!({"subject": "a", "version": 1, "id": 100_001, "schema": "\"int\""})
         }
         "/config" => json!({"compatibilityLevel": "BACKWARD"}),
@@ -311,7 +320,10 @@ fn one(path: &str) -> Option<String> {
 /// A mirror of a source with two topics, whose registry is the mock.
 fn mirror_of(mock: &Mock) -> (Site, Site, Http) {
     let (source, (mirror, ours, _)) = (source(), with_registry());
-    let file = format!("schema.registry.url={}\nbearer.auth.token={SECRET}", mock.url);
+    let file = format!(
+        "schema.registry.url={}\nbearer.auth.token={SECRET}\nbearer.auth.logical.cluster=lsrc-1",
+        mock.url
+    );
     mirror.point_at(&source.address(), &file);
     mirror.run("mirror create old --schemas");
     (source, mirror, ours)
@@ -329,7 +341,12 @@ fn a_failing_registry_stops_the_promotion_but_no_topic_and_shows_no_secret() -> 
     let mock = Mock::start(echo("401 Unauthorized"));
     let (source, mirror, mut ours) = mirror_of(&mock);
     assert_refused(&mirror, "the schema registry rejected the login");
-    assert!(mock.requests().iter().all(|it| it.1.contains(&format!("Bearer {SECRET}"))));
+    let login = format!("Bearer {SECRET}");
+    for header in
+        [&*login, "confluent-accept-unknown-properties: true", "target-sr-cluster: lsrc-1"]
+    {
+        assert!(mock.requests().iter().all(|it| it.1.contains(header)), "{header}");
+    }
     mock.set(echo("403 Forbidden"));
     assert_refused(
         &mirror,
@@ -365,19 +382,52 @@ fn a_failing_registry_stops_the_promotion_but_no_topic_and_shows_no_secret() -> 
     Ok(())
 }
 
+const SUBJECTS: usize = 300;
+
+/// A registry whose subjects `s1` and so on have one version, apart from the last with `versions`.
+/// All have the same schema, so no new id reveals a new version.
+fn many(path: &str, versions: usize) -> Option<String> {
+    let count = |name: &str| if name == format!("s{SUBJECTS}") { versions } else { 1 };
+    let version = |name: &str, number: &str| json!({"subject": name, "version": number.parse().unwrap_or_else(|_| count(name)), "id": 1, "schema": "\"int\""});
+    let names = (1..=SUBJECTS).map(|it| format!("s{it}"));
+    let body = match Vec::from_iter(path.split('?').next()?.split('/'))[1..] {
+        ["subjects"] => Value::from_iter(names),
+        ["schemas"] => Value::from_iter(names.map(|it| version(&it, "latest"))),
+        ["subjects", name, "versions"] => Value::from_iter(1..=count(name)),
+        ["subjects", name, "versions", number] => version(name, number),
+        ["config", _] => return one("/config/a"),
+        _ => return one(path),
+    };
+    Some(response("200 OK", &body))
+}
+
 #[test]
-fn a_promotion_ends_with_a_comparison_of_its_own() {
-    let mock = Mock::start(one);
-    let (_source, mirror, _) = mirror_of(&mock);
+fn a_promotion_ends_with_a_comparison_of_its_own_that_reads_what_has_changed() -> Result<()> {
+    let mock = Mock::start(|path| many(path, 1));
+    let (_source, mirror, mut ours) = mirror_of(&mock);
     mirror.await_copy();
     let address = mirror.address();
     mock.set(move |path| {
-        let status = text(&kelda(&address, "mirror status old"));
-        let is_promoting = path.starts_with("/subjects?") && status.contains("promoting");
-        if is_promoting { Some(response("503 Unavailable", &Value::Null)) } else { one(path) }
+        let status = || text(&kelda(&address, "mirror status old"));
+        let is_promoting = path.starts_with("/subjects?") && status().contains("promoting");
+        if is_promoting { Some(response("503 Unavailable", &Value::Null)) } else { many(path, 1) }
     });
     let said = mirror.fail(PROMOTE, 1);
     assert!(said.contains("Promoting.") && said.contains("status 503"), "{said}");
+
+    mirror.await_copy();
+    let before = mock.requests().len();
+    mock.set(|path| many(path, 2));
+    mirror.run(PROMOTE);
+    assert_eq!(ours.get(&format!("/subjects/s{SUBJECTS}/versions"))?, json!([1, 2]));
+    let requests = mock.requests();
+    let count = |part| requests[before..].iter().filter(|it| it.1.contains(part)).count();
+    // A round revisits 50 subjects, and one may have been running already.
+    let (rounds, subjects) = (count("GET /v1/metadata/id") + 1, count("/versions/latest"));
+    assert!(subjects <= 51 * rounds, "{subjects} subjects in {rounds} rounds");
+    let connections = mock.connections.load(Ordering::Relaxed);
+    assert!(connections * 8 < requests.len(), "{connections} for {} requests", requests.len());
+    Ok(())
 }
 
 #[test]
@@ -388,7 +438,7 @@ fn no_request_follows_status_429_before_the_time_that_it_names() -> Result<()> {
     mirror.await_copy();
     let (requests, (sender, limited)) = (Arc::clone(&mock.requests), std::sync::mpsc::channel());
     let mut sender = Some(sender);
-    mock.set(move |path| match sender.take() {
+    mock.set(move |path| match sender.take_if(|_| path.starts_with("/subjects?")) {
         Some(sender) => {
             sender.send(requests.lock().expect("a lock").len()).ok();
             Some(response(&format!("429 Slow\r\nRetry-After: {}", WAIT.as_secs()), &Value::Null))

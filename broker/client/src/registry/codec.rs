@@ -7,7 +7,7 @@ use kelda_serdes::{Format, Guid, Schema, SchemaId, prefix, split_id};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
-use super::{Definition, Error, Reference, Registry, context, segment};
+use super::{Definition, Error, Reference, Registry, qualified, segment};
 
 /// The most text of a schema with its imports, and of all cached schemas.
 const TEXT_BYTES_MAX: usize = 8 << 20;
@@ -55,6 +55,10 @@ impl Cache {
 struct Imports<'a> {
     /// The subject and the references of the schema itself.
     root: (&'a str, &'a [Reference]),
+    /// The first reference with a name applies, as for Java's clients, and not the schema's own.
+    takes_first: bool,
+    /// The two are different.
+    has_two_meanings: bool,
     names: BTreeSet<String>,
     texts: Vec<(String, String)>,
     bytes: usize,
@@ -90,7 +94,8 @@ impl Encoder {
 }
 
 impl Registry<'_> {
-    /// Fetches the references of a schema and parses it. `subject` selects their context.
+    /// Fetches the references of a schema and parses it. `subject` selects their context, unless the
+    /// registry has named the schema's own.
     pub fn parse(&self, definition: &Definition, subject: Option<&str>) -> Result<Schema, Error> {
         self.parse_sized(definition, subject).map(|(schema, _)| schema)
     }
@@ -104,13 +109,25 @@ impl Registry<'_> {
         let format = Format::from_name(name).ok_or_else(|| {
             Error::invalid(format!("the schema type {name:.40} is not supported"))
         })?;
-        let subject = subject.unwrap_or_default();
-        let mut imports =
-            Imports { root: (subject, definition.references()), ..Imports::default() };
-        self.import(definition, subject, 0, &mut imports)?;
-        let texts: Vec<_> = imports.texts.iter().map(|(name, text)| (&**name, &**text)).collect();
-        let schema = Schema::parse(format, definition.text(), &texts).map_err(Error::invalid)?;
-        Ok((schema, imports.bytes))
+        let subject = definition.subject.as_deref().or(subject).unwrap_or_default();
+        let parse = |takes_first| {
+            let root = (subject, definition.references());
+            let mut imports = Imports { root, takes_first, ..Imports::default() };
+            self.import(definition, subject, 0, &mut imports)?;
+            let texts = Vec::from_iter(imports.texts.iter().map(|it| (&*it.0, &*it.1)));
+            let schema =
+                Schema::parse(format, definition.text(), &texts).map_err(Error::invalid)?;
+            Ok::<_, Error>((schema, imports.bytes, imports.has_two_meanings))
+        };
+        let (mut schema, mut bytes, has_two_meanings) = parse(false)?;
+        if has_two_meanings && format == Format::Avro {
+            match parse(true) {
+                Ok((other, more, _)) => (schema, bytes) = (schema.or_else(other), bytes + more),
+                Err(error) if error.is_about_data() => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok((schema, bytes))
     }
 
     fn import(
@@ -135,10 +152,10 @@ impl Registry<'_> {
             }
             // If a name stands for two versions, the schema's own choice applies.
             let own = imports.root.1.iter().find(|it| it.name == reference.name);
+            imports.has_two_meanings |= own.is_some_and(|it| it != reference);
+            let own = own.filter(|_| !imports.takes_first);
             let (subject, reference) = own.map_or((subject, reference), |it| (imports.root.0, it));
-            let inherited =
-                if context(&reference.subject).is_empty() { context(subject) } else { "" };
-            let subject = format!("{inherited}{}", reference.subject);
+            let subject = qualified(&reference.subject, subject);
             let imported = self.version(&subject, Some(reference.version), true)?.definition;
             self.import(&imported, &subject, depth + 1, imports)?;
             imports.texts.push((reference.name.clone(), imported.schema));
@@ -169,7 +186,8 @@ impl Registry<'_> {
     fn load(&mut self, id: i32, subject: Option<&str>) -> Result<(Schema, usize), Error> {
         let definition = self.definition(id, subject)?;
         let (mut in_place, bytes) = self.parse_sized(&definition, subject)?;
-        if !in_place.count_entries_in_place() {
+        // Apicurio, which has no GUIDs, counts map entries in its descriptors. Java's writers do not.
+        if definition.guid.is_none() || !in_place.count_entries_in_place() {
             return Ok((in_place, bytes));
         }
         // The registry's descriptor tells how the writers of this id count.

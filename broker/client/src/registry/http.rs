@@ -18,6 +18,17 @@ use crate::security::{self, host, invalid};
 
 const PREFIX: &str = "schema.registry.";
 const MEDIA_TYPE: &str = "application/vnd.schemaregistry.v1+json";
+/// Confluent Cloud omits the GUID and other fields without the last one.
+const HEADERS: [(&str, &str); 3] = [
+    ("Accept", MEDIA_TYPE),
+    ("Content-Type", MEDIA_TYPE),
+    ("Confluent-Accept-Unknown-Properties", "true"),
+];
+/// The headers that accompany a token at Confluent Cloud, by their properties.
+const TOKEN_HEADERS: [(&str, &str); 2] = [
+    ("bearer.auth.logical.cluster", "target-sr-cluster"),
+    ("bearer.auth.identity.pool.id", "Confluent-Identity-Pool-Id"),
+];
 
 enum Login {
     None,
@@ -33,6 +44,7 @@ struct Server {
     name: String,
     client: http::Client,
     login: Login,
+    token_headers: Vec<(&'static str, String)>,
 }
 
 /// The servers of one registry. A request moves on to the next server if one does not respond.
@@ -47,6 +59,17 @@ impl Http {
     /// `bearer.auth.*` and `schema.registry.ssl.*`. Responses are limited to 16 MiB.
     pub fn new(urls: &str, properties: &Properties, timeout: Duration) -> Result<Self, CliError> {
         Self::beside(None, urls, properties, timeout)
+    }
+
+    /// As [`Self::new`], but it keeps up to `idle` connections to each server: see
+    /// [`http::Client::pooled`].
+    pub fn pooled(
+        urls: &str,
+        properties: &Properties,
+        timeout: Duration,
+        idle: usize,
+    ) -> Result<Self, CliError> {
+        Self::of(None, urls, properties, (timeout, idle))
     }
 
     /// Errors then have no part of a URL, for readers who may not see the settings.
@@ -71,8 +94,17 @@ impl Http {
         properties: &Properties,
         timeout: Duration,
     ) -> Result<Self, CliError> {
+        Self::of(kafka, urls, properties, (timeout, 0))
+    }
+
+    fn of(
+        kafka: Option<&Connect>,
+        urls: &str,
+        properties: &Properties,
+        limits: (Duration, usize),
+    ) -> Result<Self, CliError> {
         let urls = urls.split(',').map(str::trim).filter(|url| !url.is_empty());
-        let servers = urls.map(|url| Server::new(kafka, url, properties, timeout));
+        let servers = urls.map(|url| Server::new(kafka, url, properties, limits));
         let servers: Vec<_> = servers.collect::<Result<_, _>>()?;
         if servers.is_empty() {
             return Err(invalid_url());
@@ -96,7 +128,7 @@ impl Server {
         kafka: Option<&Connect>,
         url: &str,
         properties: &Properties,
-        timeout: Duration,
+        (timeout, idle): (Duration, usize),
     ) -> Result<Self, CliError> {
         let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
         let scheme = scheme.to_ascii_lowercase();
@@ -124,7 +156,15 @@ impl Server {
         };
         let tls = https.then(|| tls_client(properties, kafka.is_some())).transpose()?;
         let name = format!("schema registry {base}");
-        Ok(Self { base, name, client: http::Client::new(tls, timeout), login })
+        let header = |(name, header)| Some((header, property(properties, name)?.to_owned()));
+        let token_headers = TOKEN_HEADERS.into_iter().filter_map(header).collect();
+        Ok(Self {
+            base,
+            name,
+            client: http::Client::pooled(tls, timeout, idle),
+            login,
+            token_headers,
+        })
     }
 
     fn authorization(&self) -> Result<Option<String>, Error> {
@@ -161,12 +201,14 @@ impl Server {
     }
 }
 
+fn property<'a>(properties: &'a Properties, name: &str) -> Option<&'a str> {
+    let value = properties.get(&format!("{PREFIX}{name}")).or_else(|| properties.get(name));
+    value.map(|it| it.trim()).filter(|it| !it.is_empty())
+}
+
 /// The login that the URL or the properties give for the registry.
 fn configured_login(user_info: &str, properties: &Properties) -> Result<Option<Login>, CliError> {
-    let get = |name: &str| {
-        let value = properties.get(&format!("{PREFIX}{name}")).or_else(|| properties.get(name));
-        value.map(|it| it.trim()).filter(|it| !it.is_empty())
-    };
+    let get = |name: &str| property(properties, name);
     let sources: [(_, &[_]); 2] = [
         ("basic.auth.credentials.source", &["SASL_INHERIT", "USER_INFO", "URL"]),
         ("bearer.auth.credentials.source", &["SASL_OAUTHBEARER_INHERIT", "STATIC_TOKEN"]),
@@ -231,7 +273,8 @@ impl Http {
         loop {
             let server = &self.servers[index];
             let authorization = server.authorization()?;
-            let mut headers = vec![("Accept", MEDIA_TYPE), ("Content-Type", MEDIA_TYPE)];
+            let mut headers = HEADERS.to_vec();
+            headers.extend(server.token_headers.iter().map(|(name, value)| (*name, &**value)));
             headers.extend(authorization.as_deref().map(|value| ("Authorization", value)));
             let url = format!("{}{path}", server.base);
             let error = match send(&server.client, &url, &headers) {

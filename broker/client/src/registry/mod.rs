@@ -4,10 +4,11 @@ mod codec;
 mod discovery;
 mod error;
 mod http;
+mod lists;
 mod side;
 
+pub use kelda_schema::listing::{Use, segment};
 use kelda_serdes::Format;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -51,13 +52,19 @@ pub struct Definition {
     references: Option<Vec<Reference>>,
     #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
     id: Option<i32>,
+    /// The subject under which the registry has found an id, with its context.
+    #[serde(skip_serializing)]
+    subject: Option<String>,
+    #[serde(skip_serializing)]
+    guid: Option<String>,
 }
 
 impl Definition {
     /// A schema to register or check.
     pub fn new(format: Format, text: String, references: Vec<Reference>) -> Self {
         let schema_type = Some(format.name().to_owned());
-        Self { schema: text, schema_type, references: Some(references), id: None }
+        let references = Some(references);
+        Self { schema: text, schema_type, references, id: None, subject: None, guid: None }
     }
 
     /// Sets the id that a subject in IMPORT mode gives the schema.
@@ -111,13 +118,6 @@ pub struct Registry<'a> {
     cache: codec::Cache,
 }
 
-/// Escapes a subject for a path segment or a query value.
-pub fn segment(subject: &str) -> String {
-    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
-    let is_dots = matches!(subject, "." | "..");
-    utf8_percent_encode(subject, if is_dots { NON_ALPHANUMERIC } else { RESERVED }).to_string()
-}
-
 /// An explicit `normalize=false` could override the subject's own setting.
 fn normalizing(normalize: bool) -> &'static str {
     if normalize { "?normalize=true" } else { "" }
@@ -160,23 +160,16 @@ impl<'a> Registry<'a> {
         self.call("GET", path, None)
     }
 
-    /// The subjects in order, with the soft-deleted ones if `deleted` is set.
-    pub fn subjects(&self, deleted: bool) -> Result<Vec<String>, Error> {
-        let mut subjects: Vec<String> = self.get(&format!("/subjects?deleted={deleted}"))?;
-        subjects.sort_unstable();
-        Ok(subjects)
+    /// The mode that applies to a subject, or `None` if the registry does not report it.
+    pub fn mode(&self, subject: &str) -> Option<String> {
+        let response =
+            self.get::<Value>(&format!("/mode/{}?defaultToGlobal=true", segment(subject)));
+        response.ok()?["mode"].as_str().map(str::to_owned)
     }
 
-    /// The version numbers of a subject.
-    pub fn versions(&self, subject: &str, deleted: bool) -> Result<Vec<i32>, Error> {
-        self.get(&format!("/subjects/{}/versions?deleted={deleted}", segment(subject)))
-    }
-
-    /// Whether the subject's mode forbids changes. False if the registry does not report the mode.
+    /// Whether the subject's mode forbids changes.
     pub(crate) fn is_read_only(&self, subject: &str) -> bool {
-        let path = format!("/mode/{}?defaultToGlobal=true", segment(subject));
-        self.get::<Value>(&path)
-            .is_ok_and(|it| it["mode"].as_str().is_some_and(|mode| mode.starts_with("READONLY")))
+        self.mode(subject).is_some_and(|it| it.starts_with("READONLY"))
     }
 
     /// One version of a subject, or the latest.
@@ -186,8 +179,16 @@ impl<'a> Registry<'a> {
         version: Option<i32>,
         deleted: bool,
     ) -> Result<Version, Error> {
-        let version = version.map_or_else(|| "latest".to_owned(), |it| it.to_string());
-        self.get(&format!("/subjects/{}/versions/{version}?deleted={deleted}", segment(subject)))
+        let number = version.map_or_else(|| "latest".to_owned(), |it| it.to_string());
+        let path = format!("/subjects/{}/versions/{number}?deleted={deleted}", segment(subject));
+        let mut found: Version = self.get(&path)?;
+        // Apicurio prefers the version that has the number as its name.
+        if version.is_some_and(|it| it > 0 && it != found.version) {
+            let other = found.version;
+            return Err(Error::invalid(format!("the registry has version {other} under {path}")));
+        }
+        found.definition.subject = Some(found.subject.clone());
+        Ok(found)
     }
 
     /// The schema with this id. `subject` is a hint that selects the context.
@@ -218,12 +219,31 @@ impl<'a> Registry<'a> {
         definition: &Definition,
         normalize: bool,
     ) -> Result<Version, Error> {
-        let (subject, query, body) = (segment(subject), normalizing(normalize), json!(definition));
-        let registered =
-            self.call("POST", &format!("/subjects/{subject}/versions{query}"), Some(&body))?;
+        let path = format!("/subjects/{}/versions{}", segment(subject), normalizing(normalize));
+        let response = self.call("POST", &path, Some(&json!(definition)))?;
         // Older registries return only the id.
-        serde_json::from_value(registered)
-            .or_else(|_| self.call("POST", &format!("/subjects/{subject}{query}"), Some(&body)))
+        let mut registered: Version = serde_json::from_value(response)
+            .or_else(|_| self.look_up(subject, definition, normalize))?;
+        // Apicurio omits the type, and ignores a given id.
+        registered.definition.schema_type.clone_from(&definition.schema_type);
+        match definition.id.filter(|id| *id != registered.id) {
+            None => Ok(registered),
+            Some(id) => Err(Error::unusable(format!(
+                "the registry has ignored the id {id}: version {} has the id {}",
+                registered.version, registered.id
+            ))),
+        }
+    }
+
+    /// The subject's version that has this schema.
+    pub fn look_up(
+        &self,
+        subject: &str,
+        definition: &Definition,
+        normalize: bool,
+    ) -> Result<Version, Error> {
+        let path = format!("/subjects/{}{}", segment(subject), normalizing(normalize));
+        self.call("POST", &path, Some(&json!(definition)))
     }
 
     /// The reasons why the subject's compatibility level rejects a schema; empty if it accepts it.
@@ -285,8 +305,13 @@ impl<'a> Registry<'a> {
     }
 }
 
+/// A subject that a reference or an alias of `parent` names.
+pub fn qualified(subject: &str, parent: &str) -> String {
+    format!("{}{subject}", if context(subject).is_empty() { context(parent) } else { "" })
+}
+
 /// The prefix `:.CONTEXT:` of a subject, or nothing.
-fn context(subject: &str) -> &str {
+pub fn context(subject: &str) -> &str {
     let end = subject.strip_prefix(":.").and_then(|rest| rest.find(':'));
     end.map_or("", |end| &subject[..end + 3])
 }

@@ -2,28 +2,41 @@
 //!
 //! ```text
 //! round.rs      what one round reads from the source, and in which order
+//! lists.rs      the source's subjects and versions
+//! settled.rs    the subjects that a round skips, because they have not changed
+//! ids.rs        the search for what the lists omit
+//! configs.rs    the configs, however the source inherits them
+//! requests.rs   many requests side by side
 //! responses.rs  the bounds of the source's responses
 //! edits.rs      the records for what the round has read, or why there are none
 //! ```
 //!
-//! A round keeps nothing for the next one. The record of a copied version names its mirror.
+//! Only [`Settled`] passes from one round to the next. The record of a copied version names its mirror.
 //!
 //! - No id and no version of this registry is overwritten, and none of its own subjects gets a version.
 //! - A version is written after those that it references.
-//! - A list proves no absence, because it shows only what the login may see.
+//! - A list proves no absence, because it shows only what the login may see, and may be cut off.
 //! - Only a copy that was soft-deleted, and that the source then denies to have, is erased.
 
+mod configs;
 mod edits;
+mod ids;
+mod lists;
+mod requests;
 mod responses;
 mod round;
+mod settled;
 #[cfg(test)]
 mod tests;
 
 use std::fmt;
+use std::sync::Arc;
 
 use serde_json::Value;
 
+pub use self::settled::Settled;
 use crate::State;
+use crate::listing::{Endless, REMEDY};
 use crate::record::Record;
 
 /// The largest response that a round accepts.
@@ -36,12 +49,12 @@ pub trait Sides {
     /// Why the round cannot continue.
     type Error;
 
-    /// The source's status and body for a GET request. The body may be cut off anywhere beyond
-    /// [`RESPONSE_BYTES_MAX`].
+    /// The source's status and body for the first of these GET requests, and for any number of the
+    /// following ones. A body may be cut off anywhere beyond [`RESPONSE_BYTES_MAX`].
     ///
     /// # Errors
     /// The source has not responded.
-    fn get(&mut self, path: &str) -> Result<(u16, Vec<u8>), Self::Error>;
+    fn get(&mut self, paths: &[String]) -> Result<Vec<(u16, Vec<u8>)>, Self::Error>;
 
     /// This registry, with all committed records.
     ///
@@ -77,7 +90,7 @@ pub struct Changes {
 pub enum Depth {
     /// Only the first subjects.
     Sample,
-    /// All lists and configs, and of a subject's earlier copies only the last.
+    /// The subjects that have changed since they were [`Settled`], and a few of the others.
     News,
     /// Every version.
     Full,
@@ -91,6 +104,7 @@ pub struct Options {
     max_bytes: usize,
     depth: Depth,
     keeps: bool,
+    settled: Arc<Settled>,
 }
 
 impl Options {
@@ -98,13 +112,19 @@ impl Options {
     #[must_use]
     pub fn new(mirror: &str, cluster_id: &str, max_bytes: usize, depth: Depth) -> Self {
         let (mirror, cluster_id) = (mirror.to_owned(), cluster_id.to_owned());
-        Self { mirror, cluster_id, max_bytes, depth, keeps: false }
+        Self { mirror, cluster_id, max_bytes, depth, keeps: false, settled: Arc::default() }
     }
 
     /// With `keeps`, no version is erased.
     #[must_use]
     pub fn with_keep(self, keeps: bool) -> Self {
         Self { keeps, ..self }
+    }
+
+    /// Continues from [`Report::settled`] of an earlier round with the same source.
+    #[must_use]
+    pub fn after(self, settled: Arc<Settled>) -> Self {
+        Self { settled, ..self }
     }
 
     /// Runs one round.
@@ -131,6 +151,9 @@ pub enum Stop<E> {
     /// The source exceeds a limit.
     #[error("the source's registry has more than {0} {1}")]
     TooMany(usize, &'static str),
+    /// A list does not end.
+    #[error(transparent)]
+    Endless(#[from] Endless),
 }
 
 /// Why a version or a config differs. No text repeats a message of the source.
@@ -161,6 +184,12 @@ pub enum Reason {
     Field(String),
     #[error("the source does not show it")]
     OnlyHere,
+    #[error("it would inherit the field {0} here, unlike at the source")]
+    Inherited(String),
+    #[error("it ends at the source's limit: {REMEDY}")]
+    CutOff,
+    #[error("the source has its id {0}, but omits it from its lists: {REMEDY}")]
+    Omitted(i32),
 }
 
 fn error_code(code: Option<u32>) -> String {
@@ -170,15 +199,29 @@ fn error_code(code: Option<u32>) -> String {
 /// A part of a registry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Part {
+    /// The list of subjects.
+    List,
+    Id(i32),
     Subject(String),
     Version(String, i32),
     /// Of a subject or a context, or the global one.
     Config(String),
 }
 
+impl Part {
+    fn subject(&self) -> Option<&str> {
+        match self {
+            Self::List | Self::Id(_) => None,
+            Self::Subject(name) | Self::Version(name, _) | Self::Config(name) => Some(name),
+        }
+    }
+}
+
 impl fmt::Display for Part {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::List => f.write_str("the list of subjects"),
+            Self::Id(id) => write!(f, "id {id}"),
             Self::Subject(subject) => write!(f, "subject {subject}"),
             Self::Version(subject, number) => write!(f, "version {number} of subject {subject}"),
             Self::Config(scope) if scope.is_empty() => f.write_str("the global config"),
@@ -219,4 +262,6 @@ pub struct Report {
     pub notes: Findings,
     /// The source has listed no subject.
     pub is_empty: bool,
+    /// What the next round can skip, if this one has covered the whole source.
+    pub settled: Option<Arc<Settled>>,
 }

@@ -13,6 +13,7 @@ use serde_json::value::RawValue;
 use super::{RESPONSE_BYTES_MAX, Reason};
 use crate::api::{CONTRACT_BYTES_MAX, config_field, contract_field};
 use crate::content::{CONTRACT_FIELDS, Content};
+use crate::listing::Use;
 use crate::record::{Object, Packed, Reference};
 use crate::resolve::REFERENCES_MAX;
 use crate::state::Version;
@@ -21,13 +22,15 @@ use crate::subject;
 /// The most subjects of a source, and the most items of one list.
 pub(super) const ITEMS_MAX: usize = 100_000;
 /// A higher id would leave this registry too few of its own.
-const ID_MAX: i32 = 2_000_000_000;
+pub(super) const ID_MAX: i32 = 2_000_000_000;
 const FIELD_CHARS_MAX: usize = 100;
+pub(super) const OTHER_VERSION: Reason =
+    Reason::Invalid("it is of another subject or version, as after an alias");
 
 type Result<T> = std::result::Result<T, Reason>;
 
 /// An array whose parser stops after `MAX` items.
-struct List<T, const MAX: usize>(Vec<T>);
+pub(super) struct List<T, const MAX: usize>(pub(super) Vec<T>);
 
 impl<'de, T: Deserialize<'de>, const MAX: usize> Deserialize<'de> for List<T, MAX> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> std::result::Result<Self, D::Error> {
@@ -92,6 +95,41 @@ pub(super) fn numbers(body: &[u8]) -> Result<Vec<i32>> {
     list.ok_or(Reason::Invalid("it is not a list of at most 100,000 versions"))
 }
 
+pub(super) fn uses(body: &[u8]) -> Result<Vec<Use>> {
+    let list = serde_json::from_slice(body).map(|it: List<Use, ITEMS_MAX>| it.0);
+    list.or(Err(Reason::Invalid("it is not a list of at most 100,000 versions")))
+}
+
+/// An item of `/schemas`.
+#[derive(Deserialize)]
+pub(super) struct Summary {
+    pub(super) subject: String,
+    pub(super) version: i32,
+    pub(super) id: i32,
+    pub(super) schema: String,
+    pub(super) aliases: Option<List<String, ITEMS_MAX>>,
+}
+
+/// Empty if the items do not name their subjects, as Apicurio's do not.
+pub(super) fn summaries(body: &[u8]) -> Vec<Summary> {
+    serde_json::from_slice(body).map(|it: List<Summary, ITEMS_MAX>| it.0).unwrap_or_default()
+}
+
+fn format_of(name: Option<&str>) -> Option<Format> {
+    name.filter(|it| !it.is_empty()).map_or(Some(Format::Avro), Format::from_name)
+}
+
+/// Whether the response has a document that no serializer can use, such as an API's definition.
+pub(super) fn is_other_kind(body: &[u8]) -> bool {
+    #[derive(Deserialize)]
+    #[serde(rename_all = "camelCase")]
+    struct Kind {
+        schema_type: Option<String>,
+    }
+    serde_json::from_slice(body)
+        .is_ok_and(|it: Kind| format_of(it.schema_type.as_deref()).is_none())
+}
+
 /// Whether a client could have registered a subject under exactly this name.
 pub(super) fn is_subject(name: &str) -> bool {
     subject::check(name).is_ok()
@@ -116,20 +154,20 @@ struct Body<'a> {
 }
 
 /// A version with the source's text. That is not parsed: a client may understand what this registry
-/// does not.
-pub(super) fn version(body: &[u8], subject: &str, number: i32) -> Result<Version> {
+/// does not. `number` is `None` for the latest.
+pub(super) fn version(body: &[u8], subject: &str, number: Option<i32>) -> Result<Version> {
     let ensure = |holds: bool, why| if holds { Ok(()) } else { Err(Reason::Invalid(why)) };
     let body: Body<'_> = serde_json::from_slice(body)
         .or(Err(Reason::Invalid("it is not a version with at most 500 references")))?;
-    ensure(
-        subject::qualify(subject::context(subject), &body.subject) == subject
-            && body.version == number,
-        "it is of another subject or version, as after an alias",
-    )?;
+    let number = number.unwrap_or_else(|| body.version.max(1));
+    if subject::qualify(subject::context(subject), &body.subject) != subject
+        || body.version != number
+    {
+        return Err(OTHER_VERSION);
+    }
     ensure((0..=ID_MAX).contains(&body.id), "the id is not between 0 and 2,000,000,000")?;
     ensure(body.schema.len() <= SCHEMA_BYTES_MAX, "the schema exceeds 1 MiB")?;
-    let name = body.schema_type.filter(|it| !it.is_empty());
-    let format = name.map_or(Some(Format::Avro), |it| Format::from_name(&it));
+    let format = format_of(body.schema_type.as_deref());
     let format = format.ok_or(Reason::Invalid("the type is not AVRO, PROTOBUF or JSON"))?;
     let references = body.references.map(|it| it.0).unwrap_or_default();
     let is_valid = |it: &Reference| {

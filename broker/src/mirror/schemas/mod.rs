@@ -19,9 +19,9 @@ use std::time::{Duration, Instant};
 use controller::mirror::{self, Cause, Difference, LinkSettings, MirrorLink, Phase};
 use kelda_client::properties::Properties;
 use kelda_client::registry::Http;
-use kelda_schema::copy::{Depth, Options, Stop};
+use kelda_schema::copy::{Depth, Options, Settled, Stop};
 use protocol_compat::system_topics::SCHEMAS;
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 use tokio::time::timeout;
 
 use self::sides::{Error, Outcome, Round, SAMPLE_TIME};
@@ -46,6 +46,8 @@ const ASKED_DIVISOR: u32 = 25;
 pub(super) struct Schemas {
     /// Rounds take turns.
     turn: tokio::sync::Mutex<()>,
+    /// A promotion needs the turn.
+    urgent: Notify,
     known: Mutex<Known>,
 }
 
@@ -59,9 +61,12 @@ struct Known {
     requests: u32,
     /// Until then, the source has asked for no requests.
     not_before: Option<Instant>,
-    /// A verification has run since the last round began.
-    is_verified: bool,
-    client: Option<(Properties, Http)>,
+    /// What the next round can skip, with the fingerprint of the file.
+    settled: Option<(u64, Arc<Settled>)>,
+    /// The last verification that has begun, and the last one for which a round has read everything.
+    verification: Option<i64>,
+    verified: Option<i64>,
+    client: Option<(Properties, Arc<Http>)>,
 }
 
 /// Identifies the content of the link's file, if that names a registry.
@@ -108,7 +113,7 @@ pub(super) async fn run(core: Rc<Core>, link: Rc<LocalLink>) {
         }
         if file.is_some() && wait.is_zero() {
             is_asked = false;
-            copy(&core, &link, Depth::News).await;
+            copy(&core, &link).await;
             continue;
         }
         tokio::select! {
@@ -119,13 +124,20 @@ pub(super) async fn run(core: Rc<Core>, link: Rc<LocalLink>) {
 }
 
 /// Runs a round that begins after this call, and publishes its result. `None` if the link has
-/// changed meanwhile.
-async fn copy(core: &Core, link: &LocalLink, depth: Depth) -> Option<Vec<Difference>> {
+/// changed meanwhile, or a promotion has taken the turn.
+async fn copy(core: &Core, link: &LocalLink) -> Option<Vec<Difference>> {
     let schemas = &link.source.schemas;
     let _turn = tasks::idle(schemas.turn.lock()).await;
     let (file, definition, start) = (due(core, link)?, link.definition(), monotonic());
-    let is_verified = std::mem::take(&mut lock(&schemas.known).is_verified);
-    let depth = if is_verified || definition.verification.is_some() { Depth::Full } else { depth };
+    let (verification, depth, settled) = {
+        let known = lock(&schemas.known);
+        let verification = definition.verification.or(known.verification);
+        let depth = if verification == known.verified { Depth::News } else { Depth::Full };
+        (verification, depth, known.settled.clone().filter(|it| it.0 == file).map(|it| it.1))
+    };
+    // The promotion's round would have to repeat the work of a longer one.
+    let is_short = depth == Depth::News && settled.is_some();
+    let plan = (depth, settled.unwrap_or_default());
     let (time_ms, metadata_offset) = (core.wall_clock().0, core.image().offset().0);
     let changed = async {
         while due(core, link) == Some(file) && !link.definition().settings.paused {
@@ -133,10 +145,15 @@ async fn copy(core: &Core, link: &LocalLink, depth: Depth) -> Option<Vec<Differe
         }
     };
     let outcome = tokio::select! {
-        outcome = round(core, (&link.name, &definition.settings), &link.source, depth) => outcome,
+        outcome = round(core, (&link.name, &definition.settings), &link.source, plan) => outcome,
         () = changed => return None,
+        () = schemas.urgent.notified(), if is_short => return None,
     };
     let (differences, mut known) = (differences(&outcome), lock(&schemas.known));
+    if let Some(settled) = outcome.0.settled {
+        (known.settled, known.verified) = (Some((file, settled)), verification);
+        known.verification = known.verification.max(verification);
+    }
     let is_failure = |it: &Difference| matches!(it.cause, Cause::FailedSchemas { .. });
     let had_failure = known.last.iter().flat_map(|it| &it.1.differences).any(is_failure);
     if let Some(failure) = differences.iter().find(|it| is_failure(it) && !had_failure) {
@@ -155,7 +172,7 @@ async fn round(
     core: &Core,
     (name, settings): (&str, &LinkSettings),
     source: &Source,
-    depth: Depth,
+    (depth, settled): (Depth, Arc<Settled>),
 ) -> Outcome {
     let max_bytes = core.config().settings.int("kelda.schema.registry.max.bytes");
     let max_bytes = usize::try_from(max_bytes).unwrap_or(usize::MAX);
@@ -165,7 +182,7 @@ async fn round(
         shared: Arc::clone(&core.shared),
         schemas: Arc::clone(&source.schemas),
         properties: source.with_properties(Properties::clone).unwrap_or_default(),
-        options: options.with_keep(settings.keep),
+        options: options.with_keep(settings.keep).after(settled),
         depth,
         wanted,
     };
@@ -196,7 +213,7 @@ pub(super) fn compared(core: &Core, link: &LocalLink) -> Option<Compared> {
     let mut compared = Compared { time_ms, metadata_offset, differences: Vec::new() };
     if are_needed(&definition, &topics) {
         let mut known = lock(&link.source.schemas.known);
-        known.is_verified |= definition.verification.is_some();
+        known.verification = definition.verification.or(known.verification);
         match known.last.as_ref().filter(|it| it.0 == file) {
             Some((_, last)) => compared.clone_from(last),
             None => {
@@ -228,6 +245,7 @@ pub(super) async fn predict(
     if !settings.schemas {
         return vec![Cause::UnselectedRegistry.of_link()];
     }
-    let outcome = timeout(2 * SAMPLE_TIME, round(core, (name, settings), source, Depth::Sample));
+    let plan = (Depth::Sample, Arc::default());
+    let outcome = timeout(2 * SAMPLE_TIME, round(core, (name, settings), source, plan));
     differences(&outcome.await.unwrap_or_else(|_| Error::Silent.into_outcome()))
 }

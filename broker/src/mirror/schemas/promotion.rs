@@ -3,7 +3,6 @@
 use std::rc::Rc;
 
 use controller::mirror::{Cause, Difference, Phase, Severity};
-use kelda_schema::copy::Depth;
 use protocol_compat::system_topics::SCHEMAS;
 
 use crate::core::Core;
@@ -26,7 +25,8 @@ pub(in crate::mirror) async fn find_losses(
     if phase.is_some() || super::selects_topic(&definition.settings, &link.source) {
         return of_topic(core, link, phase).await;
     }
-    let mut losses = super::copy(core, link, Depth::Full)
+    link.source.schemas.urgent.notify_waiters();
+    let mut losses = super::copy(core, link)
         .await
         .ok_or_else(|| Wait::Reported(Cause::StaleSchemas.to_string()))?;
     losses.retain(|it| it.cause.severity() == Severity::Loss);

@@ -12,9 +12,12 @@ use ::controller::acl::{AclOperation, ResourceType};
 use kelda_client::properties::{self, Properties};
 use kelda_client::registry::{Error, Http, Transport};
 use kelda_config::BrokerConfig;
+use kelda_schema::listing::{Pages, Use};
 use kelda_schema::{Request, acl_resource};
 use protocol_compat::api_table::ListenerKind;
 use protocol_compat::frame::RequestHeader;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use crate::api::relay::Power;
@@ -96,30 +99,48 @@ impl External {
         self.client()?.send("GET", path, None).inspect_err(|_| *self.cached() = None)
     }
 
-    /// Requests a list of subjects or versions, and keeps those that the caller may describe.
-    fn list(&self, caller: &Caller<'_>, path: &str) -> Response {
-        let body = match self.get(path)? {
-            (200..300, body) => body,
-            failure => return Ok(failure),
+    /// Requests a list of subjects or versions, and keeps those that the caller may describe. The
+    /// caller's offset counts only those, so each request reads all of the registry's pages.
+    fn list<T: DeserializeOwned + Serialize + Ord + Clone>(
+        &self,
+        caller: &Caller<'_>,
+        path: &str,
+        subject: fn(&T) -> &str,
+    ) -> Response {
+        let (path, offset) = match path.rsplit_once("offset=") {
+            Some((rest, offset)) => {
+                (rest.trim_end_matches(['?', '&']), offset.parse().unwrap_or(0))
+            }
+            None => (path, 0),
         };
-        let mut items: Vec<Value> = serde_json::from_slice(&body)
-            .map_err(|_| Error::unavailable("the response is not a schema registry's"))?;
-        items.retain(|item| {
-            let subject = item.get("subject").unwrap_or(item).as_str();
-            subject.is_some_and(|it| {
-                caller.may(AclOperation::Describe, ResourceType::Topic, resource(it))
-            })
+        let (mut pages, mut items) = (Pages::new(path.to_owned()), Vec::new());
+        while let Some(path) = pages.next_path() {
+            let body = match self.get(&path)? {
+                (200..300, body) => body,
+                failure => return Ok(failure),
+            };
+            items = serde_json::from_slice(&body)
+                .map_err(|_| Error::unavailable("the response is not a schema registry's"))?;
+            pages.add(items.clone()).map_err(Error::unavailable)?;
+        }
+        // A list without pages stays one, so that the caller checks where it ends.
+        let (items, offset) =
+            if pages.unproven_end().is_some() { (items, 0) } else { (pages.into_items(), offset) };
+        let shown = items.iter().filter(|it| {
+            caller.may(AclOperation::Describe, ResourceType::Topic, resource(subject(it)))
         });
-        Ok((200, Value::from(items).to_string().into()))
+        Ok((200, json!(Vec::from_iter(shown.skip(offset))).to_string().into()))
     }
 
     fn get_as(&self, caller: &Caller<'_>, path: &str) -> Response {
         let denied = |message: String| {
             Ok((403, json!({"error_code": 40301, "message": message}).to_string().into()))
         };
+        let uses = |path: &str| self.list(caller, path, |it: &Use| &it.subject);
         let (route, query) = path.split_once('?').unwrap_or((path, ""));
         match route.split('/').skip(1).collect::<Vec<_>>()[..] {
-            ["subjects"] | ["schemas", "ids", _, "versions"] => self.list(caller, path),
+            ["subjects"] => self.list(caller, path, String::as_str),
+            ["schemas", "ids", _, "versions"] => uses(path),
             ["subjects" | "config" | "mode", encoded, ..] => {
                 let subject = percent_encoding::percent_decode_str(encoded).decode_utf8_lossy();
                 if let Err(message) = authorize(caller, &subject) {
@@ -137,7 +158,7 @@ impl External {
                 }
             }
             ["schemas", "ids", id] => {
-                match self.list(caller, &format!("{route}/versions?deleted=true&{query}"))? {
+                match uses(&format!("{route}/versions?deleted=true&{query}"))? {
                     (200, body) if body == b"[]" => {
                         denied(format!("Schema {id} needs DESCRIBE on one of its subjects"))
                     }

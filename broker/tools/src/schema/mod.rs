@@ -7,7 +7,7 @@ use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand, value_parser};
 use kelda_client::admin::preview::{Preview, schema_deletion, schema_registration};
 use kelda_client::connect::ConnectArgs;
-use kelda_client::registry::{Error, Registry, RegistryArgs, Verdict, Version};
+use kelda_client::registry::{Definition, Error, Registry, RegistryArgs, Verdict, Version};
 use kelda_client::{CliError, escape};
 use kelda_config::nearest::nearest;
 use kelda_serdes::{Guid, SchemaId};
@@ -148,15 +148,21 @@ impl Schemas {
                 versions(registry, &name, deleted, json)
             }
             Action::Show(show) => show.run(registry, json),
-            Action::Register { source, normalize, mode, .. } if mode.consent().is_dry_run() => {
-                check(registry, &source, None, normalize, json)
+            Action::Register { source, normalize, id, mode } if mode.consent().is_dry_run() => {
+                let definition = source.read(registry)?;
+                check_mode(registry, (&source.subject, &definition), normalize, id)?;
+                check(registry, (&source.subject, &definition), None, normalize, json)
             }
             Action::Register { source, normalize, id, mode } => {
                 register(registry, &source, (normalize, id), mode.consent(), json)
             }
-            Action::Check { source, version, normalize } => {
-                check(registry, &source, version, normalize, json)
-            }
+            Action::Check { source, version, normalize } => check(
+                registry,
+                (&source.subject, &source.read(registry)?),
+                version,
+                normalize,
+                json,
+            ),
             Action::Delete(delete) => delete.run(registry, json),
             Action::Compatibility(change) => change.run(registry, &COMPATIBILITY, false, json),
             Action::Mode { change, force } => change.run(registry, &MODE, force, json),
@@ -202,13 +208,13 @@ fn headline(found: &Version) -> String {
 }
 
 fn subjects(registry: &Registry<'_>, deleted: bool, json: bool) -> Result<(), CliError> {
-    let subjects = registry.subjects(deleted)?;
+    let (subjects, omission) = registry.listed_subjects(deleted)?;
     if json {
         say!("{}", json!(subjects));
     } else {
         subjects.iter().for_each(|subject| say!("{subject}"));
     }
-    Ok(())
+    omission.map_or(Ok(()), |it| Err(CliError::Incomplete(it.to_string())))
 }
 
 fn versions(
@@ -298,28 +304,53 @@ fn register(
     Ok(())
 }
 
+/// Fails if the subject's mode would refuse a registration.
+fn check_mode(
+    registry: &Registry<'_>,
+    (subject, definition): (&str, &Definition),
+    normalize: bool,
+    id: Option<i32>,
+) -> Result<(), CliError> {
+    let Some(mode) = registry.mode(subject) else { return Ok(()) };
+    let consequence = match (&*mode, id) {
+        ("IMPORT", None) => "a new schema needs --id",
+        ("READONLY" | "READONLY_OVERRIDE", _) => "it takes no new schema",
+        ("READWRITE", Some(_)) => "the registry chooses the id",
+        _ => return Ok(()),
+    };
+    match registry.look_up(subject, definition, normalize) {
+        Ok(found) if id.is_none_or(|id| id == found.id) => Ok(()),
+        Err(error) if error.status() != Some(404) => Err(error.into()),
+        _ => {
+            Err(CliError::Failed(format!("subject {subject} is in {mode} mode, so {consequence}")))
+        }
+    }
+}
+
 fn check(
     registry: &Registry<'_>,
-    source: &Source,
+    (subject, definition): (&str, &Definition),
     version: Option<i32>,
     normalize: bool,
     json: bool,
 ) -> Result<(), CliError> {
-    let (subject, definition) = (&source.subject, source.read(registry)?);
     let Verdict { reasons, warnings, .. } = match find(registry, subject, version, false) {
-        Ok(_) => registry.check(subject, version, &definition, normalize)?,
+        Ok(_) => registry.check(subject, version, definition, normalize)?,
         Err(CliError::NotFound(notice)) if version.is_none() => {
             errln!("kelda: checking only that the schema is valid: {notice}");
-            let schema = registry.parse(&definition, Some(subject))?;
+            let schema = registry.parse(definition, Some(subject))?;
             // The registry's config decides what is valid, but not every registry checks a first version.
-            registry.check(subject, None, &definition, normalize).unwrap_or_else(|_| {
-                let lenient = schema.validate_leniently().err();
-                let strict = schema.validate().err().filter(|_| lenient.is_none());
-                let mut verdict = Verdict::default();
-                verdict.reasons.extend(lenient.map(|it| it.to_string()));
-                verdict.warnings.extend(strict.map(|it| it.to_string()));
-                verdict
-            })
+            match registry.check(subject, None, definition, normalize) {
+                Err(error) if matches!(error.status(), Some(404 | 405)) => {
+                    let lenient = schema.validate_leniently().err();
+                    let strict = schema.validate().err().filter(|_| lenient.is_none());
+                    let mut verdict = Verdict::default();
+                    verdict.reasons.extend(lenient.map(|it| it.to_string()));
+                    verdict.warnings.extend(strict.map(|it| it.to_string()));
+                    verdict
+                }
+                verdict => verdict?,
+            }
         }
         Err(error) => return Err(error),
     };
@@ -351,9 +382,11 @@ impl Delete {
             }
         })?;
         if acts {
-            versions = registry.delete(subject, *version, *permanent).or_else(|error| {
+            let deleted = registry.delete(subject, *version, *permanent).or_else(|error| {
                 self.refused(error.code(), || explain(registry, subject, error))
             })?;
+            self.check_gone(registry, versions.iter().rfind(|it| !deleted.contains(it)))?;
+            versions = deleted;
         }
         if json {
             say!("{}", json!({"subject": subject, "versions": versions, "permanent": permanent}));
@@ -365,6 +398,18 @@ impl Delete {
             say!("{verb} {} of {subject}", counted(versions.len(), "version"));
         }
         Ok(())
+    }
+
+    /// Apicurio soft-deletes only the first 500 versions of a subject, and reports success.
+    fn check_gone(&self, registry: &Registry<'_>, version: Option<&i32>) -> Result<(), CliError> {
+        let Some(&version) = version else { return Ok(()) };
+        match registry.version(&self.subject, Some(version), self.permanent) {
+            Ok(found) if found.subject == self.subject => Err(CliError::Failed(format!(
+                "the registry has not deleted version {version}: repeat the command"
+            ))),
+            Err(error) if error.status() != Some(404) => Err(error.into()),
+            _ => Ok(()),
+        }
     }
 
     /// The versions that the registry would delete, or the error that it would return.

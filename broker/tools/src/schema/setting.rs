@@ -3,7 +3,7 @@
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use kelda_client::admin::preview::{Preview, Weight};
-use kelda_client::registry::{Registry, segment};
+use kelda_client::registry::{Registry, context, qualified, segment};
 use kelda_client::{CliError, escape};
 use serde_json::{Map, Value, json};
 
@@ -32,6 +32,69 @@ pub(super) const MODE: Setting = Setting {
     stored: "mode",
     values: "READWRITE, READONLY, READONLY_OVERRIDE, IMPORT",
 };
+
+impl Setting {
+    fn has_value(&self, text: &str) -> bool {
+        self.values.split(", ").any(|it| it == text)
+    }
+
+    fn path(&self, subject: Option<&str>) -> String {
+        let route = self.route;
+        subject.map_or_else(|| route.to_owned(), |it| format!("{route}/{}", segment(it)))
+    }
+
+    /// The value that applies to a subject, or to all.
+    fn effective(
+        &self,
+        registry: &Registry<'_>,
+        subject: Option<&str>,
+    ) -> Result<String, CliError> {
+        let response: Value =
+            registry.get(&format!("{}?defaultToGlobal=true", self.path(subject)))?;
+        let value = response[self.stored].as_str().map(str::to_owned);
+        value.ok_or_else(|| {
+            CliError::Failed(format!("the registry's response has no {}", self.name))
+        })
+    }
+
+    /// Apicurio keeps the level NONE, and Confluent's registry gives a subject that has other
+    /// configs its built-in level. Both report success.
+    fn check_reset(
+        &self,
+        registry: &Registry<'_>,
+        subject: &str,
+        value: &str,
+    ) -> Result<(), CliError> {
+        let parent = Some(context(subject)).filter(|it| !it.is_empty());
+        // The login may be unable to read the context's.
+        match self.effective(registry, parent) {
+            Ok(default) if default != value && !subject.ends_with(':') => {
+                let text = format!("the registry keeps {value}, although the default is {default}");
+                Err(CliError::Failed(escape::line(&text).into_owned()))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+fn spelled(value: &str) -> String {
+    value.to_ascii_uppercase().replace('-', "_")
+}
+
+fn is_unknown(registry: &Registry<'_>, subject: &str) -> bool {
+    registry.versions(subject, true).is_err_and(|it| it.status() == Some(404))
+}
+
+/// Empty if the subject has none, or the login may not read it.
+fn config_of(
+    registry: &Registry<'_>,
+    subject: Option<&str>,
+) -> Result<Map<String, Value>, CliError> {
+    match subject.map(|it| registry.get(&COMPATIBILITY.path(Some(it)))) {
+        Some(Err(error)) if !matches!(error.status(), Some(403 | 404)) => Err(error.into()),
+        config => Ok(config.and_then(Result::ok).unwrap_or_default()),
+    }
+}
 
 #[derive(Debug, Args)]
 #[command(group = clap::ArgGroup::new("scope"))]
@@ -67,16 +130,14 @@ impl Change {
         &self,
         registry: &Registry<'_>,
         setting: &Setting,
-        path: &str,
         wanted: Option<&str>,
     ) -> Result<Preview, CliError> {
-        let response: Value = registry.get(&format!("{path}?defaultToGlobal=true"))?;
-        let (owner, old) =
-            (self.subject.as_deref().unwrap_or("all subjects"), response[setting.stored].as_str());
-        let (from, to) = (old.unwrap_or("-"), wanted.unwrap_or("its default"));
+        let from = setting.effective(registry, self.subject.as_deref())?;
+        let (owner, to) =
+            (self.subject.as_deref().unwrap_or("all subjects"), wanted.unwrap_or("its default"));
         let text = format!("The {} of {owner} changes from {from} to {to}.", setting.name);
-        let preview = Preview::new(owner).depends_on(old).say(Weight::Plain, text);
-        Ok(match wanted.filter(|_| wanted != old).and_then(caution) {
+        let preview = Preview::new(owner).depends_on(&from).say(Weight::Plain, text);
+        Ok(match wanted.filter(|it| *it != from).and_then(caution) {
             Some(text) => preview.say(Weight::Caution, text),
             None => preview,
         })
@@ -90,17 +151,16 @@ impl Change {
         json: bool,
     ) -> Result<(), CliError> {
         let Setting { route, name, stored, values } = *setting;
-        let is_value = |text: &str| values.split(", ").any(|it| it == text);
         let subject = self.subject.as_deref();
-        let path =
-            subject.map_or_else(|| route.to_owned(), |it| format!("{route}/{}", segment(it)));
-        let wanted = self.set.as_ref().map(|it| it.to_ascii_uppercase().replace('-', "_"));
-        let config = subject.and_then(|it| registry.get(&format!("/config/{}", segment(it))).ok());
-        let config: Map<String, Value> = config.unwrap_or_default();
-        if let Some(value) = wanted.as_ref().filter(|it| !is_value(it)) {
+        let wanted = self.set.as_deref().map(spelled);
+        if let Some(value) = wanted.as_ref().filter(|it| !setting.has_value(it)) {
             return Err(CliError::Usage(format!("--set {value}: expected one of {values}")));
         }
-        let preview = || self.preview(registry, setting, &path, wanted.as_deref());
+        let (path, config) = (setting.path(subject), config_of(registry, subject)?);
+        let alias = config.get("alias").and_then(Value::as_str).filter(|it| !it.is_empty());
+        let alias = alias.filter(|_| subject.is_some_and(|it| !it.ends_with(':')));
+        self.check_subject(registry, setting, alias)?;
+        let preview = || self.preview(registry, setting, wanted.as_deref());
         if (wanted.is_some() || self.reset) && !self.mode.consent().obtain(preview)? {
             if json {
                 say!("{}", json!({"subject": subject, name: wanted, "executed": false}));
@@ -127,33 +187,60 @@ impl Change {
                     _ => error.into(),
                 }
             })?;
-        } else if let Some(value) = subject.filter(|it| is_value(&it.to_ascii_uppercase())) {
-            errln!("kelda: {value} is read as a subject; --set {value} changes the {name}");
         }
-        let response: Value = registry.get(&format!("{path}?defaultToGlobal=true"))?;
-        let notice = match (config.get("alias").and_then(Value::as_str), &wanted, subject) {
-            (Some(target), ..) if !target.is_empty() => {
-                Some(format!("the subject is an alias, so the {name} of {target} applies"))
+        let target = alias.zip(subject).map(|(target, subject)| qualified(target, subject));
+        let value = setting.effective(registry, target.as_deref().or(subject))?;
+        if json {
+            say!("{}", json!({"subject": subject, name: value}));
+        } else {
+            say!("{value}");
+        }
+        let notice = match (target, wanted, subject) {
+            (Some(target), ..) => {
+                format!("the subject is an alias, so the {name} of {target} applies")
             }
-            (_, Some(wanted), _) if response[stored] != **wanted => {
-                Some(format!("the {name} of the context or the registry overrides {wanted}"))
+            (_, Some(wanted), _) if value != wanted => {
+                return Err(CliError::Failed(format!(
+                    "the {name} of the context or the registry overrides {wanted}"
+                )));
             }
             (_, Some(_), Some(subject))
-                if !subject.ends_with(':')
-                    && registry
-                        .versions(subject, true)
-                        .is_err_and(|it| it.status() == Some(404)) =>
+                if !subject.ends_with(':') && is_unknown(registry, subject) =>
             {
-                Some(format!("subject {subject} has no versions yet"))
+                format!("subject {subject} has no versions yet")
             }
-            _ => None,
+            (_, None, Some(subject)) if self.reset => {
+                return setting.check_reset(registry, subject, &value);
+            }
+            _ => return Ok(()),
         };
-        notice.iter().for_each(|it| errln!("kelda: {}", escape::line(it)));
-        if json {
-            say!("{}", json!({"subject": subject, name: response[stored]}));
-        } else {
-            say!("{}", response[stored].as_str().unwrap_or("-"));
-        }
+        errln!("kelda: {}", escape::line(&notice));
         Ok(())
+    }
+
+    /// Refuses a command that would not do what it seems to.
+    fn check_subject(
+        &self,
+        registry: &Registry<'_>,
+        setting: &Setting,
+        alias: Option<&str>,
+    ) -> Result<(), CliError> {
+        let (Some(subject), name) = (self.subject.as_deref(), setting.name) else { return Ok(()) };
+        match (alias, &self.set) {
+            (Some(target), Some(_)) => {
+                let text = format!("{subject} is an alias: set the {name} of {target}");
+                Err(CliError::Failed(escape::line(&text).into_owned()))
+            }
+            (None, None)
+                if !self.reset
+                    && setting.has_value(&spelled(subject))
+                    && is_unknown(registry, subject) =>
+            {
+                Err(CliError::Usage(format!(
+                    "{subject} is no subject; --set {subject} with a subject or --global changes the {name}"
+                )))
+            }
+            _ => Ok(()),
+        }
     }
 }

@@ -42,6 +42,8 @@ fn a_subject_is_checked_evolved_and_deleted() -> Result<()> {
 
     assert_eq!(shell.json("schema mode --global --set readonly")["mode"], "READONLY");
     shell.run("schema register other order.avsc", "", 1);
+    shell.says("schema register other order.avsc --dry-run", "", 1, "takes no new schema");
+    shell.says("schema mode readwrite", "", 2, "--set readwrite");
     shell.says("schema delete orders-value --dry-run", "", 1, "is in READONLY mode");
     shell.ok("schema mode --global --set readwrite");
 
@@ -187,6 +189,15 @@ fn a_schemas_own_reference_wins_over_an_indirect_one() -> Result<()> {
         0,
     );
     assert!(shell.ok("consume t -e --value-format hex").ends_with("02610406\n"));
+    // Java's serializers write with the first reference that has the name.
+    shell.run("produce t --value-format hex", "0000000004026104", 0);
+    assert!(shell.ok("consume t -e -d").ends_with(&format!("{{\"o\":{{\"o\":{RECORD}}}}}\n")));
+
+    // A reference is in the context of its schema, although the topic's subject names none.
+    shell.run("schema register :.qa:orders-value -", &ORDER.replace("count", "total"), 0);
+    shell.run("schema register :.qa:items-value - -r Order=orders-value:1", item, 0);
+    shell.run("produce items --value-format hex", "0000000002026104", 0);
+    assert_eq!(shell.ok("consume items -e -d"), "{\"o\":{\"name\":\"a\",\"total\":2}}\n");
     Ok(())
 }
 
@@ -210,6 +221,8 @@ fn a_command_says_what_it_has_changed_and_changes_nothing_else() -> Result<()> {
 
     let config = json!({"alias": "orders-value", "compatibility": "FULL"});
     registry.http(1).ok("PUT", "/config/alias-value", &config)?;
+    shell.says("schema compatibility alias-value --set none", "", 1, "is an alias");
+    assert_eq!(shell.ok("schema compatibility alias-value"), "BACKWARD\n");
     shell.says("schema compatibility alias-value --reset", "", 0, "of orders-value applies");
     assert_eq!(registry.http(1).get("/config/alias-value")?["compatibilityLevel"], "BACKWARD");
     shell.ok("topic create alias --config confluent.value.schema.validation=true");
@@ -218,7 +231,7 @@ fn a_command_says_what_it_has_changed_and_changes_nothing_else() -> Result<()> {
     shell.says("schema compatibility ordres --set full", "", 0, "has no versions yet");
 
     shell.ok("schema mode --global --set readonly_override");
-    shell.says("schema mode orders-value --set readwrite", "", 0, "overrides READWRITE");
+    shell.says("schema mode orders-value --set readwrite", "", 1, "overrides READWRITE");
     shell.says("schema register orders-value -", r#""int""#, 1, "The registry is in");
     Ok(())
 }

@@ -1,9 +1,14 @@
+//! Rounds between two registries in memory.
+
+mod sources;
+
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::sync::Arc;
 
 use serde_json::{Value, json};
 
-use super::{Changes, Depth, Options, Report, Sides};
+use super::{Changes, Depth, Options, Report, Settled, Sides};
 use crate::{Environment, Request, State};
 
 #[derive(Default)]
@@ -56,13 +61,20 @@ impl Registry {
     }
 }
 
+/// Another registry's response to a path, where that differs.
+type Quirk = fn(&mut Registry, &str) -> Option<(u16, Value)>;
+
 #[derive(Default)]
 struct Pair {
     source: Registry,
     copy: Registry,
     /// Responses that replace the source's, by the start of their paths.
     forged: BTreeMap<&'static str, (u16, String)>,
+    quirk: Option<Quirk>,
     paths: Vec<String>,
+    /// How often the last round has waited for responses.
+    waits: usize,
+    settled: Arc<Settled>,
     /// The subject of each record of a version, in the order of the log.
     written: Vec<String>,
     records: usize,
@@ -71,11 +83,18 @@ struct Pair {
 impl Sides for Pair {
     type Error = Infallible;
 
-    fn get(&mut self, path: &str) -> Result<(u16, Vec<u8>), Infallible> {
-        self.paths.push(path.to_owned());
-        let forged = self.forged.iter().find(|it| path.starts_with(it.0));
-        let forged = forged.map(|(_, (status, body))| (*status, body.clone().into_bytes()));
-        Ok(forged.unwrap_or_else(|| self.source.respond("GET", path, &Value::Null)))
+    /// Responds to only some of the requests at a time, as it may.
+    fn get(&mut self, paths: &[String]) -> Result<Vec<(u16, Vec<u8>)>, Infallible> {
+        self.waits += 1;
+        let respond = |path: &String| {
+            self.paths.push(path.clone());
+            let forged = self.forged.iter().find(|it| path.starts_with(it.0));
+            let forged = forged.map(|(_, (status, body))| (*status, body.clone().into_bytes()));
+            let quirk = self.quirk.and_then(|it| it(&mut self.source, path));
+            let quirk = quirk.map(|(status, body)| (status, body.to_string().into_bytes()));
+            forged.or(quirk).unwrap_or_else(|| self.source.respond("GET", path, &Value::Null))
+        };
+        Ok(paths.iter().take(64).map(respond).collect())
     }
 
     fn state(&mut self) -> Result<State, Infallible> {
@@ -110,8 +129,10 @@ fn options(depth: Depth) -> Options {
 impl Pair {
     fn run(&mut self, options: &Options) -> Report {
         self.paths.clear();
-        let (report, outcome) = options.run(self);
+        self.waits = 0;
+        let (report, outcome) = options.clone().after(Arc::clone(&self.settled)).run(self);
         outcome.unwrap();
+        self.settled = report.settled.clone().unwrap();
         report
     }
 
@@ -175,7 +196,10 @@ fn everything_is_copied_once_and_after_its_references() {
         assert_eq!(pair.copy.send(&format!("GET /config{scope}"))["compatibilityLevel"], level);
     }
     let (records, reads) = (pair.records, |it: &Pair| {
-        it.paths.iter().filter(|it| it.starts_with("/subjects/b%2Fc/versions/")).count()
+        it.paths
+            .iter()
+            .filter(|it| it.starts_with("/subjects/b%2Fc/versions/") && !it.ends_with("latest"))
+            .count()
     });
     pair.assert_copies();
     assert_eq!(reads(&pair), 1);
@@ -361,10 +385,12 @@ fn lists_and_the_size_of_the_copy_are_bounded() {
 
     let names = Vec::from_iter((0..50).map(|it| format!("s{it}")).chain(["a\n".to_owned()]));
     pair.forge("/subjects?", 200, &json!(names));
+    pair.forge("/subjects/s", 403, &Value::Null);
+    pair.forge("/schemas/ids", 404, &Value::Null);
+    let lines = Vec::from_iter(pair.run(&options(Depth::News)).losses.lines());
+    assert!(lines[0].starts_with("subject a\\n: ") && lines[10].ends_with("41 more"), "{lines:?}");
     pair.forge("/subjects/s", 500, &json!({"error_code": 50_001, "message": "secret"}));
-    let (report, outcome) = options(Depth::News).run(&mut pair);
-    let lines = Vec::from_iter(report.losses.lines());
-    assert!(lines[0].starts_with("subject a\\n: ") && lines[10].ends_with("10 more"), "{lines:?}");
+    let (_, outcome) = options(Depth::News).run(&mut pair);
     assert!(outcome.unwrap_err().to_string().ends_with("status 500 and error 50001"));
 
     pair.forged.clear();
