@@ -6,7 +6,7 @@ use std::fmt::Write;
 use std::time::{Duration, Instant};
 
 use kelda_client::escape;
-use kelda_client::registry::{Definition, Error, Registry, Version, segment};
+use kelda_client::registry::{Definition, Error, Registry, Use, Version, segment};
 use maud::{Markup, html};
 use serde_json::Value;
 
@@ -315,7 +315,8 @@ impl Pages<'_> {
         if !self.context().is_empty() {
             let _ = write!(path, "?subject={}", segment(self.context()));
         }
-        optional(self.visit, self.registry.get(&path)).unwrap_or_default()
+        let uses = optional(self.visit, self.registry.list::<Use>(&path)).unwrap_or_default();
+        uses.into_iter().map(|it| serde_json::json!(it)).collect()
     }
 
     /// The prefix `:.CONTEXT:` of the subject, or nothing.
@@ -327,7 +328,7 @@ impl Pages<'_> {
     fn referrers(&mut self, version: i32) -> Markup {
         const VERSIONS_PER_ID: usize = 5;
         let path = format!("/subjects/{}/versions/{version}/referencedby", segment(self.subject));
-        let ids: Vec<i32> = optional(self.visit, self.registry.get(&path)).unwrap_or_default();
+        let ids: Vec<i32> = optional(self.visit, self.registry.list(&path)).unwrap_or_default();
         let (shown, pager) = html::paginate(self.query, "referrers", &ids);
         let began = Instant::now();
         let rows = html! {
