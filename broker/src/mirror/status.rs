@@ -117,13 +117,20 @@ fn of_link(core: &Core, link: &LocalLink, cluster: &ClusterReport) -> MirrorStat
     let groups = cluster.brokers.values().map(|it| it.as_ref()?.health.groups.as_ref());
     let parts =
         groups.chain([health().filter_map(|it| it.topics.as_ref()).max_by_key(|it| it.time_ms)]);
-    let parts = parts.chain(health().filter_map(|it| it.schemas.as_ref()).map(Some));
-    status.comparison = parts.collect::<Option<Vec<_>>>().and_then(|parts| {
+    let parts = parts.collect::<Option<Vec<_>>>();
+    let schemas = Vec::from_iter(health().filter_map(|it| it.schemas.as_ref()));
+    let with = |more: &[_]| {
+        let parts = [parts.as_deref()?, more].concat();
         Some(Comparison {
             age_ms: age(parts.iter().map(|it| it.time_ms).min())?,
             metadata_offset: parts.iter().map(|it| it.metadata_offset).min()?,
         })
-    });
+    };
+    let is_note = |it: &Difference| it.cause.severity() == Severity::Note;
+    let has_schemas =
+        !schemas.is_empty() && schemas.iter().flat_map(|it| &it.differences).all(is_note);
+    status.comparison = with(&schemas);
+    status.comparison_without_schemas = with(&[]).filter(|_| has_schemas);
     status
 }
 

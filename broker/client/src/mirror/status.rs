@@ -52,6 +52,10 @@ pub struct MirrorStatus {
     pub compares: bool,
     /// `None` until every broker has compared since its start.
     pub comparison: Option<Comparison>,
+    /// The same without a registry outside the source, if its last comparison has found nothing
+    /// missing. A promotion ends with a new one, and need not wait for another.
+    #[serde(skip_serializing_if = "is_default")]
+    pub comparison_without_schemas: Option<Comparison>,
     /// The metadata that the responding broker has.
     pub metadata_offset: Option<i64>,
     /// After a refresh, the metadata that the controller has, if it has responded.

@@ -314,7 +314,10 @@ impl Operation {
 
     /// Whether the brokers have read the source since the command began.
     fn is_compared(&self, status: &MirrorStatus, now: Duration) -> bool {
-        let comparison = status.comparison.filter(|it| Some(it.metadata_offset) >= self.floor);
+        let is_promotion = matches!(self.command, Command::Promote { .. });
+        let comparison = status.comparison_without_schemas.filter(|_| is_promotion);
+        let comparison =
+            comparison.or(status.comparison).filter(|it| Some(it.metadata_offset) >= self.floor);
         is_within(status.contact_age_ms, now)
             && (!status.compares || is_within(comparison.map(|it| it.age_ms), now))
     }
