@@ -498,7 +498,8 @@ impl Shard for GroupShard {
                 fx.replies_when_committed.push((token, response));
             }
             GroupRequestBody::OffsetDelete(request) => {
-                let response = GroupResponse::OffsetDelete(self.delete_offsets(&request, fx));
+                let deleted = self.delete_offsets(&context, &request, fx);
+                let response = GroupResponse::OffsetDelete(deleted);
                 fx.replies_when_committed.push((token, response));
             }
             GroupRequestBody::EndTransaction(marker) => {

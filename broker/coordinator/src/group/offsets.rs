@@ -292,20 +292,21 @@ impl GroupShard {
         FetchedOffsets { group_id: request.group_id, error: ErrorCode::None, topics }
     }
 
-    /// KIP-496: offsets of topics that the group reads stay.
+    /// KIP-496: offsets of topics that the group reads stay, unless the broker itself deletes them.
     pub(super) fn delete_offsets(
         &self,
+        context: &RequestContext,
         request: &OffsetDelete,
         fx: &mut Fx,
     ) -> Result<Vec<DeletedOffsets>, ErrorCode> {
-        let id = &request.group_id;
-        if id.is_empty() {
+        let (id, is_own) = (&request.group_id, context.api_version == RequestContext::OWN_VERSION);
+        if id.is_empty() && !is_own {
             return Err(ErrorCode::InvalidGroupId);
         }
         let readers = self.groups.get(id).ok_or(ErrorCode::GroupIdNotFound)?.readers()?;
         fx.is_divisible = true;
         let topics = request.topics.iter().map(|(topic, partitions)| {
-            let code = if readers.read(topic) {
+            let code = if readers.read(topic) && !is_own {
                 ErrorCode::GroupSubscribedToTopic
             } else {
                 ErrorCode::None
