@@ -108,6 +108,16 @@ pub enum Safeguard {
     HeldAllows,
     /// A mirror checks the numbers and the records of its source as a client's.
     SourceBounds,
+    /// A mirror copies the start offsets of share groups.
+    SharePositions,
+    /// A mirror copies the configs of groups.
+    GroupConfigs,
+    /// A mirror copies each topic's minimum ISR.
+    CopiedMinIsr,
+    /// A mirror deletes the group offsets that its source has deleted.
+    DeletedOffsets,
+    /// A mirror reports the records that its source gets after a cancelled return.
+    LateWrites,
     /// A broker that its peers have not reached since its start leads only as a last resort.
     ReachedFirst,
     /// A stop waits until it costs neither the quorum nor a minimum ISR.

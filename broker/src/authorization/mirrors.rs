@@ -67,6 +67,7 @@ fn entries(link: &str, change: &Change) -> Vec<Value> {
                     | Change::Rewound { .. }
                     | Change::GroupsFollow { .. }
                     | Change::AclsCopied { .. }
+                    | Change::HasSchemaIds
                     | Change::HidesOffsets
             );
             fields.insert(BOOKKEEPING.to_owned(), is_routine.into());

@@ -1,6 +1,6 @@
 //! Reads the source's groups that this broker coordinates, gives each its home, and compares them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -17,8 +17,11 @@ use super::rules::comparison;
 use super::rules::homes::{self, Placement, Topics};
 use super::rules::selection::Selection;
 use super::rules::services::Service;
-use super::source::{Address, GroupList, GroupOffsets, Interest, Listed, SourceClient, SourceView};
-use super::survey::facts::Sides;
+use super::source::{
+    Address, GroupKind, GroupList, GroupOffsets, Interest, SourceClient, SourceView,
+};
+use super::survey::facts::{Sides, may_return};
+use super::{group_configs, shares};
 use crate::core::Core;
 use crate::runtime::{concurrent, lock};
 
@@ -28,11 +31,14 @@ const SPLIT_TIME: Duration = Duration::from_secs(300);
 /// A group at the source.
 pub(super) struct Found {
     pub(super) id: String,
+    pub(super) kind: GroupKind,
     pub(super) coordinator: Address,
     /// In the link's topics.
     pub(super) offsets: GroupOffsets,
     /// All in which it has offsets.
-    topics: Topics,
+    pub(super) topics: Topics,
+    /// The link's topics in which a share group has a partition without a start offset.
+    unknown: Topics,
     is_listed: bool,
     /// It is wanted here, and had no members at the source before its offsets were read.
     pub(super) is_moving: bool,
@@ -57,6 +63,8 @@ pub(super) struct Census {
     moved: BTreeMap<String, (GroupOffsets, Option<Instant>)>,
     /// As of those offsets.
     topics: Rc<LinkTopics>,
+    /// The share groups that the last full census has reported for an unknown start offset.
+    startless: BTreeSet<String>,
 }
 
 struct Pass<'a> {
@@ -139,9 +147,29 @@ impl Census {
             link.source.examined_ms.fetch_max(newest.unwrap_or(i64::MIN), Ordering::Relaxed);
             pass.compare(&found).await?;
             self.watch_moved(&mut pass, &found);
+            if let Err(failure) = pass.follow_configs().await {
+                pass.count.failure = Some(failure);
+            }
         }
         pass.keep_followers(found, moves).await;
+        self.report_unknown(&mut pass.count, is_full);
         Ok(pass.count)
+    }
+
+    /// A round is not complete without a start offset, unless a difference says so.
+    fn report_unknown(&mut self, count: &mut Count, is_full: bool) {
+        self.startless.retain(|_| !is_full);
+        for Found { id, unknown, .. } in count.followers.iter().filter(|it| !it.unknown.is_empty())
+        {
+            if is_full {
+                let causes = unknown.iter().map(|it| Cause::UnknownStart { topic: it.to_string() });
+                count.differences.extend(causes.map(|it| it.of_group(id)));
+                self.startless.insert(id.clone());
+            } else if !self.startless.contains(id) {
+                let failure = Failure::Incomplete("start offset");
+                count.failure = Some(failure.of(Subject::Group(id.clone())));
+            }
+        }
     }
 
     /// Finds the groups that have moved here and still commit at the source.
@@ -172,15 +200,27 @@ impl Census {
     }
 }
 
-/// The offsets in the link's topics.
-fn keep_offsets(
-    mut offsets: GroupOffsets,
-    topics: &LinkTopics,
-    allowance: &Allowance,
-) -> Result<GroupOffsets, Failure> {
-    offsets.retain(|(name, _), _| topics.contains_key(name));
-    allowance.take(offsets.values().map(|it| ENTRY_BYTES + it.1.len()).sum(), "group offsets")?;
-    Ok(offsets)
+impl Found {
+    /// Takes the source's offsets, and keeps those of a selected group in the link's topics.
+    fn set_offsets(
+        &mut self,
+        mut offsets: GroupOffsets,
+        (view, topics): (&SourceView, &LinkTopics),
+        (is_selected, allowance): (bool, &Allowance),
+    ) -> Result<(), Failure> {
+        let known = |name| {
+            let in_view = view.topics.get_key_value(name).map(|it| it.0);
+            in_view.or_else(|| Some(topics.get_key_value(name)?.0))
+        };
+        self.topics = offsets.keys().filter_map(|(name, _)| known(name)).cloned().collect();
+        offsets.retain(|(name, _), _| is_selected && topics.contains_key(name));
+        let bytes = offsets.values().map(|it| ENTRY_BYTES + it.1.len()).sum::<usize>();
+        allowance.take(self.topics.len() * ENTRY_BYTES / 4 + bytes, "group offsets")?;
+        self.unknown =
+            offsets.extract_if(.., |_, it| it.0 < 0).map(|((name, _), _)| name).collect();
+        self.offsets = offsets;
+        Ok(())
+    }
 }
 
 impl Pass<'_> {
@@ -189,50 +229,47 @@ impl Pass<'_> {
         let mut groups = BTreeMap::from_iter(self.local.held().map(|id| (id.clone(), None)));
         let named = selection.named_groups().filter(|id| is_full && groups::is_own(self.core, id));
         groups.extend(named.map(|id| (id.clone(), None)));
+        let copies_shares = shares::are_copied(self.core, &link.definition().settings);
         for (id, (broker, listed)) in &self.list.groups {
             let is_selected = selection.has_group(id);
-            if *listed == Listed::Share {
-                if !self.local.is_held(id) {
-                    groups.remove(id);
-                }
+            if listed.kind() == GroupKind::Share && !copies_shares {
+                groups.remove(id);
                 self.count.differences.extend(is_selected.then(|| Cause::ShareGroup.of_group(id)));
             } else if is_full
                 || groups.contains_key(id)
                 || is_selected && self.local.home(id).is_none()
             {
-                groups.insert(id.clone(), Some(broker));
+                groups.insert(id.clone(), Some((broker, listed.kind())));
+            }
+        }
+        let mut asked = BTreeMap::new();
+        for (id, listed) in groups {
+            let kind = match listed {
+                Some((_, kind)) => Some(kind),
+                None if self.local.is_held(&id) => self.local.find(&id).await?.map(|it| it.0),
+                None => Some(GroupKind::Consumer),
+            };
+            // A share group has no committed offsets, and so would seem to be deleted.
+            if kind.is_some() || !copies_shares || self.list.failure.is_none() {
+                asked.insert(id, (listed.map(|it| it.0), kind.unwrap_or_default()));
             }
         }
         // The unselected groups must not take the memory of the others.
-        let unselected = self.allowance.share(8);
-        let read = async |(id, listed_by): (&String, &Option<&Address>)| {
-            let (coordinator, mut offsets) =
-                link.client.find_offsets((&view, *listed_by), id).await?;
-            let known = |name| {
-                view.topics
-                    .get_key_value(name)
-                    .map(|it| it.0)
-                    .or_else(|| Some(self.topics.get_key_value(name)?.0))
-            };
-            let topics =
-                Topics::from_iter(offsets.keys().filter_map(|(name, _)| known(name)).cloned());
-            let is_selected = selection.has_group(id);
-            offsets.retain(|_, _| is_selected);
-            let allowance = if is_selected { &self.allowance } else { &unselected };
-            allowance.take(topics.len() * ENTRY_BYTES / 4, "group offsets")?;
-            let offsets = keep_offsets(offsets, &self.topics, allowance)?;
+        let (groups, unselected) = (asked, self.allowance.share(8));
+        let read = async |(id, &(listed_by, kind)): (&String, &(Option<&Address>, GroupKind))| {
+            let (coordinator, found) =
+                link.client.find_offsets((&view, listed_by), (id, kind)).await?;
+            let (offsets, topics, unknown, is_moving) = Default::default();
             let (id, is_listed) = (id.clone(), listed_by.is_some());
-            Ok::<_, Failure>(Found {
-                id,
-                coordinator,
-                offsets,
-                topics,
-                is_listed,
-                is_moving: false,
-            })
+            let is_selected = selection.has_group(&id);
+            let mut group =
+                Found { id, kind, coordinator, offsets, topics, unknown, is_listed, is_moving };
+            let allowance = if is_selected { &self.allowance } else { &unselected };
+            group.set_offsets(found, (&view, &self.topics), (is_selected, allowance))?;
+            Ok::<_, Failure>(group)
         };
         let (results, mut found) = (concurrent::map(&groups, read).await, Vec::new());
-        for ((id, listed_by), result) in groups.iter().zip(results) {
+        for ((id, (listed_by, _)), result) in groups.iter().zip(results) {
             // A source that lists its groups, and cannot be asked for others, has no others.
             let is_guess =
                 listed_by.is_none() && !self.local.is_held(id) && !self.list.responders.is_empty();
@@ -253,7 +290,11 @@ impl Pass<'_> {
     async fn place(&mut self, found: &[Found], is_full: bool) -> Result<(), Halt> {
         let (selection, image) = (self.link.selection()?, self.core.image());
         let is_upgraded = mirror::is_upgraded(&image);
-        let mut homes = self.local.releases(|id| !selection.has_group(id));
+        let copies_shares = shares::are_copied(self.core, &self.link.definition().settings);
+        let is_share =
+            |id: &str| self.list.groups.get(id).map(|it| it.1.kind()) == Some(GroupKind::Share);
+        let mut homes =
+            self.local.releases(|id| !selection.has_group(id) || is_share(id) && !copies_shares);
         let mut follows = Vec::new();
         for group in found.iter().filter(|it| selection.has_group(&it.id)) {
             let own = group
@@ -264,6 +305,16 @@ impl Pass<'_> {
             let local = match home {
                 None if theirs.is_empty() => continue,
                 Some(GroupHome::Here) if !is_full => continue,
+                Some(GroupHome::Source) if theirs.is_empty() && !group.is_listed => {
+                    self.describe_deleted(group).await?
+                }
+                Some(GroupHome::Source) if is_full => {
+                    // The source has deleted it, and used its id for another kind of group.
+                    if self.local.find(&group.id).await?.is_some_and(|it| it.0 != group.kind) {
+                        self.local.delete(&group.id).await?;
+                    }
+                    homes::LocalGroup { home, ..Default::default() }
+                }
                 Some(GroupHome::Source | GroupHome::Leaving) => {
                     homes::LocalGroup { home, ..Default::default() }
                 }
@@ -306,6 +357,48 @@ impl Pass<'_> {
         if is_placed { Ok(()) } else { Err(Wait::Metadata.into()) }
     }
 
+    /// A held group that the source lacks, with the offsets that a round has yet to delete. Once
+    /// it has none, it is deleted here too.
+    async fn describe_deleted(&mut self, group: &Found) -> Result<homes::LocalGroup, Failure> {
+        let mut local = self.local.describe(&group.id).await?;
+        if local.topics.is_empty() && group.topics.is_empty() {
+            self.local.delete(&group.id).await?;
+        }
+        local.topics.retain(|it| self.topics.get(it).is_some_and(|it| it.1.phase.is_copying()));
+        Ok(local)
+    }
+
+    /// A group may have configs before it has offsets, and after its deletion.
+    async fn follow_configs(&mut self) -> Result<(), Failure> {
+        let (core, link, view) = (self.core, self.link, self.link.source.view());
+        let (definition, selection) = (link.definition(), link.selection()?);
+        let Some(via) = group_configs::broker(&definition.settings, (&view, &self.list)) else {
+            return Ok(());
+        };
+        let mut all = BTreeSet::from_iter(self.local.held().cloned());
+        if !definition.is_closed {
+            let is_own = |id: &str| groups::is_own(core, id);
+            let (listed, omission) =
+                group_configs::list((&link.client, via), &selection, is_own).await?;
+            let copied = mirror::configured_groups(&core.image(), &link.name);
+            let copied = copied.into_iter().filter(|id| is_own(id) && selection.has_group(id));
+            all.extend(listed.into_iter().chain(copied));
+            self.count.differences.extend(omission);
+        }
+        let mut followed = Vec::new();
+        for id in all {
+            let is_followed = match self.local.home(&id) {
+                None => !self.local.describe(&id).await?.is_in_use(),
+                home => home == Some(GroupHome::Source),
+            };
+            followed.extend(is_followed.then_some(id));
+        }
+        let refused = group_configs::follow((core, link), via, &followed).await?;
+        let differences = refused.iter().map(|(id, it)| group_configs::difference(id, it));
+        self.count.differences.extend(differences);
+        Ok(())
+    }
+
     /// Gives the groups that have moved here back to the source, if an operator has deleted them here.
     async fn release_deleted(&mut self) -> Result<(), Failure> {
         if self.topics.values().any(|(_, it)| it.phase != Phase::Mirroring) {
@@ -313,7 +406,7 @@ impl Pass<'_> {
         }
         let mut deleted = Vec::new();
         for id in self.local.moved() {
-            if self.local.has_members(&id).await?.is_none() {
+            if self.local.find(&id).await?.is_none() {
                 deleted.push((id, None));
             }
         }
@@ -340,20 +433,31 @@ impl Pass<'_> {
             groups.entry(id).or_insert(&none);
         }
         for (id, theirs) in groups {
-            let ours = match self.local.home(&id) {
-                Some(GroupHome::Here | GroupHome::Leaving) => Topics::new(),
-                _ => self.local.describe(&id).await?.topics,
+            let (home, is_selected) = (self.local.home(&id), selection.has_group(&id));
+            // A round deletes the extra offsets of a held group. Members have written their own.
+            let local = match home {
+                None | Some(GroupHome::Here) if is_selected => self.local.describe(&id).await?,
+                _ => homes::LocalGroup::default(),
             };
-            let causes = comparison::of_group(selection.has_group(&id), (theirs, &ours), |it| {
-                sides.coverage(it)
-            });
+            let extra = if home.is_none() && !local.has_members { &local.topics } else { &none };
+            let mut causes =
+                comparison::of_group(is_selected, (theirs, extra), |it| sides.coverage(it));
+            if local.home == Some(GroupHome::Here) {
+                let deleted = theirs.difference(&local.topics).filter(|it| {
+                    !local.following.contains(*it)
+                        && self.topics.get(*it).is_some_and(|it| may_return(it.1.phase))
+                });
+                causes
+                    .extend(deleted.map(|it| Cause::OffsetsOnlyAtSource { topic: it.to_string() }));
+            }
             self.count.differences.extend(causes.into_iter().map(|it| it.of_group(&id)));
         }
         Ok(())
     }
 
     async fn keep_followers(&mut self, mut found: Vec<Found>, moves: bool) {
-        let (link, topics, local) = (self.link, &self.topics, &self.local);
+        let (core, link) = (self.core, self.link);
+        let (topics, local, list) = (&self.topics, &self.local, &self.list);
         let wanted = if moves {
             std::mem::take(&mut *lock(&link.source.wanted_groups))
         } else {
@@ -374,22 +478,34 @@ impl Pass<'_> {
             if moves && homes::wants_to_move(wanted.contains(&group.id), is_copying, &phases) {
                 let read = async {
                     let coordinator = link.client.group_coordinator(&view, &group.id).await?;
-                    if !link.client.has_members(&coordinator, &self.list, &group.id).await? {
-                        let offsets =
-                            link.client.group_offsets(&coordinator, &group.id, true).await?;
-                        group.offsets = keep_offsets(offsets, topics, &allowance)?;
-                        (group.coordinator, group.is_moving) = (coordinator, true);
+                    if link.client.has_members(&coordinator, list, &group.id).await? {
+                        return Ok(());
                     }
+                    let (at, asked) = ((&*view, &coordinator), (group.id.as_str(), group.kind));
+                    let offsets = link.client.group_offsets(at, asked, true).await?;
+                    group.set_offsets(offsets, (&view, topics), (true, &allowance))?;
+                    if let Some(via) = group_configs::broker(&definition.settings, (&view, list))
+                        && local.home(&group.id) == Some(GroupHome::Source)
+                    {
+                        let mut refused =
+                            group_configs::follow((core, link), via, [&group.id]).await?;
+                        refused.pop().map_or(Ok(()), |it| Err(it.1))?;
+                    }
+                    (group.coordinator, group.is_moving) = (coordinator, true);
                     Ok(())
                 };
                 read.await.map_err(|it: Failure| it.of(Subject::Group(group.id.clone())))?;
             }
             let (home, following) = (local.home(&group.id), local.following(&group.id));
-            group.offsets.retain(|(name, _), _| {
+            let follows = |name: &str| {
                 topics
                     .get(name)
                     .is_some_and(|(_, it)| homes::follows(home, following.contains(name), it.phase))
-            });
+            };
+            group.offsets.retain(|(name, _), _| follows(name));
+            group.unknown.retain(|name| follows(name));
+            // Only a promotion accepts that it may skip records.
+            group.is_moving &= !group.unknown.iter().any(|it| topics[it].1.phase.is_copying());
             Ok(group)
         };
         for result in concurrent::map(found, settle).await {

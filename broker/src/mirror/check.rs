@@ -9,20 +9,23 @@ use controller::config_defs::is_topic_config;
 use controller::mirror::{self, Cause, Difference, LinkSettings, Severity};
 use kelda_client::mirror::Findings;
 use protocol_compat::ids::Offset;
+use protocol_compat::system_topics::SCHEMAS;
 
-use super::census;
 use super::halt::{Failure, Subject};
 use super::rules::acls::Resources;
 use super::rules::comparison;
 use super::rules::homes::Topics;
 use super::rules::marks::{Marks, Named};
 use super::rules::selection::Selection;
-use super::schemas;
-use super::source::{Address, Interest, Listed, Source, SourceClient, SourceView};
+use super::source::{Address, GroupKind, Interest, Listed, Source, SourceClient, SourceView};
 use super::survey::facts::{self, Sides};
+use super::{census, group_configs, schemas, shares};
 use crate::core::Core;
 use crate::net::peer::requests::{EARLIEST, FOREIGN_FETCH_VERSION, ForeignFetch};
 use crate::runtime::concurrent;
+
+const WITHOUT_SCHEMAS: &str = "A mirror copies the schemas that give its records their meaning. \
+    --schemas=false gives them up, and --schemas leaves this to a later repair";
 
 pub(crate) async fn run(core: &Rc<Core>, name: &str, settings: &LinkSettings) -> Findings {
     let mut findings = Findings::default();
@@ -33,8 +36,27 @@ pub(crate) async fn run(core: &Rc<Core>, name: &str, settings: &LinkSettings) ->
         findings.errors.extend(outcome.err().map(|it| it.to_string()));
     }
     let serious = findings.differences.iter().filter(|it| it.cause.severity() >= Severity::Problem);
-    findings.warnings.extend(Difference::lines(serious));
+    let (mut refused, mut others) = (Vec::new(), Vec::new());
+    for it in serious {
+        let line = || Difference::lines([it]).concat();
+        match it.cause {
+            // Their texts name the options.
+            Cause::LowerMinIsr { .. } | Cause::FailedGroupConfigs { .. } => refused.push(it),
+            _ if settings.schemas_are_optional && concerns_schemas(it) => {
+                findings.errors.insert(format!("{}. {WITHOUT_SCHEMAS}", line()));
+            }
+            _ => others.push(it),
+        }
+    }
+    findings.errors.extend(Difference::lines(refused));
+    findings.warnings.extend(Difference::lines(others));
     findings
+}
+
+fn concerns_schemas(difference: &Difference) -> bool {
+    matches!(difference.cause, Cause::FailedSchemas { .. } | Cause::NoSubjects)
+        || difference.topic.as_deref() == Some(SCHEMAS.name)
+            && difference.cause.severity() == Severity::Loss
 }
 
 /// Finds what the controller would refuse.
@@ -85,9 +107,8 @@ async fn check_source(
         .map(|(end, start)| end.offset.saturating_sub(start.offset));
     (findings.partitions, findings.records) = (ends.len(), counts.fold(0, i64::saturating_add));
     check_reads(&client, &view, &ends, findings).await?;
-    findings
-        .differences
-        .extend(sides.predict(&facts::describe(&client, via, selected.iter().copied()).await?));
+    let described = facts::describe((core, settings), (&client, via), selected.iter().copied());
+    findings.differences.extend(sides.predict(&described.await?));
     let topics = BTreeSet::from_iter(selected.iter().map(ToString::to_string));
     let (new_topics, groups) = (topics.clone(), findings.groups.clone());
     let new_groups = groups.clone();
@@ -111,22 +132,44 @@ async fn check_groups(
     list.failure.clone().map_or(Ok(()), Err)?;
     let mut groups = BTreeMap::from_iter(selection.named_groups().map(|id| (id, None)));
     groups.extend(list.groups.iter().map(|(id, it)| (id, Some(it))));
+    let settings = &sides.link.1.settings;
     let compare = async |(id, listed): (&&String, &Option<&(Address, Listed)>)| {
-        let is_selected = selection.has_group(id);
-        if listed.is_some_and(|it| it.1 == Listed::Share) {
-            return (false, Vec::from_iter(is_selected.then_some(Cause::ShareGroup)));
+        let (is_selected, kind) = (selection.has_group(id), listed.map(|it| it.1.kind()));
+        if kind == Some(GroupKind::Share) && !shares::are_copied(sides.core, settings) {
+            return Ok((false, Vec::from_iter(is_selected.then_some(Cause::ShareGroup))));
         }
-        // A group may move to another coordinator meanwhile. A link's status has its offsets' errors.
-        let found = client.find_offsets((view, listed.map(|it| &it.0)), id).await;
-        let names = found.into_iter().flat_map(|it| it.1.into_keys()).map(|(name, _)| name);
+        let group = (id.as_str(), kind.unwrap_or_default());
+        let offsets = match client.find_offsets((view, listed.map(|it| &it.0)), group).await {
+            Ok((_, offsets)) => offsets,
+            Err(it) if is_selected && group.1 == GroupKind::Share && it.is_lasting() => {
+                return Err(it.of(Subject::Group(id.to_string())));
+            }
+            // A group may move to another coordinator meanwhile. A link's status has its offsets' errors.
+            Err(_) => Default::default(),
+        };
+        let names = offsets.into_keys().map(|(name, _)| name);
         let topics = Topics::from_iter(names.filter(|it| view.topics.contains_key(it)));
         let causes =
             comparison::of_group(is_selected, (&topics, &Topics::new()), |it| sides.coverage(it));
-        (is_selected && (listed.is_some() || !topics.is_empty()), causes)
+        Ok((is_selected && (listed.is_some() || !topics.is_empty()), causes))
     };
-    for (id, (is_copied, causes)) in groups.keys().zip(concurrent::map(&groups, compare).await) {
-        findings.groups.extend(is_copied.then(|| id.to_string()));
-        findings.differences.extend(causes.into_iter().map(|it| it.of_group(id)));
+    for (id, compared) in groups.keys().zip(concurrent::map(&groups, compare).await) {
+        match compared {
+            Ok((is_copied, causes)) => {
+                findings.groups.extend(is_copied.then(|| id.to_string()));
+                findings.differences.extend(causes.into_iter().map(|it| it.of_group(id)));
+            }
+            Err(failure) => {
+                findings
+                    .errors
+                    .insert(format!("{failure}. --share-groups=false gives share groups up"));
+            }
+        }
+    }
+    if let Some(via) = group_configs::broker(settings, (view, &list)) {
+        let groups = (selection, &findings.groups);
+        let differences = group_configs::predict(sides.core, (client, via), groups).await?;
+        findings.differences.extend(differences);
     }
     let has_unlisted = findings.groups.iter().any(|id| !list.groups.contains_key(id));
     findings.differences.extend(census::omissions((view, selection), &list, has_unlisted));
@@ -163,9 +206,11 @@ async fn check_reads(
             let is_asked = view.topics.contains_key(topic.topic.as_str());
             let failed = topic.partitions.iter().find(|it| is_asked && it.error_code != 0);
             let subject = || Subject::Topic(topic.topic.as_str().into());
-            findings.errors.extend(
-                failed.map(|it| Failure::Source(it.error_code, "READ").of(subject()).to_string()),
-            );
+            let failure = failed.map(|it| Failure::Source(it.error_code, "READ").of(subject()));
+            findings.errors.extend(failure.map(|it| match topic.topic.as_str() == SCHEMAS.name {
+                true => format!("{it}. --schemas=false gives the schemas up"),
+                false => it.to_string(),
+            }));
         }
     }
     Ok(())

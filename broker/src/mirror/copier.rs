@@ -6,10 +6,11 @@ use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use controller::mirror::PartitionNote;
+use controller::mirror::{Change, PartitionNote};
 use protocol_compat::batch::produce::CheckedBatch;
 use protocol_compat::hot::replication::Place as Key;
 use protocol_compat::ids::{LeaderEpoch, Offset};
+use protocol_compat::system_topics::SCHEMAS;
 use storage::mutation::Safeguard;
 use tokio::time::Instant;
 
@@ -21,7 +22,7 @@ use super::rules::cursor::{Cursor, Purpose, Verdict};
 use super::rules::lacking::Lacking;
 use super::rules::marks::Named;
 use super::rules::resync::{Resync, Start};
-use super::{local, resync};
+use super::{local, resync, schemas};
 use crate::core::Core;
 use crate::partition::origin::MirrorRefusal;
 use crate::partition::{Partition, mirrored, origin, scan_bound};
@@ -391,6 +392,7 @@ impl Copier {
                 };
             let is_bounded = batches::check_gaps(&mut batches, position, source_end);
             let (batches, checked) = check_all(core, batches).await;
+            note_schema_ids(core, link, &batches).await?;
             current()?;
             self.append(core, batches)?;
             if self.gaps.get().are_hidden_offsets()
@@ -502,6 +504,33 @@ impl Copier {
         let withheld = self.withheld.get().filter(|it| *it == self.position() && self.is_behind());
         self.problem.borrow().clone().or_else(|| Some(Failure::Withheld(withheld?).to_string()))
     }
+}
+
+/// A source that shows no schemas may have a registry elsewhere. Only its records tell, and that
+/// matters if this cluster's registry would resolve their ids.
+async fn note_schema_ids(
+    core: &Core,
+    link: &LocalLink,
+    batches: &[CheckedBatch],
+) -> Result<(), Failure> {
+    let is_open = || {
+        let definition = link.definition();
+        definition.settings.schemas_are_optional
+            && !definition.has_schema_ids
+            && !link.source.view().topics.contains_key(SCHEMAS.name)
+            && schemas::selects_topic(&definition.settings, &link.source)
+    };
+    if core.shared.schemas.is_none() || !is_open() {
+        return Ok(());
+    }
+    let data = batches.iter().filter(|it| !it.header.attributes.is_control());
+    let data = Vec::from_iter(data.map(|it| it.bytes.clone()));
+    let size = data.iter().map(Bytes::len).sum();
+    let job = move |limit| batches::has_schema_id(&data, limit);
+    if local::convert(core, local::Origin::Source, size, job).await? && is_open() {
+        link.submit(core, &Change::HasSchemaIds).await?;
+    }
+    Ok(())
 }
 
 /// The batches before the first one that a client could not have written, and that one's failure.

@@ -7,9 +7,11 @@ use std::sync::atomic::Ordering;
 
 use controller::mirror::{self, Change, GroupHome};
 use kelda_coordinator::group::api::{
-    CommitPartition, CommitTopic, FetchTopic, ListGroups, OffsetCommit, OffsetFetch, refuse,
+    CommitPartition, CommitTopic, FetchTopic, ListGroups, OffsetCommit, OffsetDelete, OffsetFetch,
+    refuse,
 };
 use kelda_coordinator::group::consumer::TopicFilter;
+use kelda_coordinator::group::share::KeptChange;
 use kelda_coordinator::group::{GroupRequest, GroupRequestBody, GroupResponse, RequestContext};
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::{LeaderEpoch, Offset, PartitionIndex};
@@ -19,7 +21,8 @@ use super::halt::Failure;
 use super::link::LocalLink;
 use super::rules::homes::{LocalGroup, Topics};
 use super::rules::marks::Named;
-use super::source::GroupOffsets;
+use super::shares;
+use super::source::{GroupKind, GroupOffsets};
 use crate::coordination::host;
 use crate::core::Core;
 use crate::runtime::lock;
@@ -44,6 +47,13 @@ pub(crate) fn ask_filtered(
             is_held(core, group)
         }
         Body::OffsetCommit(commit) => commit.topics.iter().any(|it| must_wait(core, group, it)),
+        Body::ShareGroupHeartbeat(beat, _) if beat.member_epoch >= 0 => {
+            let mut topics = beat.subscribed_topic_names.iter().flatten();
+            is_held(core, group) || topics.any(|it| is_held_in(core, group, it))
+        }
+        Body::ShareGroupChange(_, KeptChange::Add(added)) => {
+            added.topics.values().any(|(name, _)| is_held_in(core, group, name))
+        }
         _ => false,
     };
     if !core.mirrors.0.borrow().is_empty() && waits() {
@@ -53,20 +63,40 @@ pub(crate) fn ask_filtered(
     host::submit_to_group(core, group, request, filter)
 }
 
+fn link_of(core: &Core, topic: &str) -> Option<Rc<LocalLink>> {
+    core.mirrors.0.borrow().values().find(|it| it.topics(core).contains_key(topic)).cloned()
+}
+
+/// Whether a group must move here before its clients may change its offsets in a topic.
+fn is_held_in(core: &Core, group: &str, topic: &str) -> bool {
+    link_of(core, topic).is_some_and(|link| {
+        let follows = mirror::follows(&core.image(), link.topics(core)[topic].0, group);
+        is_held(core, group) || follows && want(core, &link, group)
+    })
+}
+
 /// A commit for a mirrored topic waits for its group to move here, and cannot undo a rewind.
 fn must_wait(core: &Core, group: &str, topic: &CommitTopic) -> bool {
-    let links = core.mirrors.0.borrow();
-    let Some(link) = links.values().find(|it| it.topics(core).contains_key(&topic.name)) else {
-        return false;
-    };
+    let Some(link) = link_of(core, &topic.name) else { return false };
     let rewinds = link.rewinds(core);
     let is_ahead = |it: &CommitPartition| {
         rewinds.lowered(&(Arc::clone(&topic.name), it.partition.0), it.offset.0).is_some()
     };
-    let follows = topic.topic_id.is_some_and(|id| mirror::follows(&core.image(), id, group));
-    is_held(core, group)
-        || follows && want(core, link, group)
-        || topic.partitions.iter().any(is_ahead)
+    is_held_in(core, group, &topic.name) || topic.partitions.iter().any(is_ahead)
+}
+
+/// Whether a share group must not choose its start in a topic, because the source has one or may have.
+pub(crate) fn awaits_start(core: &Core, group: &str, topic: &str) -> bool {
+    let may_have_start = |link: Rc<LocalLink>| {
+        let topics = link.topics(core);
+        let (topic, examined_ms) =
+            (&topics[topic].1, link.source.examined_ms.load(Ordering::Relaxed));
+        topic.phase.is_copying()
+            && topic.since_ms > examined_ms
+            && shares::are_copied(core, &link.definition().settings)
+            && link.selection().is_ok_and(|it| it.has_group(group))
+    };
+    is_held_in(core, group, topic) || link_of(core, topic).is_some_and(may_have_start)
 }
 
 /// Notes that a client waits for the group, if this broker coordinates it.
@@ -255,33 +285,46 @@ impl<'a> LocalGroups<'a> {
         Ok(&self.listed[&(shard, is_share)])
     }
 
+    fn copies_shares(&self) -> bool {
+        shares::are_copied(self.core, &self.link.definition().settings)
+    }
+
+    /// The groups of the kinds that the link copies.
     pub(super) async fn all(&mut self) -> Result<Vec<String>, Failure> {
         let mut all = Vec::new();
         for shard in host::shards(self.core) {
             all.extend(self.of_shard(shard, false).await?.keys().cloned());
+            if self.copies_shares() {
+                all.extend(self.of_shard(shard, true).await?.keys().cloned());
+            }
         }
         Ok(all)
     }
 
-    /// `None` for a group that does not exist here.
-    pub(super) async fn has_members(&mut self, id: &str) -> Result<Option<bool>, Failure> {
+    /// A group's kind and whether it has members, if it exists here.
+    pub(super) async fn find(&mut self, id: &str) -> Result<Option<(GroupKind, bool)>, Failure> {
         let shard = host::shard_of(self.core, id).ok_or(Failure::NoOffsetsTopic)?;
-        Ok(self.of_shard(shard, false).await?.get(id).copied())
-    }
-
-    async fn is_share_group(&mut self, id: &str) -> Result<bool, Failure> {
-        let shard = host::shard_of(self.core, id).ok_or(Failure::NoOffsetsTopic)?;
-        Ok(self.of_shard(shard, true).await?.contains_key(id))
+        for kind in [GroupKind::Consumer, GroupKind::Share] {
+            if let Some(it) = self.of_shard(shard, kind == GroupKind::Share).await?.get(id) {
+                return Ok(Some((kind, *it)));
+            }
+        }
+        Ok(None)
     }
 
     pub(super) async fn describe(&mut self, id: &str) -> Result<LocalGroup, Failure> {
-        let (members, image) = (self.has_members(id).await?, self.core.image());
-        let own = if members.is_some() {
-            offsets(self.core, id, false, |_| true).await?
-        } else {
-            GroupOffsets::new()
+        let (topics, has_members) = match self.find(id).await? {
+            None => (Topics::new(), false),
+            Some((GroupKind::Share, _)) if !self.copies_shares() => (Topics::new(), true),
+            Some((GroupKind::Share, has_members)) => {
+                (shares::topics(self.core, id).await?, has_members)
+            }
+            Some((GroupKind::Consumer, has_members)) => {
+                let own = offsets(self.core, id, false, |_| true).await?;
+                (own.into_keys().map(|(name, _)| name).collect(), has_members)
+            }
         };
-        let topics = Topics::from_iter(own.into_keys().map(|(name, _)| name));
+        let image = self.core.image();
         let mut mirrored = topics
             .iter()
             .filter_map(|it| Some(mirror::topic(&image, image.topics().by_name(it)?.id())));
@@ -291,10 +334,29 @@ impl<'a> LocalGroups<'a> {
         Ok(LocalGroup {
             home: self.home(id),
             following: self.following(id),
-            has_members: members == Some(true) || self.is_share_group(id).await?,
+            has_members,
             topics,
             is_settled,
         })
+    }
+
+    /// Deletes a group with its offsets, unless it has members or reads another topic than the link's.
+    pub(super) async fn delete(&mut self, id: &str) -> Result<(), Failure> {
+        let (core, topics) = (self.core, self.link.topics(self.core));
+        let Some((kind, false)) = self.find(id).await? else { return Ok(()) };
+        let own = Vec::from_iter(offsets_of(core, (id, kind), false, |_| true).await?.into_keys());
+        if own.iter().any(|(name, _)| !topics.contains_key(name)) {
+            return Ok(());
+        }
+        delete_offsets(core, (id, kind), &own).await?;
+        self.listed.values_mut().for_each(|it| it.retain(|other, _| other != id));
+        let request = self::own(GroupRequestBody::DeleteGroups(vec![id.into()]));
+        let GroupResponse::DeleteGroups(deleted) = host::ask(core, id, request).await else {
+            return Err(Failure::Coordinator(ErrorCode::UnknownServerError));
+        };
+        // A group that stays has no offsets, and expires.
+        let failed = deleted.iter().find(|it| it.error.is_retriable());
+        failed.map_or(Ok(()), |it| Err(Failure::Coordinator(it.error)))
     }
 }
 
@@ -359,6 +421,47 @@ pub(super) async fn offsets(
         }
     }
     Ok(offsets)
+}
+
+/// As [`offsets`], for either kind of group.
+pub(super) async fn offsets_of(
+    core: &Rc<Core>,
+    (group, kind): (&str, GroupKind),
+    require_stable: bool,
+    is_selected: impl Fn(&Named) -> bool,
+) -> Result<GroupOffsets, Failure> {
+    match kind {
+        GroupKind::Consumer => offsets(core, group, require_stable, is_selected).await,
+        GroupKind::Share => shares::offsets(core, group, is_selected).await,
+    }
+}
+
+/// The partitions must be sorted.
+pub(super) async fn delete_offsets(
+    core: &Rc<Core>,
+    (group, kind): (&str, GroupKind),
+    partitions: &[Named],
+) -> Result<(), Failure> {
+    match kind {
+        _ if partitions.is_empty() => return Ok(()),
+        GroupKind::Share => return shares::delete_offsets(core, group, partitions).await,
+        GroupKind::Consumer => {}
+    }
+    let topics = partitions
+        .chunk_by(|a, b| a.0 == b.0)
+        .map(|all| (Arc::clone(&all[0].0), all.iter().map(|it| PartitionIndex(it.1)).collect()));
+    let delete = OffsetDelete { group_id: group.into(), topics: topics.collect() };
+    let mut request = own(GroupRequestBody::OffsetDelete(delete));
+    request.context.api_version = RequestContext::OWN_VERSION;
+    let code = match host::ask(core, group, request).await {
+        GroupResponse::OffsetDelete(Ok(topics)) => {
+            topics.iter().flatten().map(|it| it.1).find(|code| *code != ErrorCode::None)
+        }
+        GroupResponse::OffsetDelete(Err(ErrorCode::GroupIdNotFound)) => None,
+        GroupResponse::OffsetDelete(Err(code)) => Some(code),
+        _ => Some(ErrorCode::UnknownServerError),
+    };
+    code.map_or(Ok(()), |code| Err(Failure::Coordinator(code)))
 }
 
 /// Commits without a leader epoch: a consumer would compare the source's with this cluster's.

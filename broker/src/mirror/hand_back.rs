@@ -15,7 +15,7 @@ use super::link::{LocalLink, Work};
 use super::report;
 use super::rules::homes::{self, Departure, Topics};
 use super::rules::marks::Named;
-use super::source::GroupOffsets;
+use super::source::{GroupKind, GroupOffsets};
 use crate::core::Core;
 use crate::runtime::{concurrent, lock};
 
@@ -82,16 +82,21 @@ async fn hand_back(
     );
     groups::submit(core, link, &changes, |groups| Change::GroupsLeave { groups }).await?;
     // A member may have joined before the groups were held.
-    let (mut local, mut offsets) = (LocalGroups::new(core, link), Vec::new());
+    let (mut local, mut kinds, mut offsets) =
+        (LocalGroups::new(core, link), Vec::new(), Vec::new());
     for (id, topics, _) in &leaving {
-        if local.home(id) != Some(GroupHome::Leaving) || local.has_members(id).await? == Some(true)
-        {
+        let (kind, has_members) = local.find(id).await?.unwrap_or_default();
+        if local.home(id) != Some(GroupHome::Leaving) || has_members {
             return Err(Wait::HandBack.into());
         }
-        offsets.push(groups::offsets(core, id, true, |(name, _)| topics.contains(name)).await?);
+        let group = (id.as_str(), kind);
+        let mut own = groups::offsets_of(core, group, true, |it| topics.contains(&it.0)).await?;
+        own.retain(|_, it| kind == GroupKind::Consumer || it.0 >= 0);
+        kinds.push(group);
+        offsets.push(own);
     }
     let (translated, view) = (translate(core, link, &offsets).await, link.source.view());
-    let commit = async |(id, mut offsets): (&String, GroupOffsets)| {
+    let commit = async |((id, kind), mut offsets): ((&str, GroupKind), GroupOffsets)| {
         for (name, (offset, _)) in &mut offsets {
             *offset = translated
                 .get(&(name.clone(), *offset))
@@ -99,11 +104,12 @@ async fn hand_back(
                 .ok_or(Wait::HandBack)?;
         }
         let commit = async {
-            link.client.commit(&link.client.group_coordinator(&view, id).await?, id, &offsets).await
+            let coordinator = link.client.group_coordinator(&view, id).await?;
+            link.client.commit(&coordinator, (id, kind), &offsets).await
         };
-        commit.await.map_err(|it| Halt::from(it.of(Subject::Group(id.clone()))))
+        commit.await.map_err(|it| Halt::from(it.of(Subject::Group(id.to_owned()))))
     };
-    let results = concurrent::map(leaving.iter().map(|it| &it.0).zip(offsets), commit).await;
+    let results = concurrent::map(kinds.into_iter().zip(offsets), commit).await;
     for ((_, topics, _), result) in leaving.iter().zip(results).filter(|it| it.1.is_err()) {
         blocked.extend(topics.iter().cloned());
         outcome = outcome.and(result);

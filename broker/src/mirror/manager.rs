@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-use controller::mirror::{Cause, Change, Difference, Outage, Phase, Promotion, Severity};
+use controller::mirror::{
+    self, Cause, Change, Difference, Outage, Phase, Promotion, Risk, Severity, Unaccepted,
+};
 use kelda_client::mirror::CopyState;
 use protocol_compat::system_topics::OFFSETS;
 use storage::mutation::Safeguard;
@@ -90,7 +92,7 @@ async fn promote(core: &Rc<Core>, link: &LocalLink, promotion: Promotion) {
         };
         let failure = match outcome {
             Ok(losses) if losses.is_empty() => None,
-            Ok(losses) => Some(Difference::lines(&losses).join("; ")),
+            Ok(losses) => Some(losses.join("; ")),
             Err(found) => {
                 lock(&link.source.health).awaited = Some(found.to_string());
                 obstacle = found;
@@ -147,12 +149,13 @@ async fn await_records(
 }
 
 /// Compares everything but the records once more, which the source must not have changed meanwhile.
+/// Returns the reasons against the promotion.
 async fn find_losses(
     core: &Rc<Core>,
     link: &LocalLink,
     promotion: Promotion,
     (marks, cluster): (&Marks, &ClusterReport),
-) -> Result<Vec<Difference>, Halt> {
+) -> Result<Vec<String>, Halt> {
     if Safeguard::PromotionWait.is_disabled() {
         return Ok(Vec::new());
     }
@@ -173,15 +176,23 @@ async fn find_losses(
     }
     let of_schemas = schemas::promotion::find_losses(core, link).await?;
     marks::check_quiet(marks, &promoted_marks(core, link, promotion).await?)?;
-    let mut losses = [of(Severity::Loss), of_schemas].concat();
-    for (name, (id, topic)) in
-        topics.iter().filter(|it| is_promoted(it.0) && !promotion.allows_expiry)
-    {
+    let mut losses = Difference::lines(&[of(Severity::Loss), of_schemas].concat());
+    let definition = link.definition();
+    for (name, (id, topic)) in topics.iter().filter(|it| is_promoted(it.0)) {
         let partitions = cluster.of_topic(core, link, (name, *id));
-        let causes = comparison::of_records(topic, &link.definition().settings, &partitions);
-        let refused = causes.into_iter().filter(Cause::needs_allow_expiry);
-        losses.extend(refused.map(|it| it.of_topic(name)));
+        let causes = comparison::of_records(topic, &definition.settings, &partitions);
+        differences.extend(causes.into_iter().map(|it| it.of_topic(name)));
     }
+    let mut accepted = definition.accepted.clone();
+    accepted.extend(Risk::EXPIRY.into_iter().filter(|_| promotion.allows_expiry));
+    // A controller of an earlier release stores only `allows_expiry`.
+    let is_stored = mirror::copy_whole(&core.image());
+    let risk_of = |cause: &Cause| {
+        Risk::of_promotion(cause, &definition.settings)
+            .filter(|it| is_stored || *it == Risk::OverdueRecords)
+    };
+    let unaccepted = Unaccepted::check(&differences, risk_of, &accepted).err();
+    losses.extend(unaccepted.map(|it| it.to_string()));
     Ok(losses)
 }
 

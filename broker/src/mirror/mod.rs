@@ -10,6 +10,7 @@
 //!                      write_back/     a return, one task for each partition
 //! every broker         source/refresh  the source's metadata, for all cores
 //!                      census ─ rounds, rewind, hand_back   the groups that it coordinates
+//!                      groups, shares, group_configs        their state in this cluster
 //! the first broker     survey/         topics, configs and ACLs, and their comparison
 //!                      schemas/        the schemas of a registry outside the source
 //!                      manager         the end of each operation
@@ -24,6 +25,7 @@
 //! - A resync replaces records only after every group has moved back before them.
 //! - A group's offsets are committed only after all records that the source had when they were read,
 //!   except in topics that the metadata names as passed over.
+//! - A group loses the offsets that the source has deleted, unless the source has lost their topic.
 //! - No operation has state outside the metadata and the logs, so each continues after a crash.
 
 mod census;
@@ -31,6 +33,7 @@ mod check;
 mod copier;
 mod dispatcher;
 mod feed;
+mod group_configs;
 pub(crate) mod groups;
 mod halt;
 mod hand_back;
@@ -43,6 +46,7 @@ mod rewind;
 mod rounds;
 pub(crate) mod rules;
 mod schemas;
+mod shares;
 mod source;
 mod status;
 mod survey;

@@ -9,9 +9,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use controller::mirror::Change;
-use kelda_coordinator::group::{GroupRequestBody, GroupResponse};
 use kelda_coordinator::share::ShareRequest;
-use protocol_compat::ErrorCode;
 use protocol_compat::ids::PartitionIndex;
 use protocol_compat::system_topics::OFFSETS;
 
@@ -20,7 +18,7 @@ use super::link::LocalLink;
 use super::rules::homes::Topics;
 use super::rules::rewinds::{self, Rewinds};
 use super::source::GroupOffsets;
-use super::{groups, report};
+use super::{groups, report, shares};
 use crate::coordination::host;
 use crate::core::Core;
 use crate::runtime::{concurrent, lock};
@@ -126,11 +124,7 @@ async fn rewind_share_group(
     rewinds: &Rewinds,
 ) -> Result<Moved, Failure> {
     let (group, mut count, mut blocked) = (Arc::<str>::from(id), 0, Topics::new());
-    let request = groups::own(GroupRequestBody::ShareGroupPartitions(Arc::clone(&group)));
-    let GroupResponse::ShareGroupPartitions(kept) = host::ask(core, id, request).await else {
-        return Err(Failure::Coordinator(ErrorCode::UnknownServerError));
-    };
-    for (topic, (name, indexes)) in &kept.map_err(|it| Failure::Coordinator(it.code))?.topics {
+    for (topic, (name, indexes)) in &shares::partitions(core, id).await?.topics {
         for index in indexes {
             let Some(limit) = rewinds.limit(&(Arc::clone(name), index.0)) else { continue };
             let key = state::key(&group, *topic, index.0);

@@ -25,8 +25,8 @@ use super::link::{LinkTopics, LocalLink};
 use super::rules::barrier::{Barrier, Laggard, Verdict};
 use super::rules::homes::{self, Topics};
 use super::rules::marks::{self, Marks, Named, Reports};
-use super::source::{Compared, GroupList, GroupOffsets, Interest, Job, SourceView};
-use super::{groups, hand_back, report, rewind};
+use super::source::{Compared, GroupKind, GroupList, GroupOffsets, Interest, Job, SourceView};
+use super::{groups, hand_back, report, rewind, shares};
 use crate::core::Core;
 use crate::kraft::auto_create::create_own;
 use crate::net::peer::requests::LATEST;
@@ -65,6 +65,23 @@ struct Round {
     marks: Marks,
 }
 
+/// What becomes of a group's offset that the source lacks.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Fate {
+    Deleted,
+    /// The source has lost the partition's records, which the group may still read here.
+    Kept,
+    /// The group cannot move before a later round has decided.
+    Open,
+}
+
+/// A group's offsets after its last round: the source's, and those that are left to delete.
+struct Committed {
+    kind: GroupKind,
+    offsets: GroupOffsets,
+    at: Instant,
+}
+
 /// The groups that rounds omit until they have their ACLs.
 #[derive(Default)]
 struct Omitted {
@@ -94,8 +111,7 @@ struct Rounds {
     barrier: Barrier,
     omitted: Omitted,
     round: Option<Round>,
-    /// The source's offsets that were committed last, and when.
-    committed: BTreeMap<String, (GroupOffsets, Instant)>,
+    committed: BTreeMap<String, Committed>,
     /// Of the topics, when those offsets were committed.
     epochs: BTreeMap<TopicId, i32>,
     refreshes: watch::Receiver<u64>,
@@ -168,6 +184,23 @@ impl Round {
         now.retain(|name, _| self.topics.contains_key(name) || self.view.topics.contains_key(name));
         self.topics = Rc::new(now);
         is_same
+    }
+
+    /// The deletion of a topic also deletes its offsets. The view is newer than the offsets.
+    fn fate(&self, name: &Named, offset: i64, state: Option<CopyState>) -> Fate {
+        let id = self.topics.get(&name.0).and_then(|(_, it)| it.source_id.as_deref());
+        let source = self.view.topics.get(&name.0).filter(|it| {
+            usize::try_from(name.1).is_ok_and(|index| index < it.partitions.len())
+                && !self.view.is_recreated(&name.0, id)
+        });
+        match (source, state, self.marks.get(name)) {
+            (None, ..) | (_, Some(CopyState::Stopped), _) => Fate::Kept,
+            (Some(source), Some(CopyState::Copying), Some(mark)) => {
+                let is_same = id.is_some() && source.id.is_some() || offset <= mark.offset;
+                if is_same { Fate::Deleted } else { Fate::Kept }
+            }
+            _ => Fate::Open,
+        }
     }
 }
 
@@ -257,16 +290,18 @@ impl Rounds {
         topics: Rc<LinkTopics>,
     ) -> Result<(), Failure> {
         let (link, rewinds) = (&self.link, self.link.rewinds(&self.core));
-        let ids = BTreeSet::from_iter(groups.iter().map(|it| it.id.as_str()));
-        self.committed
-            .retain(|id, (_, at)| ids.contains(id.as_str()) && at.elapsed() < RENEWAL_INTERVAL);
+        let kinds = BTreeMap::from_iter(groups.iter().map(|it| (it.id.as_str(), it.kind)));
+        self.committed.retain(|id, it| {
+            kinds.get(id.as_str()) == Some(&it.kind) && it.at.elapsed() < RENEWAL_INTERVAL
+        });
         // A rewind, or this cluster's clients, may have changed what was committed.
         let epochs = BTreeMap::from_iter(topics.values().map(|(id, it)| (*id, it.epoch)));
         if !rewinds.0.is_empty() || std::mem::replace(&mut self.epochs, epochs.clone()) != epochs {
             self.committed.clear();
         }
         groups.retain(|it| {
-            it.is_moving || self.committed.get(&it.id).is_none_or(|known| known.0 != it.offsets)
+            it.is_moving
+                || self.committed.get(&it.id).is_none_or(|known| known.offsets != it.offsets)
         });
         if groups.is_empty() && topics.values().all(|(_, it)| !it.is_unawaited) {
             self.barrier.reset();
@@ -394,17 +429,17 @@ impl Rounds {
         reports: &Reports,
         passed: &Topics,
     ) -> Result<(), Failure> {
-        let commit = async |group| self.commit(group, (&round.marks, reports), passed).await;
+        let commit = async |group| self.commit(group, (round, reports), passed).await;
         let results = concurrent::map(&round.groups, commit).await;
         let moving = round.groups.iter().filter(|it| it.is_moving);
         let moving = BTreeMap::from_iter(moving.map(|it| (it.id.as_str(), &it.coordinator)));
         let interest =
             |id: &str| if moving.contains_key(id) { Interest::Required } else { Interest::Never };
         let lists = self.link.client.list_groups(moving.values().copied(), interest).await;
-        let can_move = async |(group, committed): (&Found, Result<GroupOffsets, Failure>)| {
-            let committed = committed?;
-            let is_whole = group.is_moving && committed == group.offsets;
-            Ok::<_, Failure>((is_whole && self.is_still_idle(group, &lists).await?, committed))
+        let can_move = async |(group, result): (&Found, Result<(GroupOffsets, bool), Failure>)| {
+            let (committed, is_whole) = result?;
+            let moves = group.is_moving && is_whole && self.is_still_idle(group, &lists).await?;
+            Ok::<_, Failure>((moves, committed))
         };
         let results = concurrent::map(round.groups.iter().zip(results), can_move).await;
         let (mut moved, mut outcome) = (Vec::new(), Ok(()));
@@ -412,7 +447,8 @@ impl Rounds {
             match result {
                 Ok((true, _)) => moved.push((group.id.clone(), Some(GroupHome::Here))),
                 Ok((false, offsets)) => {
-                    drop(self.committed.insert(group.id.clone(), (offsets, Instant::now())))
+                    let committed = Committed { kind: group.kind, offsets, at: Instant::now() };
+                    self.committed.insert(group.id.clone(), committed);
                 }
                 Err(failure) => outcome = Err(failure.of(Subject::Group(group.id.clone()))),
             }
@@ -422,46 +458,96 @@ impl Rounds {
             .and(outcome)
     }
 
-    /// Returns the source's offsets that now count here.
+    /// Gives the phase of each topic in which a group follows the source now.
+    fn followed<'a>(&'a self, group: &'a str) -> impl Fn(&str) -> Option<Phase> + 'a {
+        let (image, topics) = (self.core.image(), self.link.topics(&self.core));
+        let home = mirror::home(&image, &self.link.name, group);
+        move |name| {
+            let (id, topic) = topics.get(name)?;
+            homes::follows(home, mirror::follows(&image, *id, group), topic.phase)
+                .then_some(topic.phase)
+        }
+    }
+
+    /// Returns the offsets for [`Committed`], and whether the group may move with them.
     async fn commit(
         &self,
         group: &Found,
-        (marks, reports): (&Marks, &Reports),
+        (round, reports): (&Round, &Reports),
         passed: &Topics,
-    ) -> Result<GroupOffsets, Failure> {
-        let (core, link, image) = (&self.core, &self.link, self.core.image());
-        let (topics, rewinds, home) =
-            (link.topics(core), link.rewinds(core), mirror::home(&image, &link.name, &group.id));
-        let mut theirs = group.offsets.clone();
-        theirs.retain(|name, _| {
-            let follows = |(id, it): &(_, mirror::MirroredTopic)| {
-                homes::follows(home, mirror::follows(&image, *id, &group.id), it.phase)
-            };
-            topics.get(&name.0).is_some_and(follows)
-                && !passed.contains(&name.0)
-                && rewinds.limit(name).is_none()
-        });
-        let known = self.committed.get(&group.id).map(|it| &it.0);
+    ) -> Result<(GroupOffsets, bool), Failure> {
+        let (core, link) = (&self.core, &self.link);
+        let (mut extra, rewinds) = (self.extra_offsets(group).await?, link.rewinds(core));
+        let is_ready = |name: &Named| !passed.contains(&name.0) && rewinds.limit(name).is_none();
+        let fate = |name: &Named, offset| match round.fate(
+            name,
+            offset,
+            reports.get(name).map(|it| it.state),
+        ) {
+            Fate::Deleted if !is_ready(name) => Fate::Open,
+            fate => fate,
+        };
+        let is_decided = extra.iter().all(|(name, it)| fate(name, it.0) != Fate::Open);
+        let deleted = extra.extract_if(.., |name, it| fate(name, it.0) == Fate::Deleted);
+        let mut deleted = Vec::from_iter(deleted.map(|it| it.0));
+        deleted.retain(|_| !Safeguard::DeletedOffsets.is_disabled());
+        groups::delete_offsets(core, (&group.id, group.kind), &deleted).await?;
+
+        let (mut theirs, followed) = (group.offsets.clone(), self.followed(&group.id));
+        theirs.retain(|name, _| followed(&name.0).is_some() && is_ready(name));
+        let known = self.committed.get(&group.id).map(|it| &it.offsets);
         let changed = theirs.iter().filter(|(name, it)| {
             group.is_moving || known.and_then(|known| known.get(*name)) != Some(*it)
         });
         let offsets = GroupOffsets::from_iter(changed.filter_map(|(name, (offset, metadata))| {
-            let end = marks.get(name).map(|it| it.offset).or_else(|| reports.get(name)?.cut)?;
+            let end =
+                round.marks.get(name).map(|it| it.offset).or_else(|| reports.get(name)?.cut)?;
             Some((name.clone(), (end.min(*offset), metadata.clone())))
         }));
-        if !offsets.is_empty() {
-            groups::commit(core, &group.id, &offsets, home != Some(GroupHome::Source)).await?;
+        let is_here = mirror::home(&core.image(), &link.name, &group.id) != Some(GroupHome::Source);
+        match group.kind {
+            _ if offsets.is_empty() => {}
+            GroupKind::Consumer => groups::commit(core, &group.id, &offsets, is_here).await?,
+            GroupKind::Share => shares::commit(core, &group.id, &offsets, is_here).await?,
         }
-        Ok(theirs)
+        let is_whole = is_decided && theirs == group.offsets;
+        theirs.append(&mut extra);
+        Ok((theirs, is_whole))
+    }
+
+    /// A group's offsets in the copies that it follows, as far as the source lacks them. After a
+    /// promotion they stay, because the source is being dismantled.
+    async fn extra_offsets(&self, group: &Found) -> Result<GroupOffsets, Failure> {
+        let known = self.committed.get(&group.id).map(|it| &it.offsets);
+        if !group.is_moving && known.is_some_and(|it| it.keys().eq(group.offsets.keys())) {
+            return Ok(GroupOffsets::new());
+        }
+        // A census keeps no offsets in a topic that was not followed. A share group loses whole topics.
+        let read = Topics::from_iter(group.offsets.keys().map(|it| Arc::clone(&it.0)));
+        let is_lacking = |name: &Named| match group.kind {
+            GroupKind::Consumer if read.contains(&name.0) => !group.offsets.contains_key(name),
+            _ => !group.topics.contains(&name.0),
+        };
+        let id = (group.id.as_str(), group.kind);
+        let mut extra = groups::offsets_of(&self.core, id, false, is_lacking).await?;
+        // A share group with members does not name the partitions that it follows.
+        let unnamed = known.into_iter().flatten().filter(|_| group.kind == GroupKind::Share);
+        extra.extend(unnamed.filter(|it| is_lacking(it.0)).map(|(k, v)| (k.clone(), v.clone())));
+        let followed = self.followed(&group.id);
+        extra.retain(|name, _| followed(&name.0).is_some_and(Phase::is_copying));
+        Ok(extra)
     }
 
     /// Whether a group has neither got a member nor committed at the source since it was read.
     async fn is_still_idle(&self, group: &Found, lists: &GroupList) -> Result<bool, Failure> {
-        let client = &self.link.client;
+        let (client, view) = (&self.link.client, self.link.source.view());
         if client.has_members(&group.coordinator, lists, &group.id).await? {
             return Ok(false);
         }
-        let now = client.group_offsets(&group.coordinator, &group.id, true).await?;
-        Ok(group.offsets.iter().all(|(name, offset)| now.get(name) == Some(offset)))
+        let id = (group.id.as_str(), group.kind);
+        let mut now = client.group_offsets((&view, &group.coordinator), id, true).await?;
+        let followed = self.followed(&group.id);
+        now.retain(|name, it| it.0 >= 0 && followed(&name.0).is_some());
+        Ok(now == group.offsets)
     }
 }

@@ -114,6 +114,7 @@ fn of_link(core: &Core, link: &LocalLink, cluster: &ClusterReport) -> MirrorStat
         status.problems.push(problem);
     }
     status.compares = mirror::is_upgraded(&image);
+    status.checks_risks = mirror::copy_whole(&image);
     let groups = cluster.brokers.values().map(|it| it.as_ref()?.health.groups.as_ref());
     let parts =
         groups.chain([health().filter_map(|it| it.topics.as_ref()).max_by_key(|it| it.time_ms)]);

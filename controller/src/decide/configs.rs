@@ -313,6 +313,17 @@ fn alter_one(
     Ok(records)
 }
 
+/// Makes these all the configs of a group.
+pub(super) fn replace_of_group(
+    context: &Context<'_>,
+    group: &str,
+    configs: BTreeMap<String, String>,
+) -> Result<Vec<MetadataRecord>, RequestError> {
+    let resource = ConfigResource { kind: ConfigResourceKind::Group, name: group.into() };
+    let changes = configs.into_iter().map(|(name, value)| (name, Change::Set(value)));
+    alter_one(context, &resource, changes.collect(), true)
+}
+
 /// Kafka 3.9 does not know the resource type of group configs.
 fn check_level(
     context: &Context<'_>,

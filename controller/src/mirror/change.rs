@@ -6,7 +6,8 @@ use kafka_protocol::messages::IncrementalAlterConfigsRequest;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::{
-    GroupHome, LinkSettings, Omissions, Outage, ReturnProducer, StopCause, Translation, is_default,
+    Configs, GroupHome, LinkSettings, Omissions, Outage, ReturnProducer, Risks, StopCause,
+    Translation, is_default,
 };
 
 /// One change of a link. Fields that earlier releases lack are omitted while they have their defaults.
@@ -28,6 +29,8 @@ pub enum Change {
         timeout_ms: u64,
         #[serde(default, skip_serializing_if = "is_default")]
         allows_expiry: bool,
+        #[serde(default, skip_serializing_if = "is_default")]
+        accepts: Risks,
     },
     Failover,
     /// The topics may be stopped, promoted, or ordinary topics of this cluster.
@@ -119,6 +122,13 @@ pub enum Change {
     AclsUnknown,
     /// See [`MirrorLink::hides_offsets`](super::MirrorLink::hides_offsets).
     HidesOffsets,
+    /// See [`MirrorLink::has_schema_ids`](super::MirrorLink::has_schema_ids).
+    HasSchemaIds,
+    /// All configs that the source has for a group.
+    GroupConfigs {
+        group: String,
+        configs: Configs,
+    },
 }
 
 impl Change {
@@ -148,6 +158,12 @@ pub struct SettingsChange {
     #[serde(skip_serializing_if = "is_default")]
     pub schemas: Option<bool>,
     #[serde(skip_serializing_if = "is_default")]
+    pub share_groups: Option<bool>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub group_configs: Option<bool>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub min_isr: Option<bool>,
+    #[serde(skip_serializing_if = "is_default")]
     pub keep: Option<bool>,
     #[serde(skip_serializing_if = "is_default", deserialize_with = "given")]
     pub rate: Option<Option<u64>>,
@@ -176,6 +192,11 @@ impl SettingsChange {
                 .acls
                 .map_or(before.is_guarded, |is_on| is_on && (before.is_guarded || !before.acls)),
             schemas: self.schemas.unwrap_or(before.schemas),
+            schemas_are_optional: before.schemas_are_optional && self.schemas.is_none(),
+            omits_schemas: self.schemas.map_or(before.omits_schemas, |is_on| !is_on),
+            share_groups: self.share_groups.or(before.share_groups),
+            group_configs: self.group_configs.or(before.group_configs),
+            min_isr: self.min_isr.or(before.min_isr),
             keep: self.keep.unwrap_or(before.keep),
             rate: self.rate.unwrap_or(before.rate),
             replication_factor: self.replication_factor.unwrap_or(before.replication_factor),
@@ -183,6 +204,11 @@ impl SettingsChange {
             paused: self.paused.unwrap_or(before.paused),
             cluster_id: self.cluster_id.unwrap_or(before.cluster_id),
         }
+    }
+
+    /// Whether it turns on a part that needs [`copy_whole`](super::copy_whole).
+    pub(crate) fn needs_whole_copies(&self) -> bool {
+        [self.share_groups, self.group_configs, self.min_isr].contains(&Some(true))
     }
 
     /// Whether the change asks for more of the source, which continues a promoted link.

@@ -4,9 +4,12 @@ use std::collections::BTreeMap;
 
 use super::{COPIED_CONFIGS, LinkSettings};
 use crate::config_defs::{is_topic_config, tiered};
+use crate::copies::MIN_ISR;
+use crate::dead_letters;
 use crate::stated::Files;
 
-type Configs = BTreeMap<String, String>;
+/// Configs by name.
+pub type Configs = BTreeMap<String, String>;
 
 /// A hundred years. Kafka's cleaner overflows with the largest value.
 const FOREVER_MS: &str = "3155760000000";
@@ -24,13 +27,24 @@ pub(crate) const RETENTION: [(&str, [&str; 2]); 2] = [
 ];
 
 impl LinkSettings {
+    /// Whether a topic config follows the source. The others concern this cluster's hardware.
+    #[must_use]
+    pub fn follows_config(&self, name: &str) -> bool {
+        match name {
+            MIN_ISR => self.min_isr == Some(true),
+            // Without it, no group's config could name the copy as its dead letter topic.
+            dead_letters::ENABLED => self.group_configs == Some(true),
+            _ => COPIED_CONFIGS.contains(&name),
+        }
+    }
+
     /// The values that a copy must have for the configs that follow the source's.
     #[must_use]
     pub fn followed_configs(&self, source: &Configs) -> Configs {
         let valid = source.iter().filter(|(name, value)| is_topic_config(name, value));
         let is_local = |name: &str| self.keep && name.starts_with("retention.");
         let all = valid.filter(|(name, _)| !is_local(name)).chain(&self.configs);
-        let copied = all.filter(|(name, _)| COPIED_CONFIGS.contains(&name.as_str()));
+        let copied = all.filter(|(name, _)| self.follows_config(name));
         copied.map(|(name, value)| (name.clone(), value.clone())).collect()
     }
 

@@ -7,11 +7,11 @@ use super::is_default;
 /// What a difference means for an operator.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Severity {
-    /// The commands name it, and succeed.
+    /// The commands name it, and succeed unless it has a [`Risk`](super::Risk).
     Note,
     /// The mirror is removing it. A promotion waits for that.
     Pending,
-    /// It needs an operator, but a promotion would lose no record and no offset through it.
+    /// It needs an operator, who may accept its [`Risk`](super::Risk) for a promotion.
     Problem,
     /// The copy lacks something that was selected. A promotion and a verification fail.
     Loss,
@@ -100,6 +100,14 @@ pub enum Cause {
     OtherConfig { name: String, theirs: String, ours: String },
     #[error("has a replication factor of {ours} here, and {theirs} at the source")]
     FewerReplicas { theirs: usize, ours: usize },
+    #[error(
+        "commits a record on {ours} of its replicas here, but on {theirs} at the source: raise its replication factor, or give that up with --min-isr=false"
+    )]
+    LowerMinIsr { theirs: usize, ours: usize },
+    #[error(
+        "the records have schema ids, but the source shows no topic _schemas, so this cluster's registry would give them other schemas: set schema.registry.url in the mirror's file, allow the login to read _schemas, or give the schemas up with --schemas=false"
+    )]
+    UnknownSchemas,
     #[error(
         "is not at the source, so --schemas copies nothing: set schema.registry.url in the mirror's file, allow the login to read the topic, or alter the mirror with --schemas=false"
     )]
@@ -191,14 +199,26 @@ pub enum Cause {
     UnselectedGroup,
     #[error("has group offsets that are not copied yet")]
     StaleOffsets,
-    #[error("is a share group, whose state is not copied")]
+    #[error("is a share group, whose start offsets only --share-groups copies")]
     ShareGroup,
+    #[error(
+        "is a share group for which the source tells no start offset in topic {topic}, so it may skip records here: reset its offsets there"
+    )]
+    UnknownStart { topic: String },
+    #[error("cannot get the source's configs, which --group-configs=false gives up: {reason}")]
+    FailedGroupConfigs { reason: String },
+    #[error("only groups with offsets get the source's group configs: {reason}")]
+    UnlistedGroupConfigs { reason: String },
     #[error("also reads topic {topic}, which no mirror copies")]
     ReadsUncopied { topic: String },
     #[error("has offsets in topic {topic} that are copied only once all brokers are upgraded")]
     UnfollowedOffsets { topic: String },
     #[error("has offsets in topic {topic} here that the source lacks")]
     ExtraOffsets { topic: String },
+    #[error(
+        "has offsets in topic {topic} at the source that it lacks here, and keeps them after a return"
+    )]
+    OffsetsOnlyAtSource { topic: String },
     #[error(
         "has moved here, but still commits at the source: both sides process its records. Stop it there, or stop and delete it here"
     )]
@@ -223,12 +243,6 @@ impl Cause {
         matches!(self, Self::Expiring { .. } | Self::Overdue { .. })
     }
 
-    /// Whether a promotion loses records that the source keeps, and so needs `--allow-expiry`.
-    #[must_use]
-    pub fn needs_allow_expiry(&self) -> bool {
-        matches!(self, Self::Overdue { .. } | Self::MaybeRecreated)
-    }
-
     /// Whether the records of its topic must wait, or all records if it is of the link.
     #[must_use]
     pub fn holds_records(&self) -> bool {
@@ -244,6 +258,8 @@ impl Cause {
             StaleSchemas => Severity::Pending,
             Unprotected { .. } | WiderAcls { .. } => Severity::Loss,
             NoSchemas | NoSubjects | FailedSchemas { .. } | HeldAcls { .. } => Severity::Loss,
+            UnknownSchemas | LowerMinIsr { .. } | FailedGroupConfigs { .. } => Severity::Loss,
+            UnknownStart { .. } => Severity::Problem,
             LatePartitions | LateRecords { .. } | UnreadableConfigs { .. } => Severity::Problem,
             CommitsAtSource | Circular | Unknown => Severity::Problem,
             ExistsHere { .. } | OtherSource { .. } | Refused { .. } | Deleted | Recreated => {
@@ -295,8 +311,11 @@ impl Difference {
     /// Whether it matters to an operation on the selected topics.
     pub fn concerns(&self, is_selected: impl Fn(&str) -> bool) -> bool {
         match &self.cause {
-            Cause::UnfollowedOffsets { topic } => is_selected(topic),
-            Cause::NoSchemas => true,
+            Cause::UnfollowedOffsets { topic }
+            | Cause::UnknownStart { topic }
+            | Cause::ExtraOffsets { topic }
+            | Cause::OffsetsOnlyAtSource { topic } => is_selected(topic),
+            Cause::NoSchemas | Cause::UnselectedSchemas => true,
             _ => self.topic.as_deref().is_none_or(is_selected),
         }
     }
@@ -369,7 +388,7 @@ mod tests {
         all.extend(["a", "b", "c", "d"].map(|it| Cause::Recreated.of_topic(it)));
         let expected = [
             "each of the topics a, b, c and 1 more was deleted and created again at the source",
-            "group g is a share group, whose state is not copied",
+            "group g is a share group, whose start offsets only --share-groups copies",
         ];
         assert_eq!(Difference::lines(&all), expected);
     }

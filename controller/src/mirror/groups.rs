@@ -3,13 +3,14 @@
 //! A group has a home in each link that has seen it. One whose home is here may still follow the
 //! source in single topics, such as those of a later wave.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use protocol_compat::ids::TopicId;
 use serde::{Deserialize, Serialize};
 
-use super::{AWAITS_ACLS, FOLLOWER, GROUP, HOME, entries, get};
+use super::{AWAITS_ACLS, Configs, FOLLOWER, GROUP, GROUP_CONFIGS, HOME, entries, get};
 use crate::image::MetadataImage;
+use crate::image::configs::{ConfigResource, ConfigResourceKind};
 
 /// The cluster in which a selected group consumes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -68,4 +69,25 @@ pub fn follows(image: &MetadataImage, topic: TopicId, id: &str) -> bool {
 pub fn followers(image: &MetadataImage, topic: TopicId) -> Vec<(String, Option<bool>)> {
     let prefix = format!("{FOLLOWER}{topic}.");
     entries(image, &prefix).map(|(id, leaves)| (id.to_owned(), leaves)).collect()
+}
+
+/// A group's configs in this cluster.
+#[must_use]
+pub fn group_configs(image: &MetadataImage, id: &str) -> Configs {
+    let resource = ConfigResource { kind: ConfigResourceKind::Group, name: id.into() };
+    let all = image.configs().of(&resource).into_iter().flatten();
+    all.map(|(name, value)| (name.to_string(), value.to_string())).collect()
+}
+
+/// The names of the configs that a link has given a group. It removes no others.
+#[must_use]
+pub fn copied_group_configs(image: &MetadataImage, link: &str, id: &str) -> BTreeSet<String> {
+    get(image, &format!("{GROUP_CONFIGS}{link}.{id}")).unwrap_or_default()
+}
+
+/// The groups that have [`copied_group_configs`].
+#[must_use]
+pub fn configured_groups(image: &MetadataImage, link: &str) -> Vec<String> {
+    let prefix = format!("{GROUP_CONFIGS}{link}.");
+    entries::<BTreeSet<String>>(image, &prefix).map(|it| it.0.to_owned()).collect()
 }

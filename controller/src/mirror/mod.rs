@@ -7,6 +7,7 @@ mod change;
 pub(crate) mod configs;
 mod difference;
 mod groups;
+mod risk;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -23,11 +24,13 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 pub use self::change::{Change, NoteChange, SettingsChange, SourceAcl, SourceTopic};
-pub use self::configs::normalized_config;
+pub use self::configs::{Configs, normalized_config};
 pub use self::difference::{Cause, Difference, Omissions, Severity};
 pub use self::groups::{
-    GroupHome, awaits_acls, followers, follows, group, groups_awaiting_acls, groups_of, home,
+    GroupHome, awaits_acls, configured_groups, copied_group_configs, followers, follows, group,
+    group_configs, groups_awaiting_acls, groups_of, home,
 };
+pub use self::risk::{Risk, Risks, Unaccepted};
 use crate::acl::AccessControlEntry;
 use crate::history;
 use crate::image::MetadataImage;
@@ -40,6 +43,9 @@ pub const RESOURCE_TYPE: i8 = 96;
 pub(crate) const FEATURE: &str = "kelda.mirror";
 /// The feature's level from which brokers know the keys and fields of format 6.
 const FORMAT_6: i16 = 2;
+/// The level from which brokers copy share groups, group configs and the minimum ISR, and check a
+/// promotion's [`Risk`]s.
+const WHOLE_COPIES: i16 = 3;
 
 const PREFIX: &str = "kelda.mirror.";
 pub(crate) const LINK: &str = "kelda.mirror.link.";
@@ -50,6 +56,7 @@ pub(crate) const ACL: &str = "kelda.mirror.acl.";
 pub(crate) const HOME: &str = "kelda.mirror.home.";
 pub(crate) const FOLLOWER: &str = "kelda.mirror.follower.";
 pub(crate) const AWAITS_ACLS: &str = "kelda.mirror.awaits-acls.";
+pub(crate) const GROUP_CONFIGS: &str = "kelda.mirror.group-configs.";
 pub(crate) const OMISSIONS: &str = "kelda.mirror.omissions.";
 
 /// The most producers that a return uses for one partition: one for each open transaction.
@@ -65,7 +72,7 @@ pub const SOURCE_EPOCH_MAX: i32 = 1_600_000_000;
 /// A string of the protocol has at most 32,767 bytes.
 const CHUNK_BYTES: usize = 32_000;
 
-/// The topic configs that follow the source. The others concern this cluster's hardware.
+/// The topic configs that follow the source in every link. See also [`LinkSettings::follows_config`].
 pub const COPIED_CONFIGS: &[&str] = &[
     "cleanup.policy",
     "compression.type",
@@ -99,6 +106,22 @@ pub struct LinkSettings {
     pub is_guarded: bool,
     /// Whether the schemas are copied, through their topic or from a registry in the link's file.
     pub schemas: bool,
+    /// `schemas` is on only by default, so a source may have none.
+    #[serde(skip_serializing_if = "is_default")]
+    pub schemas_are_optional: bool,
+    /// An operator has turned `schemas` off by name.
+    #[serde(skip_serializing_if = "is_default")]
+    pub omits_schemas: bool,
+    /// Whether the start offsets of share groups are copied. Here and in the next two, `None` is the
+    /// value of an earlier release's link, which copies nothing although nobody has chosen that.
+    #[serde(skip_serializing_if = "is_default")]
+    pub share_groups: Option<bool>,
+    /// Whether the configs of the selected groups are copied.
+    #[serde(skip_serializing_if = "is_default")]
+    pub group_configs: Option<bool>,
+    /// Whether the topics' `min.insync.replicas` is copied.
+    #[serde(skip_serializing_if = "is_default")]
+    pub min_isr: Option<bool>,
     /// Whether local retention replaces the source's log start offset.
     pub keep: bool,
     /// The bytes per second that each broker may fetch.
@@ -117,6 +140,18 @@ impl LinkSettings {
     /// The settings of a new link, before the operator's choices.
     #[must_use]
     pub fn initial() -> Self {
+        Self {
+            schemas: true,
+            schemas_are_optional: true,
+            share_groups: Some(true),
+            group_configs: Some(true),
+            min_isr: Some(true),
+            ..Self::guarded()
+        }
+    }
+
+    /// As [`Self::initial`], in a cluster whose brokers do not all [`copy_whole`].
+    pub(crate) fn guarded() -> Self {
         Self { is_guarded: true, ..Self::default() }
     }
 
@@ -156,6 +191,12 @@ pub struct MirrorLink {
     /// The source's transactions take offsets that no consumer gets, so none can return exactly.
     #[serde(skip_serializing_if = "is_default")]
     pub hides_offsets: bool,
+    /// A copied record has a schema id, and the link knew no registry of the source then.
+    #[serde(skip_serializing_if = "is_default")]
+    pub has_schema_ids: bool,
+    /// What the operator has accepted for the promotion in progress.
+    #[serde(skip_serializing_if = "is_default")]
+    pub accepted: Risks,
 }
 
 /// A request to make topics writable without a loss.
@@ -172,7 +213,7 @@ pub struct Promotion {
     pub timeout_ms: u64,
     /// Whether it includes all topics of the link.
     pub is_whole: bool,
-    /// Whether retention may then delete records that the source keeps.
+    /// Whether it accepts [`Risk::EXPIRY`]. Earlier releases know no other risk.
     #[serde(default, skip_serializing_if = "is_default")]
     pub allows_expiry: bool,
 }
@@ -493,7 +534,17 @@ pub fn literal_acl(entry: &AccessControlEntry) -> SourceAcl {
 /// are unavailable.
 #[must_use]
 pub fn is_upgraded(image: &MetadataImage) -> bool {
-    image.brokers().all(|it| it.features.get(FEATURE).is_some_and(|it| it.max >= FORMAT_6))
+    has_level(image, FORMAT_6)
+}
+
+/// Whether all brokers can copy share groups, group configs and the minimum ISR, and know [`Risk`]s.
+#[must_use]
+pub fn copy_whole(image: &MetadataImage) -> bool {
+    has_level(image, WHOLE_COPIES)
+}
+
+fn has_level(image: &MetadataImage, level: i16) -> bool {
+    image.brokers().all(|it| it.features.get(FEATURE).is_some_and(|it| it.max >= level))
 }
 
 /// What differs between two images. The cost follows the difference.
@@ -533,7 +584,9 @@ pub fn request(link: &str, change: &serde_json::Value) -> IncrementalAlterConfig
 /// Announces that the broker supports mirrors.
 pub fn announce(request: &mut BrokerRegistrationRequest) {
     let feature = kafka_protocol::messages::broker_registration_request::Feature::default();
-    request.features.push(feature.with_name(text(FEATURE)).with_max_supported_version(FORMAT_6));
+    request
+        .features
+        .push(feature.with_name(text(FEATURE)).with_max_supported_version(WHOLE_COPIES));
 }
 
 /// A mirror's record as a backup stores it, or `None` for other records. Links are paused, so that

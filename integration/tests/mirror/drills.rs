@@ -38,10 +38,10 @@ fn a_resync_removes_only_the_drill_and_moves_its_groups_back() {
     write(&source, "orders", &["c"]);
     mirror.await_copy();
     assert_eq!(mirror.client().read_committed("orders", 0), ["a", "b", "c"]);
-    assert_eq!((offset_of(&mirror, "drill"), share_start(&mirror)), (Some(2), 2));
+    assert_eq!((offset_of(&mirror, "drill"), share_start(&mirror)), (Some(2), Some(2)));
 }
 
-fn set_share_start(site: &Site, offset: i64) {
+pub(super) fn set_share_start(site: &Site, offset: i64) {
     let partition = AlterShareGroupOffsetsRequestPartition::default().with_start_offset(offset);
     let topic = AlterShareGroupOffsetsRequestTopic::default()
         .with_topic_name(TopicName(text("orders")))
@@ -55,11 +55,11 @@ fn set_share_start(site: &Site, offset: i64) {
     assert!(is_set.is_some());
 }
 
-fn share_start(site: &Site) -> i64 {
+pub(super) fn share_start(site: &Site) -> Option<i64> {
     let group = DescribeShareGroupOffsetsRequestGroup::default().with_topics(None);
     let request = DescribeShareGroupOffsetsRequest::default()
         .with_groups(vec![group.with_group_id(GroupId(text("shared")))]);
-    site.client().call(0, &request).groups[0].topics[0].partitions[0].start_offset
+    Some(site.client().call(0, &request).groups[0].topics.first()?.partitions[0].start_offset)
 }
 
 /// A response without delay would make a client retry in a tight loop.
@@ -175,7 +175,9 @@ fn a_marker_that_retention_takes_leaves_no_open_transaction() {
     write(&source, "orders", &["deleted too", "kept"]);
     assert_eq!(source.client().delete_records("orders", 0, 3).0, 0);
     mirror.run("mirror resume old");
-    mirror.run("mirror promote old --quiet 0.1s");
+    let said = mirror.fail("mirror promote old --quiet 0.1s", 1);
+    assert!(said.contains("--accept missing-records"), "{said}");
+    mirror.run("mirror promote old --quiet 0.1s --accept missing-records");
     await_leaders(&mut mirror.client(), "orders", 1);
     let fetched = mirror.client().fetch_committed("orders", 0, 3);
     assert_eq!((fetched.log_start_offset, fetched.last_stable_offset), (3, 4));

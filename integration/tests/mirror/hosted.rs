@@ -68,7 +68,8 @@ fn a_copy_keeps_what_its_source_keeps_and_a_promotion_says_what_expires() {
     mirror.await_copy();
     let said = mirror.fail("mirror promote old --quiet 0.1s", 1);
     assert!(
-        said.contains("5 records that the source keeps") && said.contains("--allow-expiry"),
+        said.contains("5 records that the source keeps")
+            && said.contains("--accept overdue-records"),
         "{said}"
     );
 
@@ -159,7 +160,8 @@ fn groups_that_the_source_does_not_list_are_copied_by_their_names() {
     let said = mirror.run("mirror create old --groups billing|ship.*");
     assert!(said.contains("lists only groups with members"), "{said}");
     mirror.await_copy();
-    mirror.run("mirror promote old --quiet 0.1s");
+    mirror.fail("mirror promote old --quiet 0.1s", 1);
+    mirror.run("mirror promote old --quiet 0.1s --accept group-offsets");
     assert_same(&source.router(), &mirror.router(), "orders");
     assert!(mirror.run("consume orders --group billing --exit").starts_with("shop 2\n"));
 }
@@ -249,7 +251,10 @@ fn a_promotion_checks_the_retention_of_records_that_arrive_while_it_waits() {
     mirror.await_status("promoting");
     is_withheld.store(false, Ordering::Relaxed);
     let output = promotion.join().expect("no panic");
-    assert!(!output.status.success() && text(&output).contains("--allow-expiry"), "{output:?}");
+    assert!(
+        !output.status.success() && text(&output).contains("--accept overdue-records"),
+        "{output:?}"
+    );
 }
 
 fn delete_before(site: &Site, offset: i64) {

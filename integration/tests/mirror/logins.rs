@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::{fs, thread};
 
 use anyhow::{Result, ensure};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use integration::harness::{Broker, free_port_pair};
+use integration::harness::{Broker, eventually, free_port_pair};
 use kelda_tls::ca::Authority;
 
 use super::gateway::Gateway;
@@ -144,6 +144,45 @@ fn what_needs_a_login_at_the_source_is_served_without_one_only_by_choice() {
 }
 
 #[test]
+fn a_listener_without_a_login_is_noticed_when_it_is_added_at_run_time() -> Result<()> {
+    let users = "org.apache.kafka.common.security.plain.PlainLoginModule required \
+        username=u password=p user_u=p;";
+    let protocols = "PLAINTEXT:SASL_PLAINTEXT,CONTROLLER:PLAINTEXT,OPEN:PLAINTEXT";
+    let settings = [
+        ("listener.security.protocol.map", protocols),
+        ("sasl.enabled.mechanisms", "PLAIN"),
+        ("sasl.mechanism.inter.broker.protocol", "PLAIN"),
+        ("listener.name.plaintext.plain.sasl.jaas.config", users),
+    ];
+    let (gateway, mut site) = (plain_gateway(), Site::new(Broker::configured, &settings));
+    site.point_at(&gateway.address, PLAIN);
+    site.broker.spawn();
+    let login = site.files.path().join("login");
+    fs::write(&login, PLAIN)?;
+    let run = |line: &str, code| {
+        let line = format!("{line} --command-config {}", login.display());
+        let output = super::kelda(&site.address(), &line);
+        ensure!(output.status.code() == Some(code), "{line}: {}", text(&output));
+        Ok(text(&output))
+    };
+    eventually(|| run("mirror check old", 0))?;
+    run("mirror create old", 0)?;
+    run("mirror status old --wait", 0)?;
+
+    let address: SocketAddr = site.address().parse()?;
+    let (controller, open) = (address.port() + 1, free_port_pair());
+    let all = format!(
+        "PLAINTEXT://{address},CONTROLLER://127.0.0.1:{controller},OPEN://127.0.0.1:{open}"
+    );
+    run(&format!("config set --broker 1 listeners={all}"), 0)?;
+    let wanted = "listener OPEN here needs no login";
+    assert!(eventually(|| run("mirror check old", 1))?.contains(wanted));
+    assert!(run("mirror status old --wait", 6)?.contains(wanted));
+    assert!(run("mirror promote old --quiet 0.1s", 1)?.contains(wanted));
+    Ok(())
+}
+
+#[test]
 fn each_ignored_setting_of_a_mirrors_file_gets_a_warning() {
     let (gateway, site) = (plain_gateway(), Site::start(&[]));
     let more = "client.rack=east\nsession.timeout.ms=45000\nacks=all\nssl.truststore.type=PEM
@@ -166,8 +205,8 @@ fn each_ignored_setting_of_a_mirrors_file_gets_a_warning() {
         "the scheme in bootstrap.servers",
         "the unknown client property sasl.usrname",
     ];
-    assert_eq!(warnings("mirror check old"), expected);
-    assert_eq!(warnings("mirror check old --schemas"), [&expected[..1], &expected[2..]].concat());
+    assert_eq!(warnings("mirror check old --schemas=false"), expected);
+    assert_eq!(warnings("mirror check old"), [&expected[..1], &expected[2..]].concat());
 }
 
 #[test]

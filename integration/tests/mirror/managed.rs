@@ -157,7 +157,7 @@ fn a_service_without_ids_epochs_or_configs_is_copied_and_cannot_harm_the_copy() 
     }
     mood.store(HONEST, Ordering::Relaxed);
     assert_copied();
-    mirror.run("mirror verify old");
+    assert!(mirror.fail("mirror verify old", 6).contains("Verified 1 partition"));
 
     // Without topic ids, only the records show that this is another topic.
     let copy = committed(&mut mirror.client(), "orders", 0);

@@ -5,6 +5,7 @@ mod audit;
 mod clients;
 mod consent;
 mod contents;
+mod deletions;
 mod drills;
 #[cfg(feature = "kafka")]
 mod features;
@@ -20,6 +21,7 @@ mod life;
 mod logins;
 mod managed;
 mod manual;
+mod meaning;
 mod omissions;
 mod positions;
 mod refusals;

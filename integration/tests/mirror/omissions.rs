@@ -107,7 +107,7 @@ fn lesser_omissions_are_notes_of_every_command() {
         }
     };
     let notes = ["transactional id", "min.insync.replicas", "uncopied", "before they were copied"];
-    mirror.run("mirror create old --topics orders.* --acls");
+    mirror.run("mirror create old --topics orders.* --min-isr=false");
     mirror.await_copy();
     mirror.run("mirror pause old");
     mirror.await_status("1 paused");
@@ -116,8 +116,11 @@ fn lesser_omissions_are_notes_of_every_command() {
     mirror.run("mirror resume old");
     mirror.await_copy();
 
-    assert_notes("check old --topics orders.* --acls", &notes[..3]);
-    for line in ["status old", "verify old", "failover old", "promote old --quiet 0.1s"] {
+    assert_notes("check old --topics orders.* --min-isr=false", &notes[..3]);
+    let said = mirror.fail("mirror promote old --quiet 0.1s --accept group-offsets", 1);
+    assert!(said.contains("`--accept missing-records`"), "{said}");
+    let promotion = "promote old --quiet 0.1s --accept missing-records";
+    for line in ["status old", "verify old", "failover old", promotion] {
         assert_notes(line, &notes);
     }
 }

@@ -256,7 +256,7 @@ fn continues_between_waves(release: Release) -> Result<()> {
     let [source, mirror] = &sites;
     write(source, "payments", &["third"]);
     clients::commit(&source.router(), "readers", WAVES.map(|topic| (first_of(topic), 2)));
-    mirror.run("mirror promote old --quiet 0.2s");
+    mirror.run("mirror promote old --quiet 0.2s --accept group-offsets");
     assert_same(&source.router(), &mirror.router(), "payments");
     assert_eq!(mirror.client().read_committed("payments", 0), ["first", "second", "third"]);
     assert_eq!(offset_of(mirror, "readers"), Some(3), "the offset of the first wave");

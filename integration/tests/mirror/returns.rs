@@ -23,7 +23,7 @@ fn promote(mirror: &Site) {
 }
 
 /// A source and its promoted copy, with three records in each topic.
-fn promoted(topics: &[&str]) -> (Site, Site) {
+pub(super) fn promoted(topics: &[&str]) -> (Site, Site) {
     let (source, mirror) = pair(topics);
     for topic in topics {
         append_to(&source.router(), topic, numbered("before", 0..3));
@@ -54,7 +54,7 @@ fn ends(site: &Site) -> (i64, i64) {
 }
 
 /// Starts a return, and waits until the source has all records so far, with their transactions.
-fn prepare(source: &Site, mirror: &Site) {
+pub(super) fn prepare(source: &Site, mirror: &Site) {
     let wanted = ends(mirror);
     mirror.run("mirror return old --prepare");
     let is_written = wait_for(LIMIT, || (ends(source) == wanted).then_some(()));
@@ -76,7 +76,7 @@ fn assert_translates(source: &Site, mirror: &Site) -> Result<()> {
     let left = Contents::read(&mirror.router(), "");
     let said = mirror.fail("mirror return old", 1);
     assert!(said.contains("--translate"), "{said}");
-    mirror.run("mirror return old --translate");
+    mirror.run("mirror return old --translate --accept late-records");
     left.compare_returned(&Contents::read(&source.router(), ""))?;
     assert_follows(source, mirror, "orders");
     Ok(())
@@ -208,7 +208,9 @@ fn expired_records_close_the_way_back_only_for_their_topic() -> Result<()> {
     assert!(said.contains("--translate"), "{said}");
     mirror.run("mirror return old --topics orders");
     assert_same(&source.router(), &mirror.router(), "orders");
-    mirror.run("mirror return old --translate --topics metrics");
+    let said = mirror.fail("mirror return old --translate --topics metrics", 1);
+    assert!(said.contains("--accept missing-records"), "{said}");
+    mirror.run("mirror return old --translate --topics metrics --accept missing-records");
     left.compare_returned(&Contents::read(&source.router(), ""))?;
     assert_follows(&source, &mirror, "metrics");
     Ok(())

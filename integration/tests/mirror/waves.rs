@@ -199,7 +199,7 @@ fn return_during_restarts(
     let translates = output.status.code() == Some(1) && text(&output).contains("--translate");
     ensure!(output.status.success() || translates, "{}", text(&output));
     if translates {
-        mirror.run("mirror return old --translate");
+        mirror.run("mirror return old --translate --accept late-records");
     }
     Ok((overlaps, translates))
 }
@@ -227,7 +227,7 @@ fn three_waves_are_exact_and_return_while_kafka_restarts() -> Result<()> {
     let mut moved = Vec::<Contents>::new();
     for (number, wave) in (1..).zip(WAVES) {
         let verb = if number == 1 { "create old --acls" } else { "alter old" };
-        mirror.run(&format!("mirror {verb} --topics w[1-{number}]-.*"));
+        mirror.run(&format!("mirror {verb} --min-isr=false --topics w[1-{number}]-.*"));
         // The groups have moved with the first wave, and still read the other waves at Kafka.
         work(&kafka, &topics_of(&WAVES[number - 1..]), &format!("during-{number}"));
         mirror.await_copy();

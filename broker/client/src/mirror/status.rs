@@ -50,6 +50,8 @@ pub struct MirrorStatus {
     pub differences: Vec<Difference>,
     /// Whether all brokers take part in that comparison, which earlier releases lack.
     pub compares: bool,
+    /// Whether all brokers know the risks that a promotion may accept.
+    pub checks_risks: bool,
     /// `None` until every broker has compared since its start.
     pub comparison: Option<Comparison>,
     /// The metadata that the responding broker has.

@@ -43,7 +43,7 @@ pub fn ignored_by_mirror(
             _ if !is_repeatable(name, &entry.value) => {
                 return Some(format!("ignored line {line}: it has no property that a mirror uses"));
             }
-            _ if is_registrys && !copies_schemas => "only --schemas uses it",
+            _ if is_registrys && !copies_schemas => "the mirror does not copy schemas",
             _ if name.starts_with("kelda.aws.") && known().any(|it| it == name) => {
                 "only a login with IAM uses it"
             }

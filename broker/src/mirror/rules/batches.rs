@@ -6,6 +6,7 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::ops::Range;
 
 use bytes::{Buf, Bytes};
+use kelda_serdes::{ID_HEADERS, split_prefix};
 use protocol_compat::ErrorCode;
 use protocol_compat::batch::message_set::convert_stored;
 use protocol_compat::batch::produce::CheckedBatch;
@@ -60,6 +61,25 @@ fn take_any(records: &mut Bytes, limit_bytes: usize) -> Result<Option<CheckedBat
     };
     records.advance(size);
     Ok(batch)
+}
+
+/// Whether a record names a schema as the registry's serializers do. Decompresses.
+pub(crate) fn has_schema_id(batches: &[Bytes], limit_bytes: usize) -> Result<bool, BatchError> {
+    let has_prefix =
+        |it: &Option<Bytes>| it.as_deref().and_then(split_prefix).is_some_and(|it| it.0 > 0);
+    let is_id_header = |name: &Bytes| ID_HEADERS.iter().any(|it| it.as_bytes() == name);
+    for batch in batches {
+        for record in batch::records(batch, limit_bytes)? {
+            let Record { key, value, headers, .. } = record?;
+            if has_prefix(&key)
+                || has_prefix(&value)
+                || headers.iter().any(|it| is_id_header(&it.key))
+            {
+                return Ok(true);
+            }
+        }
+    }
+    Ok(false)
 }
 
 /// What [`take_plain`] has found.

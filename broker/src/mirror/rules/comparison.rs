@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use controller::config_defs::is_topic_config;
+use controller::dead_letters;
 use controller::mirror::{Cause, LinkSettings, MirrorLink, MirroredTopic, Phase};
 use kelda_client::mirror::{CopyState, PartitionStatus};
 use storage::mutation::Safeguard;
@@ -25,6 +26,8 @@ pub(crate) struct SourceConfigs {
     /// The effective values of those that a link copies.
     pub(crate) copied: Configs,
     pub(crate) min_isr: Option<usize>,
+    /// The topic states its minimum ISR, instead of inheriting it.
+    pub(crate) states_min_isr: bool,
     /// The topic's own values of the others.
     pub(crate) others: Configs,
 }
@@ -33,6 +36,31 @@ impl SourceConfigs {
     pub(crate) fn size_bytes(&self) -> usize {
         let all = self.copied.iter().chain(&self.others);
         all.map(|(name, value)| ENTRY_BYTES + name.len() + value.len()).sum()
+    }
+
+    /// Adds to `copied` the configs that only some links follow. `ours` has the copy's overrides,
+    /// which need a value also if the source states none.
+    pub(crate) fn adopt(
+        &mut self,
+        settings: &LinkSettings,
+        ours: &Configs,
+        default_min_isr: usize,
+    ) {
+        let name = dead_letters::ENABLED;
+        if settings.follows_config(name) {
+            let unset = || ours.contains_key(name).then(|| false.to_string());
+            let value = self.others.remove(name).or_else(unset);
+            self.copied.extend(value.map(|it| (name.to_owned(), it)));
+        }
+        let is_followed =
+            settings.follows_config(MIN_ISR) && !Safeguard::CopiedMinIsr.is_disabled();
+        // A lower default of the source must not weaken this cluster's.
+        let value = match self.min_isr.filter(|_| is_followed) {
+            Some(theirs) if self.states_min_isr || theirs > default_min_isr => Some(theirs),
+            Some(_) => ours.contains_key(MIN_ISR).then_some(default_min_isr),
+            None => None,
+        };
+        self.copied.extend(value.map(|it| (MIN_ISR.to_owned(), it.to_string())));
     }
 }
 
@@ -123,7 +151,9 @@ pub(crate) fn of_configs(
             _ => {}
         }
     }
-    if let Some(theirs) = theirs.min_isr.filter(|it| min_isr < *it) {
+    if let Some(theirs) =
+        theirs.min_isr.filter(|it| min_isr < *it && !theirs.copied.contains_key(MIN_ISR))
+    {
         causes.push(other(MIN_ISR, &theirs.to_string(), &min_isr.to_string()));
     }
     let others = theirs.others.iter().filter(|(name, value)| ours.get(*name) != Some(*value));
@@ -132,6 +162,17 @@ pub(crate) fn of_configs(
             other(name, value, ours.get(name).map_or("its default", |it| it))
         }));
     causes
+}
+
+/// A copy cannot commit on more replicas than it has. `replicas` are the source's and the copy's.
+pub(crate) fn of_min_isr(
+    settings: &LinkSettings,
+    theirs: &SourceConfigs,
+    replicas: (usize, usize),
+) -> Option<Cause> {
+    let (theirs, ours) = (theirs.min_isr?.min(replicas.0), replicas.1);
+    let is_followed = settings.follows_config(MIN_ISR) && !settings.configs.contains_key(MIN_ISR);
+    (is_followed && ours < theirs).then_some(Cause::LowerMinIsr { theirs, ours })
 }
 
 /// The configs of a promoted topic. After a return, the source's count again on both sides.
@@ -200,17 +241,21 @@ pub(crate) struct CutPartition {
     pub(crate) common_end: i64,
     pub(crate) log_start: i64,
     pub(crate) source_end: i64,
+    /// The source's records beyond the cut that no return has written, if a return has begun.
+    pub(crate) foreign: u64,
     pub(crate) needs_translation: bool,
     /// It has transactions, and the source cannot keep their offsets.
     pub(crate) has_unequal_transactions: bool,
 }
 
 pub(crate) fn of_cut(phase: Phase, partitions: &[CutPartition]) -> Vec<Cause> {
-    let equal = partitions.iter().filter(|it| !it.needs_translation);
-    let late = equal.filter_map(|it| u64::try_from(it.source_end.checked_sub(it.common_end)?).ok());
-    let count = late.fold(0, u64::saturating_add);
+    let late = |it: &CutPartition| {
+        let beyond = it.source_end.saturating_sub(it.common_end);
+        it.foreign.max(u64::try_from(beyond).ok().filter(|_| !it.needs_translation).unwrap_or(0))
+    };
+    let count = partitions.iter().map(late).fold(0, u64::saturating_add);
     let way_back = match phase {
-        Phase::FailedOver => None,
+        _ if phase != Phase::Promoted => None,
         _ if partitions.iter().any(|it| it.needs_translation) => Some(Cause::UnequalOffsets),
         _ if partitions.iter().any(|it| it.has_unequal_transactions) => {
             Some(Cause::UnequalTransactions)
@@ -239,18 +284,15 @@ pub(crate) fn of_group(
     (theirs, ours): (&BTreeSet<Arc<str>>, &BTreeSet<Arc<str>>),
     coverage: impl Fn(&str) -> Coverage,
 ) -> Vec<Cause> {
-    let first = |topics: &BTreeSet<Arc<str>>, wanted| {
-        topics.iter().find(|it| coverage(it) == wanted).map(ToString::to_string)
-    };
-    let reads_copy = first(theirs, Coverage::Copied).is_some();
+    let reads_copy = theirs.iter().any(|it| coverage(it) == Coverage::Copied);
     if !is_selected {
         return Vec::from_iter(reads_copy.then_some(Cause::UnselectedGroup));
     }
     let uncopied = theirs.iter().filter(|it| reads_copy && coverage(it) == Coverage::Uncopied);
     let uncopied =
         uncopied.take(UNCOPIED_MAX).map(|it| Cause::ReadsUncopied { topic: it.to_string() });
-    let extra = first(&(ours - theirs), Coverage::Copied);
-    uncopied.chain(extra.map(|topic| Cause::ExtraOffsets { topic })).collect()
+    let extra = ours.difference(theirs).filter(|it| coverage(it) == Coverage::Copied);
+    uncopied.chain(extra.map(|it| Cause::ExtraOffsets { topic: it.to_string() })).collect()
 }
 
 #[cfg(test)]
@@ -294,7 +336,12 @@ mod tests {
     fn a_config_that_is_not_copied_is_named() {
         let one = |name: &str, value: &str| Configs::from([(name.to_owned(), value.to_owned())]);
         let (copied, others) = (one("retention.ms", "5"), one("preallocate", "true"));
-        let theirs = SourceConfigs { copied: copied.clone(), min_isr: Some(2), others };
+        let theirs = SourceConfigs {
+            copied: copied.clone(),
+            min_isr: Some(2),
+            states_min_isr: true,
+            others,
+        };
         let compare =
             |ours, min_isr| kinds(&of_configs(&LinkSettings::default(), &theirs, (ours, min_isr)));
         let (none, both) =
@@ -302,6 +349,25 @@ mod tests {
         assert_eq!(compare(&both, 2), "");
         assert_eq!(compare(&both, 1), "OtherConfig");
         assert_eq!(compare(&none, 2), "StaleConfigs OtherConfig");
+    }
+
+    #[test]
+    fn a_copy_gets_a_minimum_isr_that_is_stated_or_higher_than_its_default() {
+        let settings = LinkSettings::initial();
+        for (theirs, states_min_isr, ours, expected) in [
+            (1, true, None, Some("1")),
+            (1, false, None, None),
+            (3, false, None, Some("3")),
+            (1, false, Some("3"), Some("2")),
+        ] {
+            let mut configs =
+                SourceConfigs { min_isr: Some(theirs), states_min_isr, ..SourceConfigs::default() };
+            let ours = Configs::from_iter(ours.map(|it| (MIN_ISR.to_owned(), it.to_owned())));
+            configs.adopt(&settings, &ours, 2);
+            assert_eq!(configs.copied.get(MIN_ISR).map(String::as_str), expected);
+            assert_eq!(of_min_isr(&settings, &configs, (3, 2)).is_some(), theirs == 3);
+            assert_eq!(of_min_isr(&settings, &configs, (1, 1)), None);
+        }
     }
 
     #[test]
@@ -335,6 +401,7 @@ mod tests {
             common_end: 9,
             log_start: 9,
             source_end: 9,
+            foreign: 0,
             needs_translation: false,
             has_unequal_transactions: false,
         };
@@ -343,6 +410,7 @@ mod tests {
             (CutPartition { has_unequal_transactions: true, ..ready }, "UnequalTransactions"),
             (CutPartition { source_end: 8, ..ready }, "ExpiredAfterCut"),
             (CutPartition { source_end: 10, ..ready }, "LateRecords"),
+            (CutPartition { foreign: 1, ..ready }, "LateRecords"),
             (CutPartition { source_end: 10, needs_translation: true, ..ready }, "UnequalOffsets"),
         ] {
             assert_eq!(kinds(&of_cut(Phase::Promoted, &[partition])), expected);

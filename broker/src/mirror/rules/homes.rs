@@ -20,6 +20,13 @@ pub(crate) struct LocalGroup {
     pub(crate) is_settled: bool,
 }
 
+impl LocalGroup {
+    /// Whether it consumes in this cluster.
+    pub(crate) fn is_in_use(&self) -> bool {
+        self.has_members || self.is_settled
+    }
+}
+
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Placement {
     Unchanged,
@@ -42,9 +49,12 @@ pub(crate) fn place(
     let new = Topics::from_iter(theirs.iter().filter(is_new).map(|it| Arc::clone(&it.0)));
     let is_followed = theirs.iter().any(|(name, _)| group.following.contains(name));
     match group.home {
-        Some(GroupHome::Source) if theirs.is_empty() && !is_listed => Placement::Home(None),
+        // A deleted group is held until it has lost its offsets here too.
+        Some(GroupHome::Source) if theirs.is_empty() && !is_listed && group.topics.is_empty() => {
+            Placement::Home(None)
+        }
         None if theirs.is_empty() => Placement::Unchanged,
-        None if !group.has_members && !group.is_settled => Placement::Home(Some(GroupHome::Source)),
+        None if !group.is_in_use() => Placement::Home(Some(GroupHome::Source)),
         None | Some(GroupHome::Here) if !new.is_empty() => Placement::Follow(new),
         None if is_followed => Placement::Follow(group.following.clone()),
         None => Placement::Home(Some(GroupHome::Here)),
@@ -126,7 +136,8 @@ mod tests {
             (group(Some(Here), "copy", "", ""), "copy", Unchanged),
             (group(Some(Here), "", "copy", ""), "copy", Unchanged),
             (group(Some(Here), "copy", "copy", ""), "", Unchanged),
-            (group(Some(Source), "copy", "", ""), "", Home(None)),
+            (group(Some(Source), "copy", "", ""), "", Unchanged),
+            (group(Some(Source), "", "", ""), "", Home(None)),
             (group(Some(Leaving), "", "", ""), "copy", Unchanged),
         ] {
             let phase =

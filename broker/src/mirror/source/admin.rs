@@ -1,16 +1,18 @@
-//! The requests for a source's offsets, configs and ACLs.
+//! The requests for a source's offsets, records, configs and ACLs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use controller::acl::{AccessControlEntry, AclOperation, PatternType, Permission, ResourceType};
 use controller::image::configs::ConfigResourceKind;
-use controller::mirror::{COPIED_CONFIGS, Phase, normalized_config};
+use controller::mirror::{COPIED_CONFIGS, Configs, Phase, normalized_config};
 use kafka_protocol::messages as m;
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
+use kafka_protocol::messages::fetch_response::PartitionData;
 use kelda_client::client::text;
 use kelda_client::mirror::Query;
 use protocol_compat::ErrorCode;
+use protocol_compat::ids::Offset;
 use serde::Deserialize;
 
 use super::{Address, SourceClient, SourceView};
@@ -18,7 +20,7 @@ use crate::mirror::halt::Failure;
 use crate::mirror::rules::bounds::{self, ENTRY_BYTES};
 use crate::mirror::rules::comparison::{MIN_ISR, SourceConfigs};
 use crate::mirror::rules::marks::{Mark, Marks, Named};
-use crate::net::peer::requests::{self, LATEST};
+use crate::net::peer::requests::{self, FOREIGN_FETCH_VERSION, ForeignFetch, LATEST};
 use crate::runtime::concurrent;
 
 /// The parts of a Kelda source's status that are read. They take about the memory of their text.
@@ -45,6 +47,10 @@ const OTHER_CONFIGS_MAX: usize = 64;
 const CONFIG_BYTES_MAX: usize = 100;
 /// The newest version that every kind of broker reads as a consumer's request.
 const LIST_OFFSETS_VERSION: i16 = 6;
+const FETCH_BYTES: usize = 64 << 10;
+/// DYNAMIC_GROUP_CONFIG, the source of a group's own configs in DescribeConfigs.
+const GROUP_SOURCE: i8 = 8;
+const GROUPS_PER_REQUEST: usize = 200;
 
 pub(super) fn success(code: i16, operation: &'static str) -> Result<(), Failure> {
     if code == 0 { Ok(()) } else { Err(Failure::Source(code, operation)) }
@@ -116,6 +122,23 @@ impl SourceClient {
         (marks, failure)
     }
 
+    /// One small fetch outside of a session.
+    pub(crate) async fn fetch(
+        &self,
+        (view, name): (&SourceView, &Named),
+        from: Offset,
+        is_committed: bool,
+    ) -> Result<PartitionData, Failure> {
+        let (leader, epoch) = view.leader(name)?;
+        let fetch = ForeignFetch::once(vec![(name.clone(), epoch, from)], FETCH_BYTES);
+        let request = |version| fetch.request(version).with_isolation_level(is_committed.into());
+        let response = self.call(leader, FOREIGN_FETCH_VERSION, request).await?;
+        match response.responses.into_iter().flat_map(|it| it.partitions).next() {
+            Some(data) => success(data.error_code, "READ").map(|()| data),
+            None => Err(Failure::Incomplete("partition")),
+        }
+    }
+
     /// The configs of each topic, or its error code.
     pub(crate) async fn configs(
         &self,
@@ -144,7 +167,9 @@ impl SourceClient {
                 let entry =
                     || (it.name.to_string(), value.chars().take(CONFIG_BYTES_MAX).collect());
                 match &*it.name {
-                    MIN_ISR => configs.min_isr = value.parse().ok(),
+                    MIN_ISR => {
+                        (configs.min_isr, configs.states_min_isr) = (value.parse().ok(), is_own)
+                    }
                     name if COPIED_CONFIGS.contains(&name) => configs.copied.extend([entry()]),
                     name if is_own && has_room && name.len() <= CONFIG_BYTES_MAX => {
                         configs.others.extend([entry()])
@@ -156,6 +181,70 @@ impl SourceClient {
             (result.resource_name.to_string(), if code == 0 { Ok(configs) } else { Err(code) })
         });
         Ok(results.collect())
+    }
+
+    /// Each group's own configs. It is empty for a source without group configs.
+    pub(crate) async fn group_configs(
+        &self,
+        via: &Address,
+        groups: impl IntoIterator<Item = &String>,
+    ) -> Result<BTreeMap<String, Result<Configs, Failure>>, Failure> {
+        let (groups, mut all, allowance) =
+            (Vec::from_iter(groups), BTreeMap::new(), self.allowance());
+        // Both came with Kafka 4.0. An older broker may close the connection.
+        if groups.is_empty() || !self.has::<m::ConsumerGroupHeartbeatRequest>(via, 1).await? {
+            return Ok(all);
+        }
+        for groups in groups.chunks(GROUPS_PER_REQUEST) {
+            let resources = groups.iter().map(|id| {
+                DescribeConfigsResource::default()
+                    .with_resource_type(ConfigResourceKind::Group as i8)
+                    .with_resource_name(text(id))
+                    .with_configuration_keys(None)
+            });
+            let request = m::DescribeConfigsRequest::default().with_resources(resources.collect());
+            let results = self.call(via, 4, |_| request).await?.results;
+            for id in groups {
+                let result = results.iter().find(|it| *it.resource_name == ***id);
+                let result = result.ok_or(Failure::Incomplete("group configs"))?;
+                if matches!(
+                    ErrorCode::from_code(result.error_code),
+                    Some(ErrorCode::InvalidRequest | ErrorCode::UnsupportedVersion)
+                ) {
+                    continue;
+                }
+                let own = result.configs.iter().filter(|it| it.config_source == GROUP_SOURCE);
+                let own =
+                    Configs::from_iter(own.filter_map(|it| {
+                        Some((it.name.to_string(), it.value.as_deref()?.to_owned()))
+                    }));
+                let bytes = own.iter().map(|(name, value)| ENTRY_BYTES + name.len() + value.len());
+                allowance.take(bytes.sum(), "group configs")?;
+                let configs = success(result.error_code, "DESCRIBE_CONFIGS").map(|()| own);
+                all.insert(id.to_string(), configs);
+            }
+        }
+        Ok(all)
+    }
+
+    /// The wanted groups that have configs. Kafka lists them since 4.1.
+    pub(crate) async fn configured_groups(
+        &self,
+        via: &Address,
+        is_wanted: impl Fn(&str) -> bool,
+    ) -> Result<Vec<String>, Failure> {
+        if !self.has::<m::ListConfigResourcesRequest>(via, 1).await? {
+            return Ok(Vec::new());
+        }
+        let kind = ConfigResourceKind::Group as i8;
+        let request = |_| m::ListConfigResourcesRequest::default().with_resource_types(vec![kind]);
+        let response = self.call(via, 1, request).await?;
+        success(response.error_code, "DESCRIBE_CONFIGS")?;
+        let names = response.config_resources.iter().map(|it| it.resource_name.as_str());
+        let names = Vec::from_iter(names.filter(|it| is_wanted(it)).map(str::to_owned));
+        self.allowance()
+            .take(names.iter().map(|it| ENTRY_BYTES + it.len()).sum(), "group configs")?;
+        Ok(names)
     }
 
     /// The topics that a Kelda source copies from a cluster. Other brokers ignore the query.

@@ -116,8 +116,15 @@ impl SourceClient {
 
     /// Whether a broker is known to lack an API.
     pub(crate) async fn lacks<Q: Request>(&self, to: &Address) -> bool {
-        let (pool, range) = (self.pool(to, false), (Q::VERSIONS.min, Q::VERSIONS.max));
-        matches!(Box::pin(pool.version(Q::KEY, range)).await, Err(Failure::Unsupported(_)))
+        self.has::<Q>(to, Q::VERSIONS.min).await.is_ok_and(|it| !it)
+    }
+
+    /// Whether a broker has an API in a version from `oldest` on.
+    pub(super) async fn has<Q: Request>(&self, to: &Address, oldest: i16) -> Result<bool, Failure> {
+        match Box::pin(self.pool(to, false).version(Q::KEY, (oldest, Q::VERSIONS.max))).await {
+            Err(Failure::Unsupported(_)) => Ok(false),
+            version => version.map(|_| true),
+        }
     }
 
     /// Sends what `build` makes for the newest common version up to `newest`. The request may be

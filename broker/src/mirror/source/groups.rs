@@ -20,8 +20,17 @@ use crate::runtime::concurrent;
 
 const GROUP_COORDINATOR: i8 = 0;
 
-/// The committed offsets of a group, with their metadata.
+/// The committed offsets of a group, with their metadata, or the start offsets of a share group.
+/// Only a start offset can be negative, which means that it is unknown.
 pub(crate) type GroupOffsets = BTreeMap<Named, (i64, Arc<str>)>;
+
+/// How a group stores its offsets.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) enum GroupKind {
+    #[default]
+    Consumer,
+    Share,
+}
 
 /// A group in a ListGroups response.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -29,7 +38,15 @@ pub(crate) enum Listed {
     /// It may also have members, because old brokers list no state.
     Idle,
     Active,
-    Share,
+    Share {
+        is_active: bool,
+    },
+}
+
+impl Listed {
+    pub(crate) fn kind(self) -> GroupKind {
+        if matches!(self, Self::Share { .. }) { GroupKind::Share } else { GroupKind::Consumer }
+    }
 }
 
 /// Whether a list must have a group.
@@ -56,7 +73,7 @@ pub(crate) struct GroupList {
 fn listed(group: &m::list_groups_response::ListedGroup) -> Option<Listed> {
     let is_idle = ["", "empty", "dead"].iter().any(|it| group.group_state.eq_ignore_ascii_case(it));
     match &*group.protocol_type {
-        "share" => Some(Listed::Share),
+        "share" => Some(Listed::Share { is_active: !is_idle }),
         "" | "consumer" | "streams" => Some(if is_idle { Listed::Idle } else { Listed::Active }),
         _ => None,
     }
@@ -149,8 +166,10 @@ impl SourceClient {
                 .map_or(Ok(()), Err)?;
             &own
         };
-        if list.groups.get(group).is_some_and(|it| it.1 == Listed::Active) {
-            return Ok(true);
+        match list.groups.get(group).map(|it| it.1) {
+            Some(Listed::Active) => return Ok(true),
+            Some(Listed::Share { is_active }) => return Ok(is_active),
+            Some(Listed::Idle) | None => {}
         }
         let request =
             |_| m::DescribeGroupsRequest::default().with_groups(vec![GroupId(text(group))]);
@@ -164,26 +183,29 @@ impl SourceClient {
     pub(crate) async fn find_offsets(
         &self,
         (view, listed_by): (&SourceView, Option<&Address>),
-        group: &str,
+        group: (&str, GroupKind),
     ) -> Result<(Address, GroupOffsets), Failure> {
         if let Some(broker) = listed_by {
-            match self.group_offsets(broker, group, false).await {
+            match self.group_offsets((view, broker), group, false).await {
                 Err(failure) if failure.source_code() == Some(ErrorCode::NotCoordinator) => {}
                 offsets => return Ok((broker.clone(), offsets?)),
             }
         }
-        let coordinator = self.group_coordinator(view, group).await?;
-        let offsets = self.group_offsets(&coordinator, group, false).await?;
+        let coordinator = self.group_coordinator(view, group.0).await?;
+        let offsets = self.group_offsets((view, &coordinator), group, false).await?;
         Ok((coordinator, offsets))
     }
 
     /// With `is_final`, a pending transaction is an error.
     pub(crate) async fn group_offsets(
         &self,
-        coordinator: &Address,
-        group: &str,
+        (view, coordinator): (&SourceView, &Address),
+        (group, kind): (&str, GroupKind),
         is_final: bool,
     ) -> Result<GroupOffsets, Failure> {
+        if kind == GroupKind::Share {
+            return self.start_offsets((view, coordinator), group).await;
+        }
         let request = |version| {
             let request = m::OffsetFetchRequest::default().with_group_id(GroupId(text(group)));
             request.with_topics(None).with_require_stable(is_final && version >= 7)
@@ -208,9 +230,12 @@ impl SourceClient {
     pub(crate) async fn commit(
         &self,
         coordinator: &Address,
-        group: &str,
+        (group, kind): (&str, GroupKind),
         offsets: &GroupOffsets,
     ) -> Result<(), Failure> {
+        if kind == GroupKind::Share {
+            return self.set_start_offsets(coordinator, group, offsets).await;
+        }
         let mut topics = BTreeMap::<_, Vec<_>>::new();
         for ((name, index), (offset, metadata)) in offsets {
             let partition = OffsetCommitRequestPartition::default().with_partition_index(*index);

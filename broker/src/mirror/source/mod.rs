@@ -8,6 +8,7 @@ mod groups;
 mod health;
 mod pool;
 pub(super) mod refresh;
+mod shares;
 mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,7 +23,7 @@ use self::access::Access;
 pub(super) use self::admin::offsets_of;
 pub(super) use self::client::SourceClient;
 use self::connections::Connections;
-pub(super) use self::groups::{GroupList, GroupOffsets, Interest, Listed};
+pub(super) use self::groups::{GroupKind, GroupList, GroupOffsets, Interest, Listed};
 pub(super) use self::health::{Compared, Job, LinkHealth};
 pub(super) use self::view::{Address, SourceView};
 use super::halt::Halt;

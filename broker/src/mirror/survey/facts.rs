@@ -7,7 +7,9 @@ use controller::MetadataImage;
 use controller::acl::AccessControlEntry;
 use controller::config_defs::validate_topic;
 use controller::copies::{MinIsr, ReplicaCount};
-use controller::mirror::{self, Cause, Difference, MirrorLink, MirroredTopic, Phase, Severity};
+use controller::mirror::{
+    self, Cause, Difference, LinkSettings, MirrorLink, MirroredTopic, Phase, Severity,
+};
 use controller::stated::Files;
 use kelda_config::topic::TopicConfig;
 use protocol_compat::ids::TopicId;
@@ -29,8 +31,8 @@ pub(super) const TOPICS_PER_REQUEST: usize = 200;
 pub(in crate::mirror) type Described = BTreeMap<Arc<str>, Result<SourceConfigs, Failure>>;
 
 pub(in crate::mirror) async fn describe<'a>(
-    client: &SourceClient,
-    via: &Address,
+    (core, settings): (&Core, &LinkSettings),
+    (client, via): (&SourceClient, &Address),
     names: impl Iterator<Item = &'a Arc<str>>,
 ) -> Result<Described, Failure> {
     let (mut all, allowance) = (Described::new(), client.allowance());
@@ -42,7 +44,14 @@ pub(in crate::mirror) async fn describe<'a>(
             }
             configs => configs?,
         };
-        for (name, configs) in configs {
+        let (image, (inherited, new_replicas)) = (core.image(), defaults(core, settings));
+        for (name, mut configs) in configs {
+            let replicas = image.topics().by_name(&name).map(|it| ReplicaCount::of_topic(it));
+            let default =
+                inherited.value(replicas.unwrap_or_else(|| ReplicaCount::settled(new_replicas)));
+            if let Ok(configs) = &mut configs {
+                configs.adopt(settings, &overrides(&image, &name), default);
+            }
             allowance
                 .take(configs.as_ref().map_or(0, SourceConfigs::size_bytes), "topic configs")?;
             all.insert(
@@ -54,12 +63,21 @@ pub(in crate::mirror) async fn describe<'a>(
     Ok(all)
 }
 
+/// The minimum ISR that a copy inherits, and the replication factor of a new one.
+fn defaults(core: &Core, settings: &LinkSettings) -> (MinIsr, usize) {
+    let (image, explicit) = (core.image(), core.config().settings.explicit());
+    let replicas = settings.new_replication_factor(Files::new(&image, &explicit));
+    // No topic has the empty name.
+    let inherited = TopicConfig::effective(core.config(), image.configs(), "");
+    (inherited.min_insync_replicas, usize::from(replicas.unsigned_abs()))
+}
+
 pub(super) fn overrides(image: &MetadataImage, topic: &str) -> Configs {
     let all = image.configs().of_topic(topic).into_iter().flatten();
     all.map(|(name, value)| (name.to_string(), value.to_string())).collect()
 }
 
-pub(super) fn may_return(phase: Phase) -> bool {
+pub(in crate::mirror) fn may_return(phase: Phase) -> bool {
     matches!(phase, Phase::Promoted | Phase::PreparingReturn)
 }
 
@@ -176,7 +194,8 @@ impl Sides<'_> {
                         it.config().min_insync_replicas.value(replicas.unwrap_or_default())
                     });
                     let ours = (&overrides(&image, name), min_isr.unwrap_or(usize::MAX));
-                    causes.extend(self.of_configs(theirs, ours));
+                    let replicas = source.zip(local).map(|it| (it.0.replicas, it.1.0.replicas));
+                    causes.extend(self.of_configs(theirs, ours, replicas.unwrap_or_default()));
                 }
             }
             if let Some(reason) = refusals.get(name) {
@@ -191,17 +210,19 @@ impl Sides<'_> {
         differences.extend(vendors.map(|(name, _)| Cause::VendorTopic.of_topic(name)));
         let needs_topic =
             self.selection.has_topic(SCHEMAS.name, false) && are_needed(self.link.1, &own);
-        let schemas =
-            match (self.link.1.settings.schemas, self.view.topics.contains_key(SCHEMAS.name)) {
-                (true, false) if needs_topic && !own.contains_key(SCHEMAS.name) => {
-                    Some(Cause::NoSchemas)
+        let (link, is_shown) = (self.link.1, self.view.topics.contains_key(SCHEMAS.name));
+        differences.extend(match (link.settings.schemas, is_shown) {
+            (true, false) if needs_topic && !own.contains_key(SCHEMAS.name) => {
+                match link.settings.schemas_are_optional {
+                    true => link.has_schema_ids.then(|| Cause::UnknownSchemas.of_link()),
+                    false => Some(Cause::NoSchemas.of_topic(SCHEMAS.name)),
                 }
-                (false, true) if self.coverage(SCHEMAS.name) == Coverage::Uncopied => {
-                    Some(Cause::UnselectedSchemas)
-                }
-                _ => None,
-            };
-        differences.extend(schemas.map(|it| it.of_topic(SCHEMAS.name)));
+            }
+            (false, true) if self.coverage(SCHEMAS.name) == Coverage::Uncopied => {
+                Some(Cause::UnselectedSchemas.of_topic(SCHEMAS.name))
+            }
+            _ => None,
+        });
         differences
     }
 
@@ -232,9 +253,15 @@ impl Sides<'_> {
         &self,
         theirs: &Result<SourceConfigs, Failure>,
         ours: (&Configs, usize),
+        replicas: (usize, usize),
     ) -> Vec<Cause> {
+        let settings = &self.link.1.settings;
         match theirs {
-            Ok(theirs) => comparison::of_configs(&self.link.1.settings, theirs, ours),
+            Ok(theirs) => {
+                let mut causes = comparison::of_configs(settings, theirs, ours);
+                causes.extend(comparison::of_min_isr(settings, theirs, replicas));
+                causes
+            }
             Err(failure) if !failure.is_lasting() => vec![Cause::StaleConfigs],
             Err(failure) => vec![Cause::UnreadableConfigs { reason: failure.to_string() }],
         }
@@ -243,14 +270,10 @@ impl Sides<'_> {
     /// As [`Self::compare`], as if the link had created the topics that do not exist here yet.
     pub(in crate::mirror) fn predict(&self, described: &Described) -> Vec<Difference> {
         let (image, settings) = (self.core.image(), &self.link.1.settings);
-        let (defaults, mut differences) =
-            (&self.core.config().settings, self.compare(described, &BTreeMap::new()));
+        let mut differences = self.compare(described, &BTreeMap::new());
         differences.retain(|it| it.cause.severity() != Severity::Pending);
-        let explicit = defaults.explicit();
-        let replicas = settings.new_replication_factor(Files::new(&image, &explicit));
-        let replicas = usize::from(replicas.unsigned_abs());
-        // No topic has the empty name.
-        let inherited = TopicConfig::effective(self.core.config(), image.configs(), "");
+        let explicit = self.core.config().settings.explicit();
+        let (inherited, replicas) = defaults(self.core, settings);
         for (name, theirs) in
             described.iter().filter(|(name, _)| image.topics().by_name(name).is_none())
         {
@@ -258,13 +281,12 @@ impl Sides<'_> {
             let ours = settings
                 .new_configs(&theirs.as_ref().map(|it| it.copied.clone()).unwrap_or_default());
             let min_isr = ours.get(MIN_ISR).and_then(|it| it.parse().ok());
-            let min_isr = MinIsr(min_isr.or(inherited.min_insync_replicas.0))
-                .value(ReplicaCount::settled(replicas));
+            let min_isr = MinIsr(min_isr.or(inherited.0)).value(ReplicaCount::settled(replicas));
             let shape = |replicas| Shape { id: None, partitions: topic.partitions.len(), replicas };
             let local = (shape(replicas), Owner::Link(Phase::Mirroring));
             let mut causes =
                 comparison::of_topic(self.link, Some(shape(topic.replicas)), Some(local));
-            causes.extend(self.of_configs(theirs, (&ours, min_isr)));
+            causes.extend(self.of_configs(theirs, (&ours, min_isr), (topic.replicas, replicas)));
             causes.extend(
                 validate_topic(&ours, &explicit)
                     .err()

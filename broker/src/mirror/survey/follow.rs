@@ -89,7 +89,9 @@ impl Surveyor {
         }
         self.described.retain(|name, _| followed.contains(name));
         self.refusals.retain(|name, _| followed.contains(name));
-        let mut described = facts::describe(&link.client, via, due.iter().map(|it| it.0)).await?;
+        let names = due.iter().map(|it| it.0);
+        let mut described =
+            facts::describe((core, &definition.settings), (&link.client, via), names).await?;
         let (mut changes, mut room) = (Vec::new(), None);
         for (name, is_new, count) in due {
             let configs = described.remove(name).unwrap_or(Err(Failure::Incomplete("configs")));

@@ -3,29 +3,33 @@
 
 pub(super) mod facts;
 mod follow;
+mod late;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use controller::acl::AccessControlEntry;
-use controller::mirror::{self, Cause, Change, Difference, Omissions, Phase};
+use controller::mirror::{self, Cause, Change, Difference, Omissions, PartitionNote, Phase};
 use kafka_protocol::messages::AddPartitionsToTxnRequest;
 use protocol_compat::ids::PartitionIndex;
+use storage::mutation::Safeguard;
 use tokio::time::Instant;
 
 use self::facts::Described;
 use super::halt::{Failure, Halt};
-use super::link::LocalLink;
+use super::link::{LinkTopics, LocalLink};
 use super::manager::is_manager;
 use super::report;
 use super::rules::comparison::{self, CutPartition};
+use super::rules::marks::Named;
 use super::rules::services::Service;
 use super::source::{Address, Compared, Job, SourceView, refresh};
 use crate::core::Core;
-use crate::net::peer::requests::LATEST;
-use crate::runtime::lock;
+use crate::net::peer::requests::{EARLIEST, LATEST};
+use crate::runtime::{concurrent, lock};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// How often everything is read, and the time that the source's size adds to that.
@@ -53,6 +57,8 @@ pub(super) struct Surveyor {
     acls_failing_since: Option<Instant>,
     of_acls: Vec<Difference>,
     of_cuts: Vec<Difference>,
+    /// With the epoch of each partition's topic.
+    scans: BTreeMap<Named, (i32, late::Scan)>,
     /// The topics that the source copies from this cluster.
     circular: Vec<String>,
     /// The time and the metadata offset at which the last full survey began.
@@ -166,9 +172,9 @@ impl Surveyor {
         if depth == Depth::News && !self.owes_acls(core, link) {
             return topics;
         }
-        let outcome = topics.and(self.follow_acls(core, link, (view, via), depth).await);
+        let mut outcome = topics.and(self.follow_acls(core, link, (view, via), depth).await);
         if depth != Depth::News {
-            self.compare_cuts(core, link, (view, via)).await;
+            outcome = outcome.and(self.compare_cuts(core, link, (view, via)).await);
         }
         if depth == Depth::Asked || depth == Depth::Full && !self.circular.is_empty() {
             self.circular = link.client.copies_of(via, &core.shared.cluster_id).await;
@@ -182,13 +188,18 @@ impl Surveyor {
         core: &Rc<Core>,
         link: &LocalLink,
         (view, via): (&SourceView, &Address),
-    ) {
-        let mut topics = BTreeMap::clone(&link.topics(core));
-        topics.retain(|name, (_, it)| {
-            is_cut(it.phase) && !view.is_recreated(name, it.source_id.as_deref())
+    ) -> Result<(), Failure> {
+        let (image, mut topics) = (core.image(), BTreeMap::clone(&link.topics(core)));
+        // A return that has met another record waits for the operator's decision.
+        let has_stopped = |it: &PartitionNote| it.needs_translation && it.translation.is_none();
+        topics.retain(|name, (id, it)| {
+            let is_stopped = || mirror::notes(&image, *id).iter().any(|it| has_stopped(&it.1));
+            (is_cut(it.phase) || it.phase.is_writing_back() && is_stopped())
+                && !view.is_recreated(name, it.source_id.as_deref())
         });
         if topics.is_empty() {
-            return self.of_cuts.clear();
+            (self.of_cuts, self.scans) = Default::default();
+            return Ok(());
         }
         let reports = report::collect(core, link).await.partitions;
         let (marks, _) = link
@@ -198,17 +209,21 @@ impl Surveyor {
         let changes_transactions = link.definition().hides_offsets
             || view.service() == Some(Service::Redpanda)
             || link.client.lacks::<AddPartitionsToTxnRequest>(via).await;
-        let (image, mut cuts) = (core.image(), BTreeMap::<_, Vec<_>>::new());
-        for (name, mark) in &marks {
-            let Some((report, cut)) = reports.get(name).and_then(|it| Some((it, it.cut?))) else {
-                continue;
-            };
-            let note = mirror::note(&image, topics[&name.0].0, PartitionIndex(name.1));
+        let partitions = Vec::from_iter(marks.iter().filter_map(|(name, mark)| {
+            let ((id, topic), cut) = (&topics[&name.0], reports.get(name)?.cut?);
+            let note = mirror::note(&core.image(), *id, PartitionIndex(name.1));
+            (is_cut(topic.phase) || has_stopped(&note)).then_some((name, cut..mark.offset, note))
+        }));
+        let outcome = self.scan_returned(link, (view, &topics), &partitions).await;
+        let mut cuts = BTreeMap::<_, Vec<_>>::new();
+        for (name, beyond, note) in partitions {
+            let (report, cut) = (&reports[name], beyond.start);
             cuts.entry(&name.0).or_default().push(CutPartition {
                 // A cancelled return has written records beyond the cut.
                 common_end: if note.producers.is_empty() { cut } else { report.log_end },
                 log_start: report.log_start,
-                source_end: mark.offset,
+                source_end: beyond.end,
+                foreign: self.scans.get(name).map_or(0, |it| it.1.late),
                 needs_translation: note.needs_translation,
                 has_unequal_transactions: report.has_transactions && changes_transactions,
             });
@@ -219,6 +234,41 @@ impl Surveyor {
                 .map(|cause| cause.of_topic(name))
         });
         self.of_cuts = all.collect();
+        outcome
+    }
+
+    /// Updates the scans of the partitions to which a return may have written. Each comes with the
+    /// source's offsets beyond its cut.
+    async fn scan_returned(
+        &mut self,
+        link: &LocalLink,
+        (view, topics): (&SourceView, &LinkTopics),
+        partitions: &[(&Named, Range<i64>, PartitionNote)],
+    ) -> Result<(), Failure> {
+        let epoch = |name: &Named| topics.get(&name.0).map(|it| it.1.epoch);
+        self.scans.retain(|name, it| epoch(name) == Some(it.0));
+        let returned = Vec::from_iter(partitions.iter().filter(|(_, _, note)| {
+            (note.needs_translation || !note.producers.is_empty())
+                && !Safeguard::LateWrites.is_disabled()
+        }));
+        let names = returned.iter().map(|it| it.0.clone());
+        let (starts, mut failure) = link.client.offsets_at(view, names, EARLIEST).await;
+        let known = &self.scans;
+        let scans = concurrent::map(&returned, async |(name, beyond, note)| {
+            let start = starts.get(*name)?.offset.max(beyond.start).min(beyond.end);
+            let reader = late::Reader { client: &link.client, partition: (view, name), note };
+            Some(reader.scan(start..beyond.end, known.get(*name).map(|it| it.1)).await)
+        });
+        for (scan, (name, ..)) in scans.await.into_iter().zip(&returned) {
+            match (scan, epoch(name)) {
+                (Some(Ok(scan)), Some(epoch)) => {
+                    self.scans.insert(Named::clone(name), (epoch, scan));
+                }
+                (Some(Err(it)), _) => failure = Some(it.of_partition(name)),
+                _ => {}
+            }
+        }
+        failure.map_or(Ok(()), Err)
     }
 
     async fn publish(
@@ -234,10 +284,11 @@ impl Surveyor {
             facts::Sides { core, link: (&link.name, &definition), selection: &selection, view };
         let mut differences = sides.compare(&self.described, &self.refusals);
         let is_current = |it: &&Difference| {
+            let is_late = matches!(it.cause, Cause::LateRecords { .. });
             it.topic
                 .as_deref()
                 .and_then(|name| topics.get(name))
-                .is_some_and(|(_, it)| is_cut(it.phase))
+                .is_some_and(|(_, it)| is_cut(it.phase) || is_late && it.phase.is_writing_back())
         };
         differences.extend(self.of_cuts.iter().filter(is_current).chain(&self.of_acls).cloned());
         let circular = self

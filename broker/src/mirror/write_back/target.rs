@@ -13,13 +13,13 @@ use protocol_compat::ErrorCode;
 use protocol_compat::ids::Offset;
 use tokio::time::Instant;
 
-use super::{READ_BYTES, pause_within};
+use super::pause_within;
 use crate::core::Core;
 use crate::mirror::halt::{Failure, Halt, Stop, Unequal};
 use crate::mirror::link::LocalLink;
 use crate::mirror::rules::marks::Named;
 use crate::mirror::source::Address;
-use crate::net::peer::requests::{self, FOREIGN_FETCH_VERSION, ForeignFetch};
+use crate::net::peer::requests;
 use crate::runtime::lock;
 
 /// Kafka's default limit, and a timeout that every source should accept.
@@ -76,15 +76,7 @@ impl Target {
         from: Offset,
         is_committed: bool,
     ) -> Result<PartitionData, Failure> {
-        let (leader, epoch) = self.leader()?;
-        let fetch = ForeignFetch::once(vec![(self.name.clone(), epoch, from)], READ_BYTES / 16);
-        let request = |version| fetch.request(version).with_isolation_level(is_committed.into());
-        let response = self.link.client.call(&leader, FOREIGN_FETCH_VERSION, request).await?;
-        match response.responses.into_iter().flat_map(|it| it.partitions).next() {
-            Some(data) if data.error_code == 0 => Ok(data),
-            Some(data) => Err(Failure::Source(data.error_code, "READ")),
-            None => Err(Failure::Incomplete("partition")),
-        }
+        self.link.client.fetch((&self.link.source.view(), &self.name), from, is_committed).await
     }
 
     /// As [`Self::fetch`], below the source's end. A service may throttle with empty responses, so

@@ -8,11 +8,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use controller::mirror::{Cause, Change, Difference, GroupHome, LinkSettings, SettingsChange};
+use controller::mirror::{
+    Cause, Change, Difference, GroupHome, LinkSettings, Phase, Risk, Risks, SettingsChange,
+    Unaccepted,
+};
 use kelda_client::admin::Cluster;
 use kelda_client::connect::ConnectArgs;
 use kelda_client::error::CliError;
-use kelda_client::mirror::{Filter, MirrorStatus, Operation, Query};
+use kelda_client::mirror::{Failure, Filter, Findings, MirrorStatus, Operation, Query};
 use kelda_client::refusal::check;
 
 use crate::balance::parse_rate;
@@ -31,7 +34,8 @@ pub struct Mirror {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Try the source from every broker, and list what a mirror would copy. Changes nothing.
+    /// Try the source from every broker, and list what a mirror would copy. Changes nothing, and exits
+    /// with 6 on a problem.
     Check(Definition),
     /// Check the source, and start to copy it.
     Create {
@@ -100,9 +104,11 @@ enum Action {
         /// Give up after this time without progress.
         #[arg(long, default_value = "30s", value_parser = parse_duration, value_name = "DURATION")]
         give_up_after: Duration,
-        /// Promote although this cluster's retention then deletes records that the source keeps.
+        /// The same as --accept expired-records,overdue-records,missing-records.
         #[arg(long)]
         allow_expiry: bool,
+        #[command(flatten)]
+        accepts: Accepts,
         #[command(flatten)]
         acts: Acts,
     },
@@ -146,12 +152,16 @@ enum Action {
         #[arg(long, conflicts_with = "prepare")]
         cancel: bool,
         #[command(flatten)]
+        accepts: Accepts,
+        #[command(flatten)]
         acts: Acts,
     },
     /// Delete a mirror whose topics are promoted or failed over. The topics stay.
     Delete {
         #[command(flatten)]
         named: Named,
+        #[command(flatten)]
+        accepts: Accepts,
         #[command(flatten)]
         acts: Acts,
     },
@@ -192,6 +202,24 @@ struct Patience {
 }
 
 #[derive(Debug, Args)]
+struct Accepts {
+    /// Proceed despite these risks. A refusal names the ones that it has found.
+    #[arg(long, value_delimiter = ',', value_parser = parse_risk, value_name = "RISK")]
+    accept: Vec<Risk>,
+}
+
+impl Accepts {
+    fn risks(&self) -> Risks {
+        self.accept.iter().copied().collect()
+    }
+}
+
+fn parse_risk(name: &str) -> Result<Risk, String> {
+    let found = Risk::ALL.into_iter().find(|it| it.name() == name);
+    found.ok_or_else(|| format!("expected one of {}", Risk::ALL.map(Risk::name).join(", ")))
+}
+
+#[derive(Debug, Args)]
 struct Definition {
     #[command(flatten)]
     named: Named,
@@ -206,8 +234,18 @@ struct Definition {
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     acls: Option<bool>,
     /// Copy the schemas: from schema.registry.url in the mirror's file, or else the registry's topic.
+    /// Default: true if the source has any.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     schemas: Option<bool>,
+    /// Copy the start offsets of share groups. Default: true.
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
+    share_groups: Option<bool>,
+    /// Copy the configs of groups. Default: true.
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
+    group_configs: Option<bool>,
+    /// Copy each topic's min.insync.replicas. Default: true.
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
+    min_isr: Option<bool>,
     /// Keep records that the source deletes: the topics' own retention applies, by default none.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     keep: Option<bool>,
@@ -259,6 +297,8 @@ impl Definition {
             settings.configs.insert(name.to_owned(), value.to_owned());
         }
         (settings.acls, settings.schemas, settings.keep) = (self.acls, self.schemas, self.keep);
+        (settings.share_groups, settings.group_configs, settings.min_isr) =
+            (self.share_groups, self.group_configs, self.min_isr);
         settings.rate = self.rate.map(|it| (it < u64::MAX).then_some(it));
         settings.replication_factor = self.replication_factor.map(Some);
         Ok(settings)
@@ -317,9 +357,8 @@ impl Session {
         self.status_of(&Query::Status { name: Some(self.name.clone()), refresh })
     }
 
-    /// Prints what the brokers find, and fails if one of them could not copy. Returns whether the
-    /// source calls for `--acls`.
-    fn check(&mut self, settings: &SettingsChange) -> Result<bool, CliError> {
+    /// Prints what the brokers find, and fails if one of them could not copy.
+    fn try_source(&mut self, settings: &SettingsChange) -> Result<Vec<Findings>, CliError> {
         controller::mirror::name_error(&self.name)
             .map_or(Ok(()), |it| Err(CliError::Usage(it.to_owned())))?;
         let settings = settings.clone().applied_to(LinkSettings::initial());
@@ -335,11 +374,16 @@ impl Session {
             };
             findings.insert(broker.id, found.ok_or_else(denied)?);
         }
-        print::findings(&findings).map(|()| findings.values().any(|it| it.needs_acls))
+        print::findings(&findings).map(|()| findings.into_values().collect())
+    }
+
+    fn check(&mut self, settings: &SettingsChange) -> Result<(), CliError> {
+        let findings = self.try_source(settings)?;
+        print::check_problems(&self.name, findings.iter().flat_map(|it| &it.differences))
     }
 
     fn create(&mut self, mut settings: SettingsChange) -> Result<(), CliError> {
-        if self.check(&settings)? {
+        if self.try_source(&settings)?.iter().any(|it| it.needs_acls) {
             settings.acls = Some(true);
         }
         self.change(&Change::Create { settings })?;
@@ -380,11 +424,19 @@ impl Session {
         Ok(())
     }
 
-    fn delete(&mut self) -> Result<(), CliError> {
+    fn delete(&mut self, accepted: &Risks) -> Result<(), CliError> {
         let consent = self.consent;
         let plan = || {
-            let status = self.status(false)?;
-            self.validate(&Change::Delete).map(|()| status)
+            let status = self.fresh_status()?;
+            self.validate(&Change::Delete)?;
+            // Nothing reports such records afterwards. A failover has accepted their loss.
+            let is_promoted = |name: &str| {
+                status.topics.iter().any(|it| it.name == name && it.phase == Phase::Promoted)
+            };
+            let late = late_records(&status).filter(|it| it.concerns(is_promoted));
+            Unaccepted::check(late, |_| Some(Risk::LateRecords), accepted)
+                .map_err(|it| self.explain(&status, &Failure::Unaccepted(it)))?;
+            Ok(status)
         };
         let preview = |it: &MirrorStatus| previews::delete(it, &held_groups(it));
         let status = consent.confirm_or_warn(plan, preview)?;
@@ -393,9 +445,7 @@ impl Session {
             return Ok(());
         }
         self.change(&Change::Delete)?;
-        let late =
-            status.differences.iter().filter(|it| matches!(it.cause, Cause::LateRecords { .. }));
-        print::lines("Warning", &Difference::lines(late));
+        print::lines("Warning", &Difference::lines(late_records(&status)));
         if status.partitions().any(|(_, it)| it.is_closing) {
             errln!(
                 "kelda: a cancelled return may have left transactions open, which the source aborts after 15 minutes"
@@ -411,6 +461,10 @@ impl Session {
         say!("Deleted mirror {}.", self.name);
         Ok(())
     }
+}
+
+fn late_records(status: &MirrorStatus) -> impl Iterator<Item = &Difference> {
+    status.differences.iter().filter(|it| matches!(it.cause, Cause::LateRecords { .. }))
 }
 
 /// The groups whose offsets follow the source.
@@ -432,17 +486,18 @@ impl Mirror {
             Ok::<_, CliError>(Session { cluster, name: name.to_owned(), consent, validates })
         };
         match self.action {
-            Action::Check(it) => open(&it.named.name)?.check(&it.settings(true)?).map(drop),
+            Action::Check(it) => open(&it.named.name)?.check(&it.settings(true)?),
             Action::Create { definition, .. } => {
                 let settings = definition.settings(true)?;
                 open(&definition.named.name)?.create(settings)
             }
             Action::Status { name, json, wait, patience } => {
                 let mut session = open(name.as_deref().unwrap_or_default())?;
-                if wait {
-                    session.await_copy(Operation::wait().with_patience(patience.give_up_after))?;
-                }
                 let mirrors = match name {
+                    Some(_) if wait => vec![
+                        session
+                            .await_copy(Operation::wait().with_patience(patience.give_up_after))?,
+                    ],
                     Some(_) => vec![session.status(false)?],
                     None => session.statuses(&Query::Status { name, refresh: false })?,
                 };
@@ -461,9 +516,13 @@ impl Mirror {
             Action::Verify { named, patience, .. } => {
                 open(&named.name)?.verify(Operation::verify().with_patience(patience.give_up_after))
             }
-            Action::Promote { named, topics, quiet, give_up_after, allow_expiry, .. } => {
+            Action::Promote {
+                named, topics, quiet, give_up_after, allow_expiry, accepts, ..
+            } => {
+                let mut accepted = accepts.risks();
+                accepted.extend(Risk::EXPIRY.into_iter().filter(|_| allow_expiry));
                 let make = with_filter(topics.as_deref(), |filter| {
-                    Operation::promote(filter, quiet, give_up_after).allowing_expiry(allow_expiry)
+                    Operation::promote(filter, quiet, give_up_after).accepting(accepted.clone())
                 })?;
                 open(&named.name)?.promote(&make, topics.is_none())
             }
@@ -478,14 +537,15 @@ impl Mirror {
                 let operation = Operation::cancel_return(filter(topics.as_deref())?);
                 open(&named.name)?.cancel_return(operation.with_patience(patience.give_up_after))
             }
-            Action::Return { named, topics, translate, patience, prepare, .. } => {
+            Action::Return { named, topics, translate, patience, prepare, accepts, .. } => {
                 let make = with_filter(topics.as_deref(), |filter| {
                     Operation::go_back(filter, !prepare, translate)
+                        .accepting(accepts.risks())
                         .with_patience(patience.give_up_after)
                 })?;
                 open(&named.name)?.go_back(&make, !prepare)
             }
-            Action::Delete { named, .. } => open(&named.name)?.delete(),
+            Action::Delete { named, accepts, .. } => open(&named.name)?.delete(&accepts.risks()),
         }
     }
 }

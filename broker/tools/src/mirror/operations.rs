@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use controller::mirror::{Cause, Change, Difference, GroupHome, Severity};
+use controller::mirror::{Cause, Change, Difference, GroupHome, Risk, Severity};
 use indicatif::{HumanCount, HumanDuration, ProgressBar, ProgressFinish, ProgressStyle};
+use kelda_client::admin::SHARE;
 use kelda_client::admin::preview::Preview;
 use kelda_client::error::CliError;
 use kelda_client::escape;
@@ -135,7 +136,7 @@ impl Session {
         self.consent.is_dry_run() && run.change().is_some()
     }
 
-    fn explain(&self, status: &MirrorStatus, failure: &Failure) -> CliError {
+    pub(super) fn explain(&self, status: &MirrorStatus, failure: &Failure) -> CliError {
         use Failure::{
             NeedsTranslation, NoProgress, NoSource, NotBegun, NotClosed, Offline, ReturnStopped,
             Stopped,
@@ -162,13 +163,14 @@ impl Session {
         CliError::Failed(format!("mirror {}: {}", self.name, escape::line(&failure.to_string())))
     }
 
-    /// The status that follows shows the problems, so only a wait that ends without one fails here.
-    pub(super) fn await_copy(&mut self, operation: Operation) -> Result<(), CliError> {
+    /// Returns the status with which the wait has ended. One that gives up fails here, unless that
+    /// status has a problem, for which the command then fails.
+    pub(super) fn await_copy(&mut self, operation: Operation) -> Result<MirrorStatus, CliError> {
         let Run { status, next, .. } = self.begin(operation)?;
         match next {
-            Err(Failure::NoProgress(_)) if !status.problems().is_empty() => Ok(()),
+            Err(Failure::NoProgress(_)) if !status.problems().is_empty() => Ok(status),
             Err(failure) => Err(self.explain(&status, &failure)),
-            Ok(_) => Ok(()),
+            Ok(_) => Ok(status),
         }
     }
 
@@ -189,7 +191,7 @@ impl Session {
             "Verified {}: the source has no other record at any of their offsets, and no record or selected topic is missing.",
             copied(&status)
         );
-        Ok(())
+        print::check_problems(&self.name, &status.differences)
     }
 
     pub(super) fn promote(&mut self, make: Make<'_>, is_whole: bool) -> Result<(), CliError> {
@@ -240,7 +242,11 @@ impl Session {
         let is_copying = before.topics.iter().any(|it| it.phase.is_copying());
         if is_copying {
             let mut unset = before.groups_at(GroupHome::Source);
-            unset.retain(|id| self.cluster.offsets(id).is_ok_and(|it| it.is_empty()));
+            // A share group exists here only once it has start offsets.
+            unset.retain(|id| {
+                self.cluster.offsets(id).is_ok_and(|it| it.is_empty())
+                    && !matches!(self.cluster.describe(id), Ok(Some(it)) if it.kind == SHARE)
+            });
             print::loss(&before, &unset);
         } else {
             say!("No topic is being copied. A failover ends a return, and admits all groups.");
@@ -253,8 +259,9 @@ impl Session {
         let is_compared = !before.compares || is_recent(before.comparison.map(|it| it.age_ms));
         let is_healthy =
             is_compared && is_recent(before.contact_age_ms) && before.problems().is_empty();
-        let expires = !before.topics_with(Cause::needs_allow_expiry).is_empty();
-        if is_copying && !applies && is_healthy && !expires && !before.settings.paused {
+        let mut causes = before.differences.iter().map(|it| &it.cause);
+        let has_risks = causes.any(|it| Risk::of_promotion(it, &before.settings).is_some());
+        if is_copying && !applies && is_healthy && !has_risks && !before.settings.paused {
             say!(
                 "The source still responds. `kelda mirror promote {}` would lose no record.",
                 self.name
@@ -282,7 +289,7 @@ impl Session {
     }
 
     /// The status after a new comparison, if the source responds at once. Otherwise the last one counts.
-    fn fresh_status(&mut self) -> Result<MirrorStatus, CliError> {
+    pub(super) fn fresh_status(&mut self) -> Result<MirrorStatus, CliError> {
         let (start, mut refresh) = (Instant::now(), true);
         loop {
             let (waited, status) = (start.elapsed(), self.status(std::mem::take(&mut refresh))?);
@@ -409,8 +416,12 @@ impl Session {
                 );
             }
             let is_named = |it: &&Difference| {
-                matches!(it.cause, Cause::ChangedHere { .. } | Cause::SchemasStay)
-                    && it.concerns(|name| operation.topics().contains(name))
+                matches!(
+                    it.cause,
+                    Cause::ChangedHere { .. }
+                        | Cause::SchemasStay
+                        | Cause::OffsetsOnlyAtSource { .. }
+                ) && it.concerns(|name| operation.topics().contains(name))
             };
             notes = Difference::lines(status.differences.iter().filter(is_named));
             let expired = status.topics_with(|it| *it == Cause::ExpiredAfterCut).into_iter();

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use controller::mirror::{Cause, Difference, LinkSettings, SettingsChange};
+use controller::mirror::{Cause, Difference, LinkSettings, Risk, SettingsChange};
 use kelda_client::admin::preview::{Preview, Weight, topic_config_risk};
 use kelda_client::mirror::{MirrorStatus, Operation};
 
@@ -62,8 +62,8 @@ pub(super) fn promote(operation: &Operation, mirror: &MirrorStatus) -> Preview {
         names(operation.topics())
     );
     let expiring = operation.expiring();
-    let topics =
-        Vec::from_iter(expiring.iter().map(|it| (&it.topic, it.cause.needs_allow_expiry())));
+    let risk_of = |it: &Difference| Risk::of_promotion(&it.cause, &mirror.settings);
+    let topics = Vec::from_iter(expiring.iter().map(|it| (&it.topic, risk_of(it))));
     let preview = of(mirror, operation.topics()).depends_on(topics).say(Weight::Caution, text);
     say_all(preview, Weight::Loss, Difference::lines(expiring))
 }

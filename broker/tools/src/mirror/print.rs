@@ -145,6 +145,17 @@ pub(super) fn status(mirrors: &[MirrorStatus], is_json: bool) -> Result<(), CliE
     }
 }
 
+/// Fails if one of the differences, which were printed, needs an operator.
+pub(super) fn check_problems<'a>(
+    mirror: &str,
+    differences: impl IntoIterator<Item = &'a Difference>,
+) -> Result<(), CliError> {
+    match differences.into_iter().any(|it| it.cause.severity() >= Severity::Problem) {
+        true => Err(CliError::Unhealthy(format!("mirror {mirror} has problems"))),
+        false => Ok(()),
+    }
+}
+
 /// The differences that have not kept a command from succeeding, for some topics.
 pub(super) fn omissions(mirror: &MirrorStatus, is_selected: impl Fn(&str) -> bool) {
     let own = |severity| {

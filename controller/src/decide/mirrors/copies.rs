@@ -8,7 +8,8 @@ use protocol_compat::ErrorCode;
 use protocol_compat::ids::TopicId;
 
 use super::{Decided, Editor, invalid};
-use crate::decide::{configs, partitions, text, topics};
+use crate::copies::MIN_ISR;
+use crate::decide::{configs, eligibility, partitions, text, topics};
 use crate::error::RequestError;
 use crate::image::TopicImage;
 use crate::image::configs::ConfigResourceKind;
@@ -20,6 +21,15 @@ use crate::records::metadata::ConfigRecord;
 /// The most partitions that one change may create.
 const PARTITIONS_MAX: usize = 10_000;
 const TEXT_BYTES_MAX: usize = 1_000;
+
+fn config(topic: &TopicImage, name: String, value: String) -> MetadataRecord {
+    MetadataRecord::Config(ConfigRecord {
+        resource_type: ConfigResourceKind::Topic as i8,
+        resource_name: topic.name().to_string(),
+        name,
+        value: Some(value),
+    })
+}
 
 impl Editor<'_, '_> {
     pub(super) fn follow_topics(
@@ -133,17 +143,13 @@ impl Editor<'_, '_> {
         configs::validate_topic(self.context, &all)
             .map_err(|refusal| RequestError::new(refusal.code, refusal.message))?;
         all.retain(|name, value| before.get(name) != Some(value));
-        all.into_iter().for_each(|(name, value)| self.set_config(local, name, value));
+        let clears_elr = all.contains_key(MIN_ISR) && self.context.elr_enabled();
+        let records = all.into_iter().map(|(name, value)| config(local, name, value)).collect();
+        self.records.extend(match clears_elr {
+            true => eligibility::with_cleared_elr(image, Some(local.name()), records),
+            false => records,
+        });
         Ok(())
-    }
-
-    fn set_config(&mut self, topic: &TopicImage, name: String, value: String) {
-        self.records.push(MetadataRecord::Config(ConfigRecord {
-            resource_type: ConfigResourceKind::Topic as i8,
-            resource_name: topic.name().to_string(),
-            name,
-            value: Some(value),
-        }));
     }
 
     /// The copies' own retention begins to apply, so it must not be the source's.
@@ -154,7 +160,7 @@ impl Editor<'_, '_> {
             for (name, _) in RETENTION {
                 let value =
                     self.link.settings.configs.get(name).map_or("-1", String::as_str).to_owned();
-                self.set_config(topic, name.to_owned(), value);
+                self.records.push(config(topic, name.to_owned(), value));
             }
         }
     }

@@ -1,11 +1,12 @@
-//! Changes of the homes of a link's groups.
+//! Changes of the homes and the configs of a link's groups.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use protocol_compat::ids::TopicId;
 
-use super::Editor;
-use crate::mirror::{self, GroupHome, Phase};
+use super::{Decided, Editor, invalid};
+use crate::decide::configs::replace_of_group;
+use crate::mirror::{self, Configs, GroupHome, Phase};
 
 const GROUP_BYTES_MAX: usize = 2_000;
 
@@ -37,6 +38,41 @@ impl Editor<'_, '_> {
             Some(home) if self.is_upgraded => self.set(&key, &home),
             Some(_) => {}
         }
+    }
+
+    /// Sets the source's configs of a group that has not moved here, and removes those that the
+    /// link has copied and the source no longer has.
+    pub(super) fn follow_group_configs(&mut self, group: &str, theirs: Configs) -> Decided {
+        let (image, settings) = (self.context.image, &self.link.settings);
+        if settings.group_configs != Some(true)
+            || self.link.has_failed_over
+            || group.len() > GROUP_BYTES_MAX
+            || self.home(group).is_some_and(|it| it != GroupHome::Source)
+        {
+            return Ok(());
+        }
+        let rival = mirror::links(image).find(|(name, link)| {
+            link.settings.cluster_id != settings.cluster_id
+                && !mirror::copied_group_configs(image, name, group).is_empty()
+        });
+        if let Some((name, _)) = rival {
+            return Err(invalid(format!("Mirror {name} copies them from another cluster.")));
+        }
+        let (copied, names) = (
+            mirror::copied_group_configs(image, self.name, group),
+            BTreeSet::from_iter(theirs.keys().cloned()),
+        );
+        let mut all = mirror::group_configs(image, group);
+        all.retain(|name, _| !copied.contains(name));
+        all.extend(theirs);
+        self.records.extend(replace_of_group(self.context, group, all)?);
+        let key = format!("{}{}.{group}", mirror::GROUP_CONFIGS, self.name);
+        match names.is_empty() {
+            _ if names == copied => {}
+            true => self.remove(&key),
+            false => self.set(&key, &names),
+        }
+        Ok(())
     }
 
     fn followers(&self) -> Followers {

@@ -24,7 +24,9 @@ use super::Context;
 use crate::acl::ResourceType;
 use crate::error::RequestError;
 use crate::image::MetadataImage;
-use crate::mirror::{self, Change, GroupHome, MirrorLink, Omissions, Phase, SettingsChange};
+use crate::mirror::{
+    self, Change, GroupHome, LinkSettings, MirrorLink, Omissions, Phase, SettingsChange,
+};
 use crate::records::MetadataRecord;
 use crate::{config_defs, history};
 
@@ -70,7 +72,11 @@ pub(super) fn alter(
         }
         (Some(_), _) => {}
     }
-    let new = || MirrorLink { settings: mirror::LinkSettings::initial(), ..MirrorLink::default() };
+    let settings = match mirror::copy_whole(context.image) {
+        true => LinkSettings::initial(),
+        false => LinkSettings::guarded(),
+    };
+    let new = || MirrorLink { settings, ..MirrorLink::default() };
     let (link, is_deleted) = (before.clone().unwrap_or_else(new), matches!(change, Change::Delete));
     let is_upgraded = mirror::is_upgraded(context.image);
     let mut editor = Editor { context, name, link, now_ms, is_upgraded, records: Vec::new() };
@@ -98,8 +104,9 @@ impl Editor<'_, '_> {
         match change {
             Change::Create { settings } | Change::Alter { settings } => self.configure(settings)?,
             Change::Delete => self.delete()?,
-            Change::Promote { topics, quiet_ms, timeout_ms, allows_expiry } => {
+            Change::Promote { topics, quiet_ms, timeout_ms, allows_expiry, accepts } => {
                 self.promote(topics, (quiet_ms, timeout_ms), allows_expiry)?;
+                self.link.accepted = accepts;
             }
             Change::Failover => self.fail_over()?,
             Change::Resync { topics } => self.resync(&topics)?,
@@ -142,6 +149,10 @@ impl Editor<'_, '_> {
             Change::HidesOffsets => {
                 self.check_upgraded()?;
                 self.link.hides_offsets = true;
+            }
+            Change::HasSchemaIds => self.link.has_schema_ids = true,
+            Change::GroupConfigs { group, configs } => {
+                self.follow_group_configs(&group, configs)?
             }
         }
         Ok(())
@@ -188,6 +199,10 @@ impl Editor<'_, '_> {
     }
 
     fn configure(&mut self, change: SettingsChange) -> Decided {
+        if change.needs_whole_copies() && !mirror::copy_whole(self.context.image) {
+            let message = "These settings of a mirror need all brokers to be upgraded.";
+            return Err(RequestError::new(ErrorCode::UnsupportedVersion, message));
+        }
         // The next wave. After a failover, only a resync makes the source count again.
         self.link.is_closed &= self.link.has_failed_over || !change.selects();
         let settings = change.applied_to(self.link.settings.clone());
@@ -241,7 +256,9 @@ impl Editor<'_, '_> {
         for group in mirror::groups_of(image, link).keys() {
             self.set_home(group, None);
         }
-        self.records.extend(removals(image, &format!("{}{link}.", mirror::ACL)));
+        for kind in [mirror::ACL, mirror::GROUP_CONFIGS] {
+            self.records.extend(removals(image, &format!("{kind}{link}.")));
+        }
         if self.is_upgraded {
             self.remove(&format!("{}{link}", mirror::OMISSIONS));
         }
@@ -283,12 +300,10 @@ pub(super) fn check_writable(image: &MetadataImage, name: &str) -> Decided {
 
 /// As [`check_writable`], for a change of one topic config.
 pub(super) fn check_config(image: &MetadataImage, name: &str, config: &str) -> Decided {
-    let is_kept = || {
-        let topic = mirror::topic(image, image.topics().by_name(name)?.id())?;
-        Some(mirror::link(image, &topic.link)?.settings.keep)
-    };
-    let is_local = config.starts_with("retention.") && is_kept() == Some(true);
-    if is_local || !mirror::COPIED_CONFIGS.contains(&config) {
+    let topic = image.topics().by_name(name).and_then(|it| mirror::topic(image, it.id()));
+    let Some(link) = topic.and_then(|it| mirror::link(image, &it.link)) else { return Ok(()) };
+    let is_local = config.starts_with("retention.") && link.settings.keep;
+    if is_local || !link.settings.follows_config(config) {
         return Ok(());
     }
     check_writable(image, name)

@@ -132,6 +132,7 @@ impl Editor<'_, '_> {
                 None => self.cut((id, topic), Phase::Promoted),
             }
         }
+        self.link.accepted.clear();
         self.link.is_closed |= promotion.is_whole && failure.is_none();
         self.link.promotion_failure = failure.map(|it| it.chars().take(REASON_CHARS_MAX).collect());
     }

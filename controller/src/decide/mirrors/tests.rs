@@ -4,10 +4,11 @@ use serde_json::{Value, json};
 
 use crate::decide::testkit::{Bed, registration};
 use crate::decide::{Decision, configs};
+use crate::image::configs::ConfigResourceKind;
 use crate::mirror::{self, GroupHome, MirroredTopic, Phase};
 use crate::records::MetadataRecord;
-use crate::records::metadata::RegisterBrokerRecord;
 use crate::records::metadata::register_broker_record::BrokerFeature;
+use crate::records::metadata::{ConfigRecord, RegisterBrokerRecord};
 
 fn change(bed: &mut Bed, change: Value) -> Result<(), (ErrorCode, String)> {
     let request = mirror::request("old", &change);
@@ -62,7 +63,61 @@ fn a_topic_follows_its_source_unless_that_was_recreated() {
     assert_eq!(bed.partition("t", 2).leader_epoch.0, topic(&bed).epoch);
     let refused = super::check_config(bed.image(), "t", "retention.ms").expect_err("copied");
     assert_eq!(refused.code(), ErrorCode::PolicyViolation);
+    super::check_config(bed.image(), "t", "min.insync.replicas").expect_err("copied");
+    change(&mut bed, json!({"op": "alter", "settings": {"min_isr": false}})).expect("altered");
     super::check_config(bed.image(), "t", "min.insync.replicas").expect("local");
+}
+
+#[test]
+fn a_group_loses_only_copied_configs_and_keeps_them_once_it_has_moved() {
+    let mut bed = mirroring();
+    let (own, limit) = ("share.isolation.level", "share.delivery.count.limit");
+    bed.commit(&[MetadataRecord::Config(ConfigRecord {
+        resource_type: ConfigResourceKind::Group as i8,
+        resource_name: "g".to_owned(),
+        name: own.to_owned(),
+        value: Some("read_uncommitted".to_owned()),
+    })]);
+    let follow = |bed: &mut Bed, configs: Value| {
+        change(bed, json!({"op": "group_configs", "group": "g", "configs": configs}))?;
+        Ok::<_, (ErrorCode, String)>(Vec::from_iter(
+            mirror::group_configs(bed.image(), "g").into_keys(),
+        ))
+    };
+    assert_eq!(follow(&mut bed, json!({limit: "3"})).expect("set"), [limit, own]);
+    assert_eq!(
+        follow(&mut bed, json!({limit: "99"})).expect_err("bounded").0,
+        ErrorCode::InvalidConfig
+    );
+    assert_eq!(follow(&mut bed, json!({})).expect("removed"), [own]);
+    follow(&mut bed, json!({limit: "3"})).expect("set");
+    change(&mut bed, json!({"op": "groups", "groups": [["g", "here"]]})).expect("moved");
+    assert_eq!(follow(&mut bed, json!({})).expect("ignored"), [limit, own]);
+}
+
+#[test]
+fn a_link_gets_the_new_parts_only_once_every_broker_knows_them() {
+    let mut bed = mirroring();
+    let settings = |bed: &Bed| mirror::link(bed.image(), "old").expect("a link").settings;
+    assert_eq!((settings(&bed).schemas, settings(&bed).share_groups), (true, Some(true)));
+    promote_all(&mut bed);
+    change(&mut bed, json!({"op": "delete"})).expect("deleted");
+    add_earlier_broker(&mut bed, 2);
+    change(&mut bed, json!({"op": "create", "settings": {}})).expect("created");
+    assert_eq!(settings(&bed), mirror::LinkSettings::guarded());
+    let refused = change(&mut bed, json!({"op": "alter", "settings": {"share_groups": true}}));
+    assert_eq!(refused.expect_err("refused").0, ErrorCode::UnsupportedVersion);
+}
+
+fn add_earlier_broker(bed: &mut Bed, level: i16) {
+    let feature = BrokerFeature {
+        name: mirror::FEATURE.to_owned(),
+        max_supported_version: level,
+        ..Default::default()
+    };
+    let earlier =
+        RegisterBrokerRecord { broker_id: 2, features: vec![feature], ..Default::default() };
+    bed.commit(&[MetadataRecord::RegisterBroker(earlier)]);
 }
 
 #[test]
@@ -262,14 +317,7 @@ fn a_group_returns_with_some_topics_and_a_cancellation_takes_it_back() {
 #[test]
 fn format_6_is_written_only_once_every_broker_knows_it() {
     let mut bed = mirroring();
-    let feature = BrokerFeature {
-        name: mirror::FEATURE.to_owned(),
-        max_supported_version: 1,
-        ..Default::default()
-    };
-    let earlier =
-        RegisterBrokerRecord { broker_id: 2, features: vec![feature], ..Default::default() };
-    bed.commit(&[MetadataRecord::RegisterBroker(earlier)]);
+    add_earlier_broker(&mut bed, 1);
     promote_all(&mut bed);
     for new in [
         json!({"op": "return", "is_final": true, "translates": true}),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use controller::mirror::{Cause, Change, Difference, GroupHome, Phase, Severity};
+use controller::mirror::{Cause, Change, Difference, GroupHome, Phase, Risk, Severity, Unaccepted};
 
 use super::{Activity, Decided, Failure, Operation, SETTLING_TIME, SOURCE_TIME, Stage, Step};
 use crate::mirror::{CopyState, MirrorStatus};
@@ -40,7 +40,7 @@ impl Operation {
         if !losses.is_empty() {
             return Err(Failure::NotPromoted(Difference::lines(&losses).join("; ")));
         }
-        self.check_expiry(status)?;
+        self.check_risks(status)?;
         self.note_expiring(status);
         if self.topics.is_empty() {
             return Err(Failure::NoMatch("being copied"));
@@ -50,17 +50,17 @@ impl Operation {
             topics: self.named(),
             quiet_ms: ms(quiet),
             timeout_ms: ms(timeout),
-            allows_expiry: self.allows_expiry,
+            allows_expiry: self.accepted.contains(&Risk::OverdueRecords),
+            accepts: self.accepted.iter().copied().filter(|_| status.checks_risks).collect(),
         };
         Ok(self.submit(change, Stage::Running, now))
     }
 
     /// The brokers repeat this check once the copy is complete.
-    fn check_expiry(&self, status: &MirrorStatus) -> Result<(), Failure> {
-        match self.differences(status, Cause::needs_allow_expiry) {
-            overdue if overdue.is_empty() || self.allows_expiry => Ok(()),
-            overdue => Err(Failure::WouldExpire(overdue)),
-        }
+    fn check_risks(&self, status: &MirrorStatus) -> Result<(), Failure> {
+        let risk_of = |it: &Cause| Risk::of_promotion(it, &status.settings);
+        Unaccepted::check(&self.differences(status, |_| true), risk_of, &self.accepted)
+            .map_err(Failure::Unaccepted)
     }
 
     fn note_expiring(&mut self, status: &MirrorStatus) {
@@ -86,7 +86,7 @@ impl Operation {
                 return Ok(Step::Wait(Activity::Promoting, status.lag()));
             }
             if let Some(reason) = &status.promotion_failure {
-                self.check_expiry(status)?;
+                self.check_risks(status)?;
                 return Err(Failure::NotPromoted(reason.clone()));
             }
             if self.own(status).iter().any(|it| it.phase != Phase::Promoted) {
@@ -98,12 +98,13 @@ impl Operation {
         let has_groups =
             !status.groups_at(GroupHome::Source).is_empty() || !status.following_groups.is_empty();
         let mut partitions = self.own(status).into_iter().flat_map(|it| &it.partitions);
-        let is_open =
-            are_all_moving && has_groups || partitions.any(|it| it.state != CopyState::Writable);
-        Ok(match is_open && now - self.since < GROUPS_TIME {
-            true => Step::Wait(Activity::MovingGroups, 0),
-            false => Step::Done,
-        })
+        let is_writable = partitions.all(|it| it.state == CopyState::Writable);
+        let limit = if is_writable { GROUPS_TIME } else { SETTLING_TIME };
+        match (is_writable, now - self.since < limit) {
+            (true, may_wait) if !(may_wait && are_all_moving && has_groups) => Ok(Step::Done),
+            (false, false) => Err(Failure::Offline),
+            _ => Ok(Step::Wait(Activity::MovingGroups, 0)),
+        }
     }
 
     pub(super) fn failing_over(&mut self, status: &MirrorStatus, now: Duration) -> Decided {

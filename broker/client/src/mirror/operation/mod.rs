@@ -12,14 +12,14 @@ mod steps;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use controller::mirror::{Cause, Change, Difference, Severity};
+use controller::mirror::{Cause, Change, Difference, Risks, Severity};
 
 pub use self::steps::{Activity, Failure, Step};
 use super::{MirrorStatus, PartitionStatus, Query, TopicStatus};
 
 /// How long a command waits for a source that does not respond, before it has changed anything.
 const SOURCE_TIME: Duration = Duration::from_secs(15);
-/// How long a failover or a cancellation, which have taken effect, wait for their last partitions.
+/// How long a promotion, a failover or a cancellation, which have taken effect, wait for their last partitions.
 const SETTLING_TIME: Duration = Duration::from_secs(30);
 
 const REFRESH_TIME: Duration = Duration::from_millis(200);
@@ -52,7 +52,7 @@ pub struct Operation {
     command: Command,
     filter: Filter,
     patience: Duration,
-    allows_expiry: bool,
+    accepted: Risks,
     stage: Stage,
     /// When the stage began.
     since: Duration,
@@ -93,7 +93,7 @@ impl Operation {
             command,
             filter,
             patience,
-            allows_expiry: false,
+            accepted: Risks::new(),
             stage,
             since,
             floor,
@@ -156,10 +156,10 @@ impl Operation {
         Self { patience, ..self }
     }
 
-    /// Lets a promotion proceed although retention then deletes records that the source keeps.
+    /// Lets a promotion or a return proceed despite these risks.
     #[must_use]
-    pub fn allowing_expiry(self, allows_expiry: bool) -> Self {
-        Self { allows_expiry, ..self }
+    pub fn accepting(self, accepted: Risks) -> Self {
+        Self { accepted, ..self }
     }
 
     /// The topics that the command changes, from its first [`Step::Submit`] on.

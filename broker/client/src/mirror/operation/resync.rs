@@ -30,7 +30,8 @@ impl Operation {
         if !absent.is_empty() && absent.len() >= self.topics.len() {
             return Err(Failure::Differs(absent));
         }
-        self.topics.retain(|name| absent.iter().all(|it| it.topic.as_ref() != Some(name)));
+        self.left_out.extend(absent.into_iter().filter_map(|it| it.topic));
+        self.topics.retain(|name| !self.left_out.contains(name));
         if self.topics.is_empty() {
             return Ok(Step::Done);
         }
@@ -80,11 +81,9 @@ impl Operation {
         if own.iter().any(|it| it.is_stopped()) {
             return Err(Failure::Stopped);
         }
-        let left_out = self.differences(status, is_absent);
-        if self.filter.is_some() && !left_out.is_empty() {
-            Err(Failure::Differs(left_out))
-        } else {
-            Ok(Step::Done)
-        }
+        let mut left_out = self.differences(status, is_absent);
+        let was_meant = |name: &String| self.filter.is_some() || self.left_out.contains(name);
+        left_out.retain(|it| it.topic.as_ref().is_some_and(was_meant));
+        if left_out.is_empty() { Ok(Step::Done) } else { Err(Failure::Differs(left_out)) }
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use controller::mirror::{Cause, Change, Phase};
+use controller::mirror::{Cause, Change, Phase, Risk, Unaccepted};
 
 use super::{
     Activity, Command, Decided, Failure, Operation, SETTLING_TIME, SOURCE_TIME, Stage, Step,
@@ -53,6 +53,13 @@ impl Operation {
         if !is_refused && own.iter().all(|it| it.phase.is_copying()) {
             return self.end_return(Vec::new());
         }
+        let is_own = |name: &str| self.topics.contains(name);
+        let mut risky = Vec::from_iter(status.differences.iter().filter(|it| it.concerns(is_own)));
+        // Without a translation, such records stop the return before any group can skip them.
+        risky.retain(|it| {
+            !is_refused && (translates || !matches!(it.cause, Cause::LateRecords { .. }))
+        });
+        Unaccepted::check(risky, Risk::of_return, &self.accepted).map_err(Failure::Unaccepted)?;
         // The topics stay writable until the source has accepted most records.
         let is_final = own.iter().any(|it| it.phase == Phase::Returning);
         Ok(self.submit_return(status, (is_final, translates), now))

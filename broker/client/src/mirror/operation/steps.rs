@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use controller::mirror::{Change, Difference};
+use controller::mirror::{Change, Difference, Unaccepted};
 
 /// What the driver must do next.
 #[derive(Clone, PartialEq, Debug)]
@@ -65,8 +65,8 @@ pub enum Failure {
     NoMatch(&'static str),
     #[error("nothing was promoted: {0}")]
     NotPromoted(String),
-    #[error("nothing was promoted: {}. --allow-expiry accepts the loss", Difference::lines(.0).join("; "))]
-    WouldExpire(Vec<Difference>),
+    #[error("nothing has changed: {0}")]
+    Unaccepted(Unaccepted),
     #[error("a promotion of other topics is in progress")]
     OtherPromotion,
     #[error("the mirror has no return in progress")]
@@ -81,7 +81,7 @@ pub enum Failure {
         few(.0)
     )]
     NeedsTranslation(Vec<String>),
-    #[error("the failover has taken effect, but some partitions have no leader")]
+    #[error("the topics are no longer copies, but some partitions have no leader")]
     Offline,
     #[error(
         "the return is cancelled, but the source has not ended its transactions yet. The brokers keep \
