@@ -23,10 +23,10 @@ use protocol_compat::mentions::distinct;
 
 use super::groups::{describe_each, request};
 use super::{GROUP_OPERATIONS, OPERATIONS_NOT_ASKED};
-use crate::coordination::host::ask;
 use crate::core::Core;
 use crate::fetch::remote_offsets;
 use crate::kraft::auto_create::create_own;
+use crate::mirror::groups::{ask, awaits_start};
 use crate::net::context::Context;
 use crate::runtime::clock::monotonic;
 use crate::runtime::concurrent;
@@ -87,6 +87,9 @@ async fn keep(core: &Rc<Core>, group: &Arc<str>, wanted: Vec<UnkeptTopic>) -> Ke
     let (mut kept, mut making) = (KeptPartitions::default(), Vec::new());
     for topic in wanted {
         kept.topics.insert(topic.id, (Arc::clone(&topic.name), BTreeSet::new()));
+        if awaits_start(core, group, &topic.name) {
+            continue;
+        }
         for partition in topic.partitions {
             let range = ends.remove(&(Arc::clone(&topic.name), partition)).flatten();
             let start_offset = match topic.start {
