@@ -124,7 +124,7 @@ fn a_registry_is_copied_over_tls_with_its_ids_until_the_promotion() -> Result<()
         registry.file("ca.pem")
     );
     mirror.point_at(&source.address(), &file);
-    assert!(mirror.run("mirror check old").contains("which only --schemas copies"));
+    assert!(mirror.run("mirror check old --schemas=false").contains("which only --schemas copies"));
     let said = mirror.run("mirror check old --schemas");
     assert!(!said.contains("schema") && versions(&mut ours)?.is_empty(), "{said}");
     mirror.run("mirror create old --schemas");
@@ -147,7 +147,7 @@ fn a_registry_is_copied_over_tls_with_its_ids_until_the_promotion() -> Result<()
     let mut copies = versions(&mut ours)?;
     copies.retain(|it| it["subject"] != "own");
     assert_eq!(copies, versions(theirs)?);
-    let said = mirror.run("mirror return old");
+    let said = mirror.fail("mirror return old", 1);
     assert!(said.contains("do not return to the source's registry"), "{said}");
     Ok(())
 }
@@ -339,7 +339,7 @@ fn a_failing_registry_stops_the_promotion_but_no_topic_and_shows_no_secret() -> 
     assert_refused(&mirror, "exceeds 4 MiB");
 
     mock.set(|_| None);
-    let said = mirror.run("mirror check old --schemas");
+    let said = mirror.fail("mirror check old --schemas", 6);
     assert!(said.contains("does not respond"), "{said}");
     write(&source, "orders", &["second"]);
     create_named(&mut source.client(), "new", 1, &[]);
@@ -354,7 +354,7 @@ fn a_failing_registry_stops_the_promotion_but_no_topic_and_shows_no_secret() -> 
         (format!("http://user:{SECRET}/x@{closed}"), "the schema registry's URL must be"),
     ] {
         mirror.point_at(&source.address(), &format!("schema.registry.url={url}"));
-        let said = mirror.run("mirror check old --schemas");
+        let said = mirror.fail("mirror check old --schemas", 6);
         assert!(said.contains(reason) && !said.contains(SECRET), "{said}");
         assert_refused(&mirror, reason);
     }
