@@ -11,7 +11,7 @@ mod site;
 use std::rc::Rc;
 use std::time::Duration;
 
-use controller::mirror::{Cause, Change, Phase};
+use controller::mirror::{Cause, Change, Phase, Risk};
 use kafka_protocol::messages::ElectLeadersRequest;
 use kelda_client::mirror::{CopyState, MirrorStatus};
 use protocol_compat::ids::PartitionIndex;
@@ -32,8 +32,13 @@ use super::workload::UNCLEAN;
 
 /// Longer than a copier waits for a shorter source to turn out as an outdated leader.
 const STOP_LIMIT: Duration = Duration::from_secs(90);
-const PATIENT_PROMOTION: Change =
-    Change::Promote { topics: None, quiet_ms: 1500, timeout_ms: 30_000, allows_expiry: false };
+const PATIENCE_MS: u64 = 30_000;
+
+/// The standby's own reader has offsets that the source lacks.
+fn promotion(timeout_ms: u64) -> Change {
+    let accepts = [Risk::GroupOffsets, Risk::MissingRecords].into();
+    Change::Promote { topics: None, quiet_ms: 1500, timeout_ms, allows_expiry: false, accepts }
+}
 
 struct Run {
     source: Rc<Site>,
@@ -87,7 +92,7 @@ pub(super) async fn beside(writes_back: bool, fault: impl AsyncFnOnce(&Rc<Cluste
     run.await_copy(&run.source, &run.mirror).await;
     let (mut original, mut copy) = (&run.source, &run.mirror);
     if writes_back {
-        run.mirror.insist(PATIENT_PROMOTION).await;
+        run.mirror.insist(promotion(PATIENCE_MS)).await;
         run.mirror.await_state(CopyState::Writable).await;
         run.mirror
             .insist(Change::Return { is_final: false, topics: None, translates: false })
@@ -297,14 +302,7 @@ impl Run {
             if status.topics.first().is_some_and(|it| it.phase == Phase::Promoted) {
                 return Ok(());
             }
-            self.mirror
-                .change(&Change::Promote {
-                    topics: None,
-                    quiet_ms: 1500,
-                    timeout_ms: 3000,
-                    allows_expiry: false,
-                })
-                .await?;
+            self.mirror.change(&promotion(3000)).await?;
             Err(format!("{status:?}").into())
         })
         .await;
@@ -391,7 +389,7 @@ impl Run {
         eventually("returned topics are not promoted again", async || {
             let status = self.mirror.status().await?;
             if status.topics.iter().any(|it| it.phase == Phase::Mirroring) {
-                self.mirror.change(&PATIENT_PROMOTION).await?;
+                self.mirror.change(&promotion(PATIENCE_MS)).await?;
             }
             ensure!(status.topics.iter().all(|it| it.phase == Phase::Promoted), "{status:?}");
             Ok(())

@@ -90,6 +90,7 @@ impl Site {
     ) -> Rc<Self> {
         let mut settings = vec![
             "kelda.mirror.dir=/".to_owned(),
+            "share.coordinator.state.topic.num.partitions=1".to_owned(),
             format!("kelda.cluster.id={number}kU3OEVBNTcwNTJENDM2Qg"),
         ];
         settings.extend(overrides.iter().map(ToString::to_string));
@@ -168,10 +169,9 @@ impl Site {
         self.create_named_link(LINK, settings).await;
     }
 
-    /// By default, the link selects all groups, and no ACLs.
+    /// By default, the link selects all groups.
     pub(super) async fn create_named_link(&self, link: &str, mut settings: SettingsChange) {
         settings.groups.get_or_insert_with(|| ".*".to_owned());
-        settings.acls.get_or_insert(false);
         let change = Change::Create { settings };
         eventually("no link", async || {
             let created = self.change_link(link, &change).await;

@@ -99,9 +99,9 @@ fn acl((kind, name): (i8, &str), principal: &str, (permission, operation): (i8, 
 }
 
 fn random_acl() -> Acl {
-    let (kind, names) =
-        random::pick(&[(TOPIC, TOPICS), (TOPIC, TOPICS), (GROUP, GROUPS.map(|it| it.0))]);
-    let (name, permission) = (random::pick(&names), random::pick(&[ALLOW, ALLOW, DENY]));
+    let (topic, group) = ((TOPIC, random::pick(&TOPICS)), (GROUP, random::pick(&GROUPS).0));
+    let ((kind, name), permission) =
+        (random::pick(&[topic, topic, group]), random::pick(&[ALLOW, ALLOW, DENY]));
     let (name, pattern_type) = match random::within(0..8) {
         0 => ("*", LITERAL),
         1 => (LOCAL, LITERAL),

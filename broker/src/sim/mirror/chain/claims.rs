@@ -11,7 +11,7 @@ use super::commands::{Command, Exit, Link};
 use super::contents::Contents;
 use super::topics::{self, GROUPS, Topic, USERS};
 use super::traffic::is_stray;
-use super::{Chain, REVERSE};
+use super::{Chain, REVERSE, groups};
 use crate::sim::client::{Outcome, ensure};
 
 impl Chain {
@@ -73,6 +73,7 @@ impl Chain {
         copy.has_configs_of(&source)?;
         if link.name != REVERSE {
             self.confirm_access(status, topic)?;
+            confirm_group_configs(link, status, topic).await?;
         }
         if matches!(command, Command::Verify) {
             return copy.is_prefix_of(&source);
@@ -162,6 +163,17 @@ impl Chain {
             false => source.equals(&self.expected[topic]),
         }
     }
+}
+
+async fn confirm_group_configs(link: &Link, status: &MirrorStatus, topic: Topic) -> Outcome {
+    for (group, _) in GROUPS.iter().filter(|it| it.1.contains(&topic)) {
+        if status.groups.get(*group) == Some(&GroupHome::Source) {
+            let ours = groups::config(&link.copy, group).await;
+            let theirs = groups::config(&link.source, group).await;
+            ensure!(ours == theirs, "{group} has the group config {ours} in place of {theirs}");
+        }
+    }
+    Ok(())
 }
 
 async fn confirm_cancellation(link: &Link, topic: Topic) -> Outcome {

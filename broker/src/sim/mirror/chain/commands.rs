@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use controller::mirror::{Change, Phase, SettingsChange};
+use controller::mirror::{Change, Phase, Risk, Risks, SettingsChange};
 use kelda_client::mirror::{Failure, Filter, MirrorStatus, Operation, Step};
 use tokio::time::{Instant, sleep};
 
@@ -128,10 +128,31 @@ impl Link {
         .await;
     }
 
-    /// Runs a command to its end, or until the operator interrupts it.
+    /// Runs a command to its end, or until the operator interrupts it. The operator repeats it with
+    /// the risks that it names, except for overdue records.
     pub(super) async fn run(&self, command: &Command, interruption: Option<Duration>) -> Exit {
-        tracing::info!(link = self.name, ?command, "SIM command");
-        let mut operation = command.operation().with_patience(PATIENCE);
+        let mut accepted = Risks::from([Risk::ExpiredRecords]);
+        loop {
+            let exit = self.run_once(command, &accepted, interruption).await;
+            match &exit.result {
+                Err(Error::Failed(Failure::Unaccepted(it)))
+                    if !it.risks.contains(&Risk::OverdueRecords) =>
+                {
+                    accepted.extend(&it.risks)
+                }
+                _ => return exit,
+            }
+        }
+    }
+
+    async fn run_once(
+        &self,
+        command: &Command,
+        accepted: &Risks,
+        interruption: Option<Duration>,
+    ) -> Exit {
+        tracing::info!(link = self.name, ?command, ?accepted, "SIM command");
+        let mut operation = command.operation().with_patience(PATIENCE).accepting(accepted.clone());
         let (start, mut status) = (Instant::now(), MirrorStatus::default());
         let result = loop {
             let now = start.elapsed();

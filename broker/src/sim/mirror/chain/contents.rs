@@ -3,19 +3,26 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use kafka_protocol::messages::DescribeConfigsRequest;
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
-use kafka_protocol::messages::{DescribeConfigsRequest, GroupId, OffsetFetchRequest};
 use kelda_client::client::text;
 use kelda_client::clock::wall_clock;
 
+use super::groups;
 use super::topics::{self, EVENTS, GROUPS, RETENTION_MS, TOPIC_RESOURCE, Topic, USERS};
 use crate::sim::checks::eventually;
 use crate::sim::client::{Client, Outcome, check, ensure};
 use crate::sim::mirror::site::{LATEST, Place, Site, list_offset};
 
 const EARLIEST: i64 = -2;
-const CONFIGS: [&str; 5] =
-    ["cleanup.policy", "delete.retention.ms", "max.message.bytes", "retention.ms", "segment.ms"];
+const CONFIGS: [&str; 6] = [
+    "cleanup.policy",
+    "delete.retention.ms",
+    "max.message.bytes",
+    "min.insync.replicas",
+    "retention.ms",
+    "segment.ms",
+];
 
 /// A committed record. Its value is unique, and ends with its timestamp.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -73,15 +80,16 @@ async fn read_log(site: &Site, client: &mut Client, place: Place) -> Outcome<Log
 }
 
 /// Fails until all brokers agree.
-async fn read_configs(
+pub(super) async fn read_configs(
     site: &Site,
     client: &mut Client,
-    topic: Topic,
+    (kind, name): (i8, &str),
+    keys: &[&str],
 ) -> Outcome<BTreeMap<String, String>> {
     let resource = DescribeConfigsResource::default()
-        .with_resource_type(TOPIC_RESOURCE)
-        .with_resource_name(text(topic))
-        .with_configuration_keys(Some(CONFIGS.map(text).to_vec()));
+        .with_resource_type(kind)
+        .with_resource_name(text(name))
+        .with_configuration_keys(Some(keys.iter().map(|it| text(it)).collect()));
     let (request, mut all) =
         (DescribeConfigsRequest::default().with_resources(vec![resource]), Vec::new());
     for node in &site.cluster.nodes {
@@ -101,20 +109,15 @@ impl Contents {
     pub(super) async fn try_read(site: &Site, topic: Topic) -> Outcome<Self> {
         let (mut client, mut logs, mut offsets) = (site.client(), Vec::new(), BTreeMap::new());
         for (group, _) in GROUPS.iter().filter(|it| it.1.contains(&topic)) {
-            let coordinator = client.coordinator(0, group).await?;
-            let request =
-                OffsetFetchRequest::default().with_group_id(GroupId(text(group))).with_topics(None);
-            let response = client.call(coordinator, 7, &request).await?;
-            check(response.error_code, &[])?;
-            let own = response.topics.iter().filter(|it| it.name.as_str() == topic);
-            for it in own.flat_map(|it| &it.partitions).filter(|it| it.committed_offset >= 0) {
-                offsets.insert((*group, it.partition_index as usize), it.committed_offset);
-            }
+            let own = groups::offsets(&mut client, group, topic).await?;
+            offsets
+                .extend(own.into_iter().map(|(index, offset)| ((*group, index as usize), offset)));
         }
         for index in 0..topics::partition_count(site, topic) {
             logs.push(read_log(site, &mut client, (topic, index)).await?);
         }
-        Ok(Self { topic, logs, configs: read_configs(site, &mut client, topic).await?, offsets })
+        let configs = read_configs(site, &mut client, (TOPIC_RESOURCE, topic), &CONFIGS).await?;
+        Ok(Self { topic, logs, configs, offsets })
     }
 
     async fn read_when(site: &Site, topic: Topic, is_ready: fn(&Self) -> bool) -> Option<Self> {

@@ -112,7 +112,7 @@ impl Chain {
             panic!("the copy expires what its source keeps: {reason}");
         }
         let result = link.run(&Command::Promote(Some([EXTRA].into())), None).await.result;
-        let is_refused = matches!(result, Err(Error::Failed(Failure::WouldExpire(_))));
+        let is_refused = matches!(result, Err(Error::Failed(Failure::Unaccepted(_))));
         assert!(is_refused, "a promotion hides what retention deletes: {result:?}");
     }
 
@@ -158,7 +158,7 @@ impl Chain {
         let (planned, selected) = (Names::new(), Names::from([NOISE]));
         let link = Link { name: NOISY, source, copy, planned, selected };
         let mut settings = link.selection();
-        settings.groups = Some(String::new());
+        (settings.groups, settings.acls) = (Some(String::new()), Some(false));
         link.copy.create_named_link(NOISY, settings).await;
         for _ in 0..random::within(4..12) {
             self.write_burst(NOISE).await;

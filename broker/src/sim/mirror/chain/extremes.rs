@@ -71,15 +71,18 @@ fn numbers_of((key, version): Api, body: &Bytes) -> Vec<Range<usize>> {
     }
     decode! {
         AddPartitionsToTxn: AddPartitionsToTxnResponse,
+        AlterShareGroupOffsets: AlterShareGroupOffsetsResponse,
         ApiVersions: ApiVersionsResponse,
         DescribeAcls: DescribeAclsResponse,
         DescribeCluster: DescribeClusterResponse,
         DescribeConfigs: DescribeConfigsResponse,
         DescribeGroups: DescribeGroupsResponse,
+        DescribeShareGroupOffsets: DescribeShareGroupOffsetsResponse,
         EndTxn: EndTxnResponse,
         Fetch: FetchResponse,
         FindCoordinator: FindCoordinatorResponse,
         InitProducerId: InitProducerIdResponse,
+        ListConfigResources: ListConfigResourcesResponse,
         ListGroups: ListGroupsResponse,
         ListOffsets: ListOffsetsResponse,
         Metadata: MetadataResponse,

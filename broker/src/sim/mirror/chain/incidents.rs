@@ -1,11 +1,11 @@
 //! What happens to a mirror between its operator's plans: outages, pauses, and changes at the source.
 
-use controller::mirror::Phase;
+use controller::mirror::{self, GroupHome, Phase};
 
-use super::Chain;
 use super::commands::{Command, Link};
 use super::contents::Contents;
-use super::topics::{self, Names, ORDERS, Topic};
+use super::topics::{self, GROUP_RESOURCE, GROUPS, Names, ORDERS, TOPIC_RESOURCE, Topic};
+use super::{Chain, groups};
 use crate::sim::checks::eventually;
 use crate::sim::random;
 
@@ -95,8 +95,13 @@ impl Chain {
         } else if count <= PARTITIONS_MAX && random::one_in(2) {
             topics::grow(&link.source, topic, count).await;
         } else {
-            let bytes = random::within(100_000..1_000_000).to_string();
-            topics::configure(&link.source, topic, ("max.message.bytes", &bytes)).await;
+            let (name, values) = random::pick(&[
+                ("max.message.bytes", (100_000, 1_000_000)),
+                ("min.insync.replicas", (3, 4)),
+            ]);
+            let value = random::within(values.0..values.1).to_string();
+            let value = (!random::one_in(4)).then_some(&*value);
+            topics::configure(&link.source, (TOPIC_RESOURCE, topic), (name, value)).await;
         }
         self.observe(topic).await;
         match random::within(0..4) {
@@ -104,6 +109,50 @@ impl Chain {
             1 => self.achieve(link, &Command::Verify).await,
             2 => drop(self.promote(link).await),
             _ => {}
+        }
+        true
+    }
+
+    /// The source deletes a group or some of its offsets, and the group later commits again.
+    pub(super) async fn delete_offsets(&mut self, link: &mut Link) -> bool {
+        let Some(topic) = one_of(link.topics_in(Phase::is_copying)) else { return false };
+        self.achieve(link, &Command::Wait).await;
+        let image = link.copy.cluster.metadata.image();
+        let readers = Vec::from_iter(GROUPS.into_iter().filter(|(group, topics)| {
+            topics.contains(&topic)
+                && topics.iter().all(|it| !self.moved.contains(it))
+                && mirror::home(&image, link.name, group) == Some(GroupHome::Source)
+        }));
+        if readers.is_empty() || !link.selected.contains(topic) {
+            return true;
+        }
+        let (group, topics) = random::pick(&readers);
+        // The operator waits for only this link.
+        let is_whole = topics.iter().all(|it| link.planned.contains(it)) && !random::one_in(3);
+        tracing::info!(group, topic, is_whole, "SIM source deletes offsets");
+        groups::delete(&link.source, group, topic, is_whole).await;
+        for topic in topics {
+            self.observe(topic).await;
+        }
+        self.achieve(link, &Command::Wait).await;
+        let copy = Contents::read(&link.copy, topic).await;
+        let kept = copy.and_then(|it| it.offsets.get(&(group, 0)).copied());
+        assert!(kept.is_none(), "{group} keeps the deleted offset {kept:?} in {topic}");
+        self.work().await;
+        true
+    }
+
+    /// The source sets or removes a group's config.
+    pub(super) async fn configure_group(&mut self, link: &mut Link) -> bool {
+        let Some(topic) = one_of(link.topics_in(Phase::is_copying)) else { return false };
+        let readers = Vec::from_iter(GROUPS.into_iter().filter(|it| it.1.contains(&topic)));
+        let group = random::pick(&readers).0;
+        tracing::info!(group, "SIM source configures a group");
+        let value = random::within(6..10).to_string();
+        for value in [Some(&*value), None].into_iter().take(random::pick(&[1, 1, 2])) {
+            topics::configure(&link.source, (GROUP_RESOURCE, group), (groups::CONFIG, value)).await;
+            groups::config(&link.source, group).await;
+            self.achieve(link, &Command::Wait).await;
         }
         true
     }

@@ -136,6 +136,27 @@ impl Chain {
             self.end(topic, producer).await;
             self.observe(topic).await;
         }
+        if !random::one_in(3) {
+            self.write_late(link, topic).await;
+        }
+    }
+
+    /// A forgotten producer writes to the source, but fewer records than the clients write here.
+    async fn write_late(&mut self, link: &Link, topic: Topic) {
+        if [USERS, EVENTS].contains(&topic)
+            || topics::phase(&link.copy, topic) != Some(Phase::Promoted)
+            || !topics::exists(&link.source, topic)
+            || self.recreated.contains(topic)
+        {
+            return;
+        }
+        tracing::info!(topic, "SIM late write");
+        self.write_burst(topic).await;
+        self.observe(topic).await;
+        self.write_stray(&link.source, topic).await;
+        self.maybe_unequal.insert(topic);
+        let exit = link.run(&Command::Wait, None).await;
+        assert!(exit.result.is_err(), "the status hides a late record: {:?}", exit.status);
     }
 
     /// Returns whether the command has succeeded. Otherwise its topics were broken, and are repaired.

@@ -4,7 +4,7 @@
 //! ```text
 //! migration  waves, promotions and returns
 //! standby    drills and failbacks
-//! incidents  outages, pauses, and changes of the source's topics
+//! incidents  outages, pauses, and changes of the source's topics and groups
 //! episodes   what a hosted source does for a while
 //! service    its habits, in a proxy
 //! extremes   its extreme numbers
@@ -14,7 +14,8 @@
 //! commands   drives the rules of `kelda mirror`
 //! contents   reads and compares topics as a client
 //! traffic    producers and groups, which work only between the commands
-//! topics     the topics and groups, and their administration
+//! topics     the topics and groups, and the administration of topics
+//! groups     the offsets and configs of consumer groups and share groups
 //! ```
 
 mod access;
@@ -23,6 +24,7 @@ mod commands;
 mod contents;
 mod episodes;
 mod extremes;
+mod groups;
 mod incidents;
 mod migration;
 mod progress;
@@ -165,7 +167,7 @@ impl Chain {
 
     /// Performs a random operation. False if it does not fit the link's state.
     async fn operate(&mut self, link: &mut Link) -> bool {
-        let fits = match random::within(0..20) {
+        let fits = match random::within(0..23) {
             0..3 => self.next_wave(link).await,
             3 => self.inspect(link, &Command::Wait).await,
             4 => self.inspect(link, &Command::Verify).await,
@@ -175,7 +177,9 @@ impl Chain {
             14 => self.fail_back(link).await,
             15 => self.interrupt(link).await,
             16 | 17 => self.remove_topic(link).await,
-            _ => self.change_topic(link).await,
+            18 | 19 => self.change_topic(link).await,
+            20 | 21 => self.delete_offsets(link).await,
+            _ => self.configure_group(link).await,
         };
         if fits && !random::one_in(4) {
             self.work().await;

@@ -68,7 +68,7 @@ impl Chain {
 
     /// The topics for which a command has failed, as far as the operator can confirm the reasons.
     pub(super) fn true_reasons(&self, link: &Link, command: &Command, exit: &Exit) -> Names {
-        use Failure::{CannotReturn, Differs, NotPromoted, ReturnStopped, Stopped, WouldExpire};
+        use Failure::{CannotReturn, Differs, NotPromoted, ReturnStopped, Stopped, Unaccepted};
         let blames_topics = matches!(
             exit.result,
             Err(Error::Problems(_)
@@ -78,7 +78,7 @@ impl Chain {
                         | Differs(_)
                         | NotPromoted(_)
                         | CannotReturn(_)
-                        | WouldExpire(_)
+                        | Unaccepted(_)
                 ))
         );
         let covered =

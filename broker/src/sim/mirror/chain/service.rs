@@ -30,7 +30,7 @@ enum Habit {
     ShortEnd,
     /// A Fetch response has no log start offset.
     NoLogStart,
-    /// ListGroups has only the groups with members.
+    /// ListGroups has only the consumer groups with members.
     UnlistedGroups,
     /// The cleaner moves the timestamps of the records that it keeps.
     MovedTimestamps,
@@ -172,7 +172,9 @@ impl Service {
             }),
             ApiKey::DescribeConfigs => change(version, body, |it| self.change_configs(it)),
             ApiKey::ListGroups if self.has(Habit::UnlistedGroups) => {
-                change(version, body, |it: &mut m::ListGroupsResponse| it.groups.clear())
+                change(version, body, |it: &mut m::ListGroupsResponse| {
+                    it.groups.retain(|it| it.protocol_type.as_str() == "share")
+                })
             }
             ApiKey::ApiVersions if self.has(Habit::OldVersions) => {
                 change(version, body, |it: &mut m::ApiVersionsResponse| {
@@ -192,7 +194,9 @@ impl Rewrite for Service {
         let mut body = self.change(api, body);
         if self.is_in(Episode::ExtremeResponses) && random::one_in(5) {
             body = extremes::in_response(api, &body);
-            self.has_misreported_offsets.update(|it| it || api.0 == ApiKey::OffsetFetch as i16);
+            let has_offsets = [ApiKey::OffsetFetch, ApiKey::DescribeShareGroupOffsets];
+            self.has_misreported_offsets
+                .update(|it| it || has_offsets.map(|it| it as i16).contains(&api.0));
             self.has_throttled.update(|it| it || api.0 == ApiKey::Fetch as i16 && body[0] == 0x7f);
         }
         let delay = if self.is_in(Episode::Throttle) && api.0 == ApiKey::Fetch as i16 {

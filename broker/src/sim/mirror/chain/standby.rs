@@ -56,7 +56,9 @@ impl Chain {
         let selected = link.topics_in(|_| true);
         let (source, copy) = (Rc::clone(&link.copy), Rc::clone(&link.source));
         let mut reverse = Link { name: REVERSE, source, copy, planned: Names::new(), selected };
-        reverse.copy.create_named_link(REVERSE, reverse.selection()).await;
+        let mut settings = reverse.selection();
+        settings.acls = Some(false);
+        reverse.copy.create_named_link(REVERSE, settings).await;
         self.achieve(&mut reverse, &Command::Resync(None)).await;
         for command in [Command::Wait, Command::Verify] {
             if random::one_in(2) {

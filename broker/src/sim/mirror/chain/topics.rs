@@ -38,14 +38,18 @@ pub(super) const LOCAL: Topic = "local";
 pub(super) const RETENTION_MS: i64 = 4000;
 pub(super) const DELETE_RETENTION_MS: i64 = 4000;
 pub(super) const TOPIC_RESOURCE: i8 = 2;
+pub(super) const GROUP_RESOURCE: i8 = 32;
 
-/// Each group and the topics that it reads. `audit` reads from both mirrors.
-pub(super) const GROUPS: [(&str, &[Topic]); 5] = [
+/// A share group.
+pub(super) const JOBS: &str = "jobs";
+/// Each group and the topics that it reads. `audit` and `jobs` read from both mirrors.
+pub(super) const GROUPS: [(&str, &[Topic]); 6] = [
     ("shipping", &[ORDERS]),
     ("billing", &[ORDERS, USERS]),
     ("metrics", &[USERS, EVENTS]),
     ("audit", &[ORDERS, ARCHIVE]),
     ("reports", &[ARCHIVE, EXTRA]),
+    (JOBS, &[ORDERS, EXTRA]),
 ];
 
 pub(super) fn has_transactions(topic: Topic) -> bool {
@@ -142,11 +146,19 @@ pub(super) async fn grow(site: &Site, topic: Topic, count: i32) {
     .await;
 }
 
-pub(super) async fn configure(site: &Site, topic: Topic, (name, value): (&str, &str)) {
-    let config = AlterableConfig::default().with_name(text(name)).with_value(Some(text(value)));
+/// Sets a config of a topic or of a group, or removes it.
+pub(super) async fn configure(
+    site: &Site,
+    (kind, resource): (i8, &str),
+    (name, value): (&str, Option<&str>),
+) {
+    let config = AlterableConfig::default()
+        .with_name(text(name))
+        .with_config_operation(value.is_none().into())
+        .with_value(value.map(text));
     let resource = AlterConfigsResource::default()
-        .with_resource_type(TOPIC_RESOURCE)
-        .with_resource_name(text(topic))
+        .with_resource_type(kind)
+        .with_resource_name(text(resource))
         .with_configs(vec![config]);
     let request = m::IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
     eventually("a config does not change", async || {

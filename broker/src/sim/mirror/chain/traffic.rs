@@ -10,10 +10,11 @@ use tokio::time::{Instant, sleep};
 
 use super::Chain;
 use super::contents::{Contents, Record};
+use super::groups;
 use super::topics::{self, DELETE_RETENTION_MS, EVENTS, EXTRA, GROUPS, Names, Topic, USERS};
 use crate::sim::checks::eventually;
 use crate::sim::client::Outcome;
-use crate::sim::mirror::clients::{commit, end_transaction, init_producer, send_batch};
+use crate::sim::mirror::clients::{end_transaction, init_producer, send_batch};
 use crate::sim::mirror::site::{Place, Site};
 use crate::sim::random;
 
@@ -145,7 +146,7 @@ impl Chain {
                     *offset = (*offset).max(log.end - random::within(0..4) as i64);
                     let (place, offset) = ((*topic, index as i32), *offset);
                     eventually(&format!("group {group} cannot commit"), async || {
-                        commit(&mut site.client(), group, place, offset).await
+                        groups::commit(&mut site.client(), group, place, offset).await
                     })
                     .await;
                 }
