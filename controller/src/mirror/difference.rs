@@ -105,7 +105,7 @@ pub enum Cause {
     )]
     LowerMinIsr { theirs: usize, ours: usize },
     #[error(
-        "the records have schema ids, but the source shows no topic _schemas, so this cluster's registry would give them other schemas: set schema.registry.url in the mirror's file, allow the login to read _schemas, or give the schemas up with --schemas=false"
+        "the records have schema ids, but the source shows no schemas, so this cluster's registry would give them other schemas: set schema.registry.url in the mirror's file, allow the login to read the registry's topic, or give the schemas up with --schemas=false"
     )]
     UnknownSchemas,
     #[error(
