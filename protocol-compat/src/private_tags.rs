@@ -99,6 +99,9 @@ rows! {
     REMOTE_SIZE = 10_000, [DescribeLogDirs], [Request, ResponsePartition], "0.3.0",
         "Empty, and the remote bytes of a tiered partition",
         DESCRIBE_CLUSTER;
+    RETENTION_FORECAST = 10_001, [DescribeLogDirs], [Request, ResponsePartition], UNRELEASED,
+        "Retention limits, and the log start offset that they would leave",
+        DESCRIBE_CLUSTER;
     STOP_TURN = 19_269, [DescribeQuorum], [Request, Response], "0.5.0",
         "A node's claim to be the next that stops; the holder of that turn, and the brokers that \
          clients may not reach yet",

@@ -9,9 +9,11 @@ use kafka_protocol::messages::describe_log_dirs_response::{
 };
 use kafka_protocol::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse, TopicName};
 use kelda_client::admin::Sizes;
+use kelda_client::admin::preview::{Forecast, Limits};
 use kelda_client::client::text;
 use protocol_compat::ids::{DirectoryId, PartitionIndex};
 use protocol_compat::{ErrorCode, codec};
+use storage::log::LocalRetention;
 
 use crate::core::Core;
 use crate::partition::{Partition, Place};
@@ -26,6 +28,8 @@ struct Size {
     bytes: u64,
     /// `None` unless the topic is tiered.
     remote_bytes: Option<u64>,
+    /// `None` unless the request has retention limits.
+    forecast: Option<Forecast>,
     /// What a copy that is being made does not have yet.
     lag: Option<i64>,
 }
@@ -38,16 +42,18 @@ pub(crate) async fn handle(
     let wants_remote = request.unknown_tagged_fields.contains_key(&Sizes::REMOTE_TAG);
     let mut sizes: BTreeMap<DirectoryId, BTreeMap<String, Vec<DescribeLogDirsPartition>>> =
         BTreeMap::new();
-    for size in sizes_of(core, request.topics).await.into_iter().flatten() {
+    let limits = Limits::of(&request).map(|it| LocalRetention::new(it.ms, it.bytes));
+    for size in sizes_of(core, request.topics, limits).await.into_iter().flatten() {
         let remote = size.remote_bytes.filter(|_| wants_remote);
         let remote = remote.map(|it| (Sizes::REMOTE_TAG, it.to_be_bytes().to_vec().into()));
+        let fields = remote.into_iter().chain(size.forecast.map(Forecast::field));
         sizes.entry(size.directory).or_default().entry(size.topic).or_default().push(
             DescribeLogDirsPartition::default()
                 .with_partition_index(size.partition)
                 .with_partition_size(i64::try_from(size.bytes).unwrap_or(i64::MAX))
                 .with_offset_lag(size.lag.unwrap_or(0))
                 .with_is_future_key(size.lag.is_some())
-                .with_unknown_tagged_fields(remote.into_iter().collect()),
+                .with_unknown_tagged_fields(fields.collect()),
         );
     }
     let mut results = Vec::new();
@@ -98,10 +104,16 @@ pub(crate) async fn handle(
 }
 
 /// The sizes of the requested partitions, or of all. Visits no other partition.
-async fn sizes_of(core: &Rc<Core>, topics: Option<Vec<DescribableLogDirTopic>>) -> Vec<Vec<Size>> {
+async fn sizes_of(
+    core: &Rc<Core>,
+    topics: Option<Vec<DescribableLogDirTopic>>,
+    limits: Option<LocalRetention>,
+) -> Vec<Vec<Size>> {
     let Some(topics) = topics else {
-        let cores = core.shared.placement.cores().map(|owner| (owner, ()));
-        return core.on_owners(cores, |core, ()| sizes_here(core.partitions.all())).await;
+        let cores = core.shared.placement.cores().map(|owner| (owner, limits));
+        return core
+            .on_owners(cores, |core, limits| sizes_here(core, core.partitions.all(), limits))
+            .await;
     };
     let mut wanted = BTreeSet::new();
     for requested in topics {
@@ -110,13 +122,19 @@ async fn sizes_of(core: &Rc<Core>, topics: Option<Vec<DescribableLogDirTopic>>) 
         let known = indexes.filter(|index| !matches!(topic.place(*index), Place::Absent));
         wanted.extend(known.map(|index| (core.owner_of(topic.id, index), (topic.id, index))));
     }
-    core.on_owners(wanted, |core, (id, index)| {
-        sizes_here(core.partitions.topic_by_id(id).and_then(|it| it.place(index).here().cloned()))
+    let wanted = wanted.into_iter().map(|(owner, place)| (owner, (place, limits)));
+    core.on_owners(wanted, |core, ((id, index), limits)| {
+        let topic = core.partitions.topic_by_id(id);
+        sizes_here(core, topic.and_then(|it| it.place(index).here().cloned()), limits)
     })
     .await
 }
 
-fn sizes_here(partitions: impl IntoIterator<Item = Rc<Partition>>) -> Vec<Size> {
+fn sizes_here(
+    core: &Core,
+    partitions: impl IntoIterator<Item = Rc<Partition>>,
+    limits: Option<LocalRetention>,
+) -> Vec<Size> {
     let mut sizes = Vec::new();
     for partition in partitions {
         let replica = partition.replica.borrow();
@@ -131,9 +149,15 @@ fn sizes_here(partitions: impl IntoIterator<Item = Rc<Partition>>) -> Vec<Size> 
                 .get()
                 .is_enabled
                 .then(|| partition.remote_size_bytes()),
+            forecast: None,
             lag,
         };
-        sizes.push(size(partition.directory, replica.log().size_bytes(), None));
+        let forecast =
+            limits.and_then(|it| replica.log().retention_forecast(it, core.wall_clock()));
+        let forecast = forecast
+            .map(|(start, newest)| Forecast { start: start.0, newest_ms: newest.map(|it| it.0) });
+        sizes
+            .push(Size { forecast, ..size(partition.directory, replica.log().size_bytes(), None) });
         if let Some(moving) = &*partition.moving.borrow() {
             let lag = replica.log().written().0 - moving.end.get().0;
             sizes.push(size(moving.to, moving.size_bytes.get(), Some(lag)));

@@ -60,7 +60,7 @@ impl Log {
         if self.is_cutting() || self.dead.is_some() {
             return;
         }
-        let count = self.deletable(now);
+        let count = self.deletable(self.limits(), now);
         let sealed = count.min(self.segments.len() - 1);
         // The active segment can be uploaded or deleted only after a roll. That does not wait for
         // a cleaning, which may use up the space that `may_roll` has found.
@@ -109,13 +109,31 @@ impl Log {
         }
     }
 
+    /// What a retention pass with these limits would leave: the new log start offset, and the time
+    /// from which the age of the first remaining segment counts. `None` for a tiered log, whose
+    /// remote segments decide.
+    #[must_use]
+    pub fn retention_forecast(
+        &self,
+        limits: LocalRetention,
+        now: Timestamp,
+    ) -> Option<(Offset, Option<Timestamp>)> {
+        let (deleted, kept) = self.segments.split_at(self.deletable(Some(limits), now));
+        let start = self.log_start_offset();
+        let start = deleted.last().map_or(start, |it| it.end.max(start));
+        let newest = kept.first().filter(|it| it.size > 0).map(Segment::newest);
+        (!self.is_tiered()).then_some((start, newest))
+    }
+
+    /// The limits on the local segments, unless the cleanup policy ignores them.
+    fn limits(&self) -> Option<LocalRetention> {
+        (self.config.cleanup_policy.delete || self.is_tiered()).then(|| self.retention())
+    }
+
     /// How many of the oldest segments may go; Kafka's `deletableSegments`.
-    fn deletable(&self, now: Timestamp) -> usize {
-        let deletes = self.config.cleanup_policy.delete || self.is_tiered();
-        let mut excess = match self.retention().bytes {
-            Some(limit) if deletes => self.size_bytes.saturating_sub(limit),
-            _ => 0,
-        };
+    fn deletable(&self, limits: Option<LocalRetention>, now: Timestamp) -> usize {
+        let bytes = limits.and_then(|it| it.bytes);
+        let mut excess = bytes.map_or(0, |limit| self.size_bytes.saturating_sub(limit));
         let last = self.segments.len() - 1;
         let mut count = 0;
         for (at, segment) in self.segments.iter().enumerate() {
@@ -124,7 +142,7 @@ impl Log {
                 && segment.end <= self.local_log_start_offset();
             // Compaction may have left nothing of a segment, not even an age.
             let is_empty = segment.size == 0 && at < last;
-            let expired = deletes && (is_empty || self.is_expired(segment, now));
+            let expired = limits.is_some_and(|it| is_empty || self.is_expired(segment, it, now));
             let size = u64::from(segment.size);
             let too_much = excess > 0 && size > 0 && excess >= size;
             let is_free =
@@ -154,7 +172,7 @@ impl Log {
             && first.written > 0;
         let expires = self.config.cleanup_policy.delete
             && !self.is_tiered()
-            && (self.is_expired(first, now) || self.retention().bytes == Some(0));
+            && (self.is_expired(first, self.retention(), now) || self.retention().bytes == Some(0));
         is_blocked && (self.local_log_start_offset() == self.written || expires)
     }
 
@@ -178,8 +196,8 @@ impl Log {
         self.starts.local_retention().unwrap_or(total)
     }
 
-    fn is_expired(&self, segment: &Segment, now: Timestamp) -> bool {
-        let Some(retention_ms) = self.retention().ms else { return false };
+    fn is_expired(&self, segment: &Segment, limits: LocalRetention, now: Timestamp) -> bool {
+        let Some(retention_ms) = limits.ms else { return false };
         // Local retention deletes only uploaded copies, so a timestamp in the future need not hold
         // back this segment and all later ones.
         let newest = match self.starts.local_retention() {

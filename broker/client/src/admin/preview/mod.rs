@@ -7,6 +7,7 @@ mod access;
 mod config_rules;
 mod config_values;
 mod configs;
+mod forecast;
 mod groups;
 mod retention;
 mod schemas;
@@ -17,6 +18,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 pub use self::access::password_change;
 pub use self::configs::{is_secret, topic_config_risk, topic_creation};
+pub use self::forecast::{Forecast, Limits};
 pub use self::schemas::{schema_deletion, schema_registration};
 
 /// How much a line of a preview matters.
