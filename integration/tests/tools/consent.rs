@@ -289,15 +289,16 @@ fn a_shorter_retention_counts_the_records_that_it_then_deletes() -> Result<()> {
     }
     rig.run("produce own < new; group reset slow -t own --to-offset 15 --execute")?;
     for (change, expected) in [
-        ("topic alter own -c retention.ms=1d", "may delete 20 of 21 records"),
+        ("topic alter own -c retention.ms=1d", "check deletes none of 21 records"),
+        ("topic alter own -c retention.ms=1d", "keep 20 records beyond the new limit"),
         ("topic alter own -c retention.ms=1d", "group slow has not consumed 5 records"),
         ("topic create new -c retention.ms=0", "keeps nothing"),
-        ("config set -t own retention.ms=0", "may delete 21 of 21 records"),
-        ("config set -t own retention.bytes=0", "may delete about 21 of 21 records"),
-        ("config set -t compacted cleanup.policy=compact,delete", "may delete 1 of 1 record "),
-        ("config set --cluster log.retention.ms=1d", "may delete 7 of 7 records"),
-        ("config set --broker 1 log.retention.ms=1d", "may delete 7 of 7 records"),
-        ("config unset --cluster log.retention.ms", "may delete 7 of 7 records"),
+        ("config set -t own retention.ms=0", "check deletes 21 of 21 records"),
+        ("config set -t own retention.bytes=0", "check deletes 21 of 21 records"),
+        ("config set -t compacted cleanup.policy=compact,delete", "check deletes 1 of 1 record."),
+        ("config set --cluster log.retention.ms=1d", "check deletes 7 of 7 records"),
+        ("config set --broker 1 log.retention.ms=1d", "check deletes 7 of 7 records"),
+        ("config unset --cluster log.retention.ms", "check deletes 7 of 7 records"),
     ] {
         let warnings = rig.warnings(change)?;
         ensure!(warnings.contains(expected), "{change}: {warnings}");

@@ -5,12 +5,13 @@ use std::time::{Duration, Instant};
 
 use kelda_config::tiered::TOPIC_ENABLE;
 
-use super::topics::{WHOLE_SEGMENTS, unchecked};
-use super::{Preview, Weight, counted};
+use super::topics::unchecked;
+use super::{Forecast, Limits, Preview, Weight, counted};
 use crate::admin::{Cluster, Config, Configs, Place, Sizes};
 use crate::clock::wall_clock;
 use crate::consumer::{EARLIEST, EARLIEST_LOCAL, LATEST};
 use crate::error::CliError;
+use crate::time;
 
 const POLICY: &str = "cleanup.policy";
 const AGE: &str = "retention.ms";
@@ -76,6 +77,68 @@ impl Tightening {
     fn deletes(&self) -> bool {
         self.age_ms.is_some() || self.bytes.is_some() || self.drops_remote
     }
+
+    fn limits(&self) -> Limits {
+        Limits { ms: self.age_ms.and_then(|it| it.try_into().ok()), bytes: self.bytes }
+    }
+}
+
+/// What one partition loses.
+#[derive(Clone, Copy, Debug)]
+struct Loss {
+    /// The offsets between which the records are beyond the new limits.
+    from: i64,
+    to: i64,
+    /// The log start offset after the next retention check, if the leader reports it.
+    next_start: Option<i64>,
+    /// When the first segment that stays is too old, unless it gets newer records.
+    expiry_ms: Option<i64>,
+}
+
+/// Says what the next retention check deletes of `all` records, and what goes later.
+fn describe(mut preview: Preview, losses: &[Loss], all: i64, is_estimate: bool) -> Preview {
+    const FINAL: &str = "Only a backup brings them back.";
+    let sum = |part: fn(&Loss) -> Option<i64>| losses.iter().filter_map(part).sum::<i64>();
+    let due = sum(|it| Some(it.next_start? - it.from));
+    let later = sum(|it| Some(it.to - it.next_start?));
+    let uncertain = sum(|it| it.next_start.is_none().then(|| it.to - it.from));
+    let (all, about) = (counted(all, "record"), if is_estimate { "about " } else { "" });
+    if due + later + uncertain == 0 {
+        return preview.say(Weight::Caution, format!("None of {all} is beyond the new limit now."));
+    }
+    if due > 0 {
+        let text = format!("The next retention check deletes {due} of {all}. {FINAL}");
+        preview = preview.say(Weight::Loss, text);
+    } else if uncertain == 0 {
+        preview =
+            preview.say(Weight::Plain, format!("The next retention check deletes none of {all}."));
+    }
+    if later > 0 {
+        let waiting = losses.iter().filter(|it| it.next_start.is_some_and(|start| start < it.to));
+        let when = match waiting.filter_map(|it| it.expiry_ms).min() {
+            Some(ms) if !is_estimate => format!("at {} UTC at the earliest", time::format(ms)),
+            _ => "when those are beyond the limit too".to_owned(),
+        };
+        let text = format!(
+            "The brokers delete only whole segments. They keep {about}{} beyond the new limit for \
+             now, and delete them with the newer ones of the same segment, {when}.",
+            counted(later, "record")
+        );
+        preview = preview.say(Weight::Loss, text);
+    }
+    if uncertain > 0 {
+        let text = format!(
+            "The brokers may delete {about}{uncertain} of {all} from the next retention check on. \
+             {FINAL} Those that share a segment with newer records go later; the brokers did not \
+             report how many do."
+        );
+        preview = preview.say(Weight::Loss, text);
+    }
+    if is_estimate && later + uncertain > 0 {
+        let text = "The estimate assumes that all records have the same size. If the oldest are smaller, more of them go.";
+        preview = preview.say(Weight::Caution, text);
+    }
+    preview
 }
 
 /// The old value of each changed config, if it is known, and the new one.
@@ -182,39 +245,22 @@ impl Cluster {
         if !changes.values().any(Tightening::deletes) {
             return Ok(preview);
         }
-        let lost = self.lost_ranges(&extents, &changes);
+        let losses = self.losses(&extents, &changes);
+        let lost =
+            BTreeMap::from_iter(losses.iter().map(|(at, it)| (at.clone(), (it.from, it.to))));
         let mut by_topic = BTreeMap::<&str, i64>::new();
         for ((topic, _), (from, to)) in lost.iter().filter(|(_, (from, to))| from < to) {
             *by_topic.entry(topic).or_default() += to.saturating_sub(*from);
         }
         let (records, unknown) = (by_topic.values().sum::<i64>(), places.len() - lost.len());
-        let all = counted(extents.values().map(Extent::records).sum::<i64>(), "record");
+        let all = lost.keys().map(|place| extents[place].records()).sum();
         let is_estimate = changes.values().any(|it| it.bytes.is_some());
-        let about = if is_estimate {
-            "about "
-        } else if unknown > 0 {
-            "at least "
-        } else {
-            ""
-        };
         preview = preview.depends_on(unknown).loses(records);
-        preview = match records {
-            0 => {
-                preview.say(Weight::Caution, format!("None of {all} is beyond the new limit now."))
-            }
-            _ => preview.say(
-                Weight::Loss,
-                format!("The brokers may delete {about}{records} of {all} at once. Only a backup brings them back."),
-            ),
-        };
-        if is_estimate && records > 0 {
-            let text = "The counts assume that all records have the same size. If the oldest are smaller, more of them go.";
-            preview = preview.say(Weight::Caution, text).say(Weight::Plain, WHOLE_SEGMENTS);
-        }
+        preview = describe(preview, &Vec::from_iter(losses.into_values()), all, is_estimate);
         if topic.is_none() {
             let rows =
                 by_topic.iter().map(|(topic, count)| vec![(*topic).to_owned(), count.to_string()]);
-            preview = preview.with_table(&["Topic", "Deleted"], rows);
+            preview = preview.with_table(&["Topic", "Beyond the limit"], rows);
         }
         if unknown > 0 {
             preview = preview.say(Weight::Loss, unchecked(unknown));
@@ -222,12 +268,12 @@ impl Cluster {
         Ok(self.add_readers(preview, &lost))
     }
 
-    /// The offsets between which each partition loses its records, unless they are unknown.
-    fn lost_ranges(
+    /// What each partition loses, unless that is unknown.
+    fn losses(
         &mut self,
         extents: &BTreeMap<Place, Extent>,
         changes: &BTreeMap<String, Tightening>,
-    ) -> BTreeMap<Place, (i64, i64)> {
+    ) -> BTreeMap<Place, Loss> {
         let (now, mut lost) = (wall_clock().0, BTreeMap::new());
         for leaders in self.by_leader(&extents.keys().cloned().collect()) {
             let change = |place: &Place| changes[&place.0];
@@ -242,11 +288,15 @@ impl Cluster {
                 wanted.retain(|place, _| times(place).any(|it| it == time));
                 found.insert(time, self.list_offsets(&wanted, time).unwrap_or_default());
             }
-            let sized =
-                Vec::from_iter(leaders.keys().filter(|place| change(place).bytes.is_some()));
-            let address = sized.first().map(|place| &leaders[*place]);
-            let response = address.and_then(|it| self.call(it, &Sizes::request(sized)).ok());
-            let sizes = response.as_ref().map(Sizes::of).unwrap_or_default();
+            let (mut sizes, mut forecasts) = (BTreeMap::new(), BTreeMap::new());
+            for limits in BTreeSet::from_iter(leaders.keys().map(|place| change(place).limits())) {
+                let places =
+                    Vec::from_iter(leaders.keys().filter(|it| change(it).limits() == limits));
+                if let Ok(response) = self.call(&leaders[places[0]], &limits.request(&places)) {
+                    sizes.extend(Sizes::of(&response));
+                    forecasts.extend(Forecast::all_of(&response));
+                }
+            }
             lost.extend(leaders.keys().filter_map(|place| {
                 let (log, mut to) = (extents[place], extents[place].start);
                 for time in times(place) {
@@ -259,7 +309,12 @@ impl Cluster {
                         .map(|it| it.local.saturating_add(it.remote.unwrap_or(0)))?;
                     to = to.max(log.cut_to_size(size, limit));
                 }
-                Some((place.clone(), (log.start, to.min(log.end))))
+                let (forecast, age) = (forecasts.get(place), change(place).limits().ms);
+                let within = |offset: i64| offset.min(log.end).max(log.start);
+                let next_start = forecast.map(|it| within(it.start));
+                let to = within(to).max(next_start.unwrap_or(0));
+                let expiry_ms = forecast.and_then(|it| it.newest_ms?.checked_add(age?));
+                Some((place.clone(), Loss { from: log.start, to, next_start, expiry_ms }))
             }));
         }
         lost
@@ -325,6 +380,25 @@ mod tests {
         // The describing broker has 10 of its own, and the others have the cluster's 30.
         let values = BTreeMap::from([(AGE, (Some("30".to_owned()), "20".to_owned()))]);
         assert_eq!(tightenings(&topics, &values, true).len(), 1);
+    }
+
+    #[test]
+    fn only_a_forecast_tells_what_the_next_check_deletes() {
+        let said = |next_start| {
+            let loss = Loss { from: 10, to: 40, next_start, expiry_ms: Some(0) };
+            let preview = describe(Preview::new(""), &[loss], 90, false);
+            assert!(preview.is_dangerous());
+            String::from_iter(preview.lines().map(|(_, text)| text))
+        };
+        for (next_start, parts, absent) in [
+            (Some(40), ["deletes 30 of 90", "backup"], "segment"),
+            (Some(30), ["deletes 20 of 90", "keep 10 records"], "may delete"),
+            (Some(10), ["deletes none of 90", "at 1970-01-01"], "may delete"),
+            (None, ["may delete 30 of 90", "did not report"], "check deletes"),
+        ] {
+            let text = said(next_start);
+            assert!(parts.iter().all(|it| text.contains(it)) && !text.contains(absent), "{text}");
+        }
     }
 
     #[test]

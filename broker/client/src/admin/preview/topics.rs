@@ -15,7 +15,7 @@ use crate::connect::{name, not_found, topics};
 use crate::error::CliError;
 
 /// Operators often delete records to get space.
-pub(super) const WHOLE_SEGMENTS: &str = "The brokers free disk space only in whole segments.";
+const WHOLE_SEGMENTS: &str = "The brokers free disk space only in whole segments.";
 const READERS_SHOWN: usize = 10;
 
 impl Cluster {
