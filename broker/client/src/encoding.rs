@@ -3,6 +3,7 @@
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use clap::ValueEnum;
+use protocol_compat::wire::Reader;
 
 /// A text form of a key or a value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
@@ -74,4 +75,16 @@ fn from_hex(text: &str) -> Option<Vec<u8>> {
     let (pairs, []) = digits.as_chunks() else { return None };
     let digit = |byte: u8| char::from(byte).to_digit(16);
     pairs.iter().map(|[high, low]| u8::try_from(digit(*high)? * 16 + digit(*low)?).ok()).collect()
+}
+
+/// The position of the message in its schema, from Protobuf data with a schema id.
+#[must_use]
+pub fn message_indexes(data: &[u8]) -> Option<Vec<i32>> {
+    let mut reader = Reader::new(kelda_serdes::split_id(data)?.1, 0, false);
+    // The numbers are zigzag-encoded and never negative.
+    let mut next = || i32::try_from(reader.uvarint("index").ok()? / 2).ok();
+    match next()? {
+        0 => Some(vec![0]),
+        count => (0..count).map(|_| next()).collect(),
+    }
 }

@@ -5,23 +5,11 @@ use std::io::{self, Read};
 use std::path::Path;
 
 use kelda_client::CliError;
-pub(crate) use kelda_client::encoding::Encoding;
+pub(crate) use kelda_client::encoding::{Encoding, message_indexes};
 use kelda_client::lines;
-use protocol_compat::wire::Reader;
 
 /// The limit of a schema, a plan or another text that a command reads whole.
 pub(crate) const TEXT_MEBIBYTES_MAX: u32 = 64;
-
-/// The position of the message in its schema, from Protobuf data with a schema id.
-pub(crate) fn message_indexes(data: &[u8]) -> Option<Vec<i32>> {
-    let mut reader = Reader::new(kelda_serdes::split_id(data)?.1, 0, false);
-    // The numbers are zigzag-encoded and never negative.
-    let mut next = || i32::try_from(reader.uvarint("index").ok()? / 2).ok();
-    match next()? {
-        0 => Some(vec![0]),
-        count => (0..count).map(|_| next()).collect(),
-    }
-}
 
 /// Opens a file, or standard input for `-`. Returns its name for messages.
 pub(crate) fn open(path: &Path) -> Result<(String, Box<dyn Read>), CliError> {
