@@ -130,6 +130,11 @@ impl Backend for Broker {
         is_allowed.then(|| Arc::new(Self { power: Power::Change, ..self.clone() }) as _)
     }
 
+    fn is_restricted(&self, user: &str) -> bool {
+        let Some(shared) = self.shared.upgrade() else { return true };
+        shared.authorizer.as_ref().is_some_and(|it| !it.is_super_user(&format!("User:{user}")))
+    }
+
     fn check_permission(
         &self,
         user: &str,
