@@ -289,8 +289,8 @@ fn a_shorter_retention_counts_the_records_that_it_then_deletes() -> Result<()> {
     }
     rig.run("produce own < new; group reset slow -t own --to-offset 15 --execute")?;
     for (change, expected) in [
-        ("topic alter own -c retention.ms=1d", "check deletes none of 21 records"),
-        ("topic alter own -c retention.ms=1d", "keep 20 records beyond the new limit"),
+        ("topic alter own -c retention.ms=1d", "check deletes 20 of 21 records"),
+        ("config set -t own retention.bytes=1B", "keep about 1 record beyond the new limit"),
         ("topic alter own -c retention.ms=1d", "group slow has not consumed 5 records"),
         ("topic create new -c retention.ms=0", "keeps nothing"),
         ("config set -t own retention.ms=0", "check deletes 21 of 21 records"),

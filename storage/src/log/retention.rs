@@ -60,7 +60,7 @@ impl Log {
         if self.is_cutting() || self.dead.is_some() {
             return;
         }
-        let count = self.deletable(self.limits(), now);
+        let count = self.deletable(self.limits(), now, |at| self.recovery_bound(at));
         let sealed = count.min(self.segments.len() - 1);
         // The active segment can be uploaded or deleted only after a roll. That does not wait for
         // a cleaning, which may use up the space that `may_roll` has found.
@@ -118,7 +118,9 @@ impl Log {
         limits: LocalRetention,
         now: Timestamp,
     ) -> Option<(Offset, Option<Timestamp>)> {
-        let (deleted, kept) = self.segments.split_at(self.deletable(Some(limits), now));
+        // A segment that is being sealed is done long before the pass.
+        let count = self.deletable(Some(limits), now, |_| Offset(i64::MAX));
+        let (deleted, kept) = self.segments.split_at(count);
         let start = self.log_start_offset();
         let start = deleted.last().map_or(start, |it| it.end.max(start));
         let newest = kept.first().filter(|it| it.size > 0).map(Segment::newest);
@@ -130,8 +132,14 @@ impl Log {
         (self.config.cleanup_policy.delete || self.is_tiered()).then(|| self.retention())
     }
 
-    /// How many of the oldest segments may go; Kafka's `deletableSegments`.
-    fn deletable(&self, limits: Option<LocalRetention>, now: Timestamp) -> usize {
+    /// How many of the oldest segments may go; Kafka's `deletableSegments`. The segment at an
+    /// index stays if it ends after that index's `bound`.
+    fn deletable(
+        &self,
+        limits: Option<LocalRetention>,
+        now: Timestamp,
+        bound: impl Fn(usize) -> Offset,
+    ) -> usize {
         let bytes = limits.and_then(|it| it.bytes);
         let mut excess = bytes.map_or(0, |limit| self.size_bytes.saturating_sub(limit));
         let last = self.segments.len() - 1;
@@ -145,8 +153,7 @@ impl Log {
             let expired = limits.is_some_and(|it| is_empty || self.is_expired(segment, it, now));
             let size = u64::from(segment.size);
             let too_much = excess > 0 && size > 0 && excess >= size;
-            let is_free =
-                segment.end <= self.high_watermark && segment.end <= self.recovery_bound(at);
+            let is_free = segment.end <= self.high_watermark && segment.end <= bound(at);
             if !is_free || !(below_start || expired || too_much) {
                 break;
             }
