@@ -31,6 +31,12 @@ impl Content {
         self.head.len() < self.size
     }
 
+    /// How much of cut content is kept.
+    fn extent(&self) -> String {
+        let [kept, all] = [self.head.len(), self.size].map(|it| format::bytes(it as f64));
+        format!("The first {kept} of {all}. Save has all bytes.")
+    }
+
     /// `None` for binary content. The limit may have split the last character.
     pub(crate) fn text(&self) -> Option<&str> {
         let text = match std::str::from_utf8(&self.head) {
@@ -81,12 +87,19 @@ pub(crate) fn full(content: Option<&Content>) -> Markup {
                 None => { (content.hex(usize::MAX, " ")) }
             }
         }
-        @if content.is_cut() {
-            p.muted {
-                "The first " (format::bytes(content.head.len() as f64))
-                " of " (format::bytes(content.size as f64))
-            }
+        @if content.is_cut() { p.muted { (content.extent()) } }
+    }
+}
+
+/// All that was kept, as running text.
+pub(crate) fn inline(content: Option<&Content>) -> Markup {
+    let Some(content) = content.filter(|it| it.size > 0) else { return preview(content) };
+    html! {
+        @match content.text() {
+            Some(text) => { (escape::line(text)) }
+            None => { i.muted { "hex " } (content.hex(usize::MAX, " ")) }
         }
+        @if content.is_cut() { "… " i.muted { (content.extent()) } }
     }
 }
 

@@ -10,8 +10,8 @@ fn labelled(label: &str, hint: &str, control: &Markup) -> Markup {
 }
 
 pub(crate) fn text(input: &Query, name: &str, label: &str, hint: &str) -> Markup {
-    let control =
-        html! { input name=(name) value=(input.get(name)) spellcheck="false" autocomplete="off"; };
+    // With `autocomplete="off"`, Back would clear this field and restore the others.
+    let control = html! { input name=(name) value=(input.get(name)) spellcheck="false"; };
     labelled(label, hint, &control)
 }
 
@@ -32,7 +32,7 @@ pub(crate) fn area(input: &Query, name: &str, label: &str, hint: &str, rows: u8)
 }
 
 pub(crate) fn choice(input: &Query, name: &str, label: &str, options: &[(&str, &str)]) -> Markup {
-    labelled(label, "", &html::labelled_select(input, name, None, options))
+    labelled(label, "", &html::select(input, name, None, options))
 }
 
 /// The fields in one row, as far as the screen allows.

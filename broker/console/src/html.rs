@@ -33,9 +33,7 @@ pub(crate) struct Frame {
     /// Whether actions are on for this browser.
     pub(crate) may_act: bool,
     /// The result of the action that led here.
-    pub(crate) done: Option<&'static str>,
-    /// Whether that action's form was sent more than once.
-    pub(crate) is_repeated: bool,
+    pub(crate) done: Option<Markup>,
 }
 
 impl Frame {
@@ -56,6 +54,7 @@ impl Frame {
                     script src="/console/console.js" defer {}
                 }
                 body {
+                    a.skip href="#main" { "Skip to the content" }
                     header {
                         a.brand href="/console" { img src="/console/icon.svg" alt=""; "Kelda" }
                         @if let Some(user) = &self.user {
@@ -76,9 +75,9 @@ impl Frame {
                             }
                         }
                     }
-                    main {
-                        p.notice.warn id="stale" hidden { "Updates are failing. Retrying…" }
-                        @if let Some(text) = self.done { (done(text, self.is_repeated)) }
+                    main id="main" tabindex="-1" {
+                        p.notice.warn id="stale" role="status" hidden {}
+                        @if let Some(done) = &self.done { (done) }
                         (body)
                     }
                     footer {
@@ -87,15 +86,6 @@ impl Frame {
                     }
                 }
             }
-        }
-    }
-}
-
-/// The result of an action.
-pub(crate) fn done(text: &str, is_repeated: bool) -> Markup {
-    html! {
-        p.notice.good role="status" {
-            (text) @if is_repeated { " The form was sent more than once, and acted only the first time." }
         }
     }
 }
@@ -154,11 +144,15 @@ pub(crate) fn notices(texts: &[String]) -> Markup {
 /// The form that sets the parameter `q`, with further controls.
 pub(crate) fn filter(query: &Query, placeholder: &str, more: &Markup) -> Markup {
     html! {
-        form.toolbar role="search" action=(query.path) {
+        // After Back, the fields must show the filter of the results, and not a later input.
+        form.toolbar role="search" action=(query.path) autocomplete="off" {
             input type="search" name="q" value=(query.get("q")) placeholder=(placeholder)
                 aria-label=(placeholder);
             (more)
             button { "Filter" }
+        }
+        @if query.get("q").contains(['“', '”', '„', '‘']) {
+            p.notice.warn { "The curly quotes are part of the text to find. Remove them, or use straight ones." }
         }
     }
 }
@@ -172,13 +166,8 @@ pub(crate) fn checkbox(query: &Query, name: &str, label: &str) -> Markup {
     }
 }
 
-/// A menu of values and their labels.
-pub(crate) fn select(query: &Query, name: &str, options: &[(&str, &str)]) -> Markup {
-    labelled_select(query, name, Some(name), options)
-}
-
-/// As [`select`]. Without a `label`, the menu must be inside one.
-pub(crate) fn labelled_select(
+/// A menu of values and their labels. Without a `label`, the menu must be inside one.
+pub(crate) fn select(
     query: &Query,
     name: &str,
     label: Option<&str>,
@@ -199,7 +188,9 @@ pub(crate) fn table(headings: &[&str], rows: &Markup) -> Markup {
         div.card.scroll { table {
             thead { tr {
                 @for heading in headings {
-                    th.number[heading.starts_with('>')] { (heading.trim_start_matches('>')) }
+                    th.number[heading.starts_with('>')] aria-label=[heading.is_empty().then_some("Actions")] {
+                        (heading.trim_start_matches('>'))
+                    }
                 }
             } }
             tbody { (rows) }
@@ -255,15 +246,20 @@ pub(crate) fn schema_path(id: i32, subject: &str) -> String {
     link(&format!("/console/schemas/ids/{id}"), &[("subject", subject)])
 }
 
+/// The link to the records from an offset on, which need not have a record itself.
+pub(crate) fn records_path(topic: &str, position: (i32, i64)) -> String {
+    record_link(topic, position, &[])
+}
+
 /// The link to one record, with further parameters.
-pub(crate) fn record_path(
-    topic: &str,
-    (partition, offset): (i32, i64),
-    more: &[(&str, &str)],
-) -> String {
+pub(crate) fn record_path(topic: &str, position: (i32, i64), more: &[(&str, &str)]) -> String {
+    record_link(topic, position, &[&[("limit", "1")], more].concat())
+}
+
+fn record_link(topic: &str, (partition, offset): (i32, i64), more: &[(&str, &str)]) -> String {
     let (partition, offset) = (partition.to_string(), offset.to_string());
-    let alone = [("partition", &*partition), ("from", "offset"), ("at", &*offset), ("limit", "1")];
-    link(&topic_path(topic, "/records"), &[&alone, more].concat())
+    let start = [("from", "offset"), ("at", &*offset), ("partition", &*partition)];
+    link(&topic_path(topic, "/records"), &[&start, more].concat())
 }
 
 /// A group id can be any text, even `..`, so it is a parameter and not a part of the path.

@@ -26,6 +26,7 @@ mod registry;
 mod search;
 mod server;
 mod sessions;
+mod steps;
 mod threads;
 mod tickets;
 
@@ -89,6 +90,11 @@ pub trait Backend: Send + Sync {
         _permission: Permission<'_>,
     ) -> Result<(), String> {
         Ok(())
+    }
+
+    /// Whether ACLs may hide resources from this user. Every page calls this, so it must not block.
+    fn is_restricted(&self, _user: &str) -> bool {
+        false
     }
 }
 

@@ -6,6 +6,8 @@ use form_urlencoded::Serializer;
 pub(crate) const DONE: &str = "done";
 /// The parameter that says that the action's form was sent more than once.
 pub(crate) const AGAIN: &str = "again";
+/// The parameter that says that the action found nothing to change.
+pub(crate) const UNCHANGED: &str = "unchanged";
 /// Further parameters of a request are ignored.
 const PAIRS_MAX: usize = 1_000;
 
@@ -56,7 +58,7 @@ impl Query {
 
     /// A link to this page with other values of some parameters. An empty value removes one.
     pub(crate) fn with(&self, changes: &[(&str, &str)]) -> String {
-        let pairs = self.pairs().filter(|(name, _)| ![DONE, AGAIN].contains(name));
+        let pairs = self.pairs().filter(|(name, _)| ![DONE, AGAIN, UNCHANGED].contains(name));
         let kept = pairs.filter(|(name, _)| changes.iter().all(|(changed, _)| changed != name));
         link(&self.path, &kept.chain(changes.iter().copied()).collect::<Vec<_>>())
     }

@@ -1,6 +1,8 @@
 //! The two JSON forms of a record: that of `format=json`, and the line of a saved file.
 
-use kelda_client::encoding::Encoding;
+use kelda_client::encoding::{Encoding, message_indexes};
+use kelda_client::filter::json_tokens;
+use kelda_serdes::Format;
 use serde_json::{Value, json};
 
 use crate::content::{self, Content};
@@ -41,22 +43,51 @@ pub(crate) fn shown(hit: &Hit, mark: Option<Mark>) -> Value {
     record
 }
 
-/// A record of an exact search, as `kelda produce --json` reads it.
-pub(crate) fn exported(topic: &str, hit: &Hit) -> Value {
+/// A whole record as a line of `kelda consume --json`, with the parts that the search has decoded.
+pub(crate) fn exported(topic: &str, hit: &Hit) -> String {
     let mut record = json!({"topic": topic, "partition": hit.partition, "offset": hit.offset});
     if hit.timestamp >= 0 {
         record["ts"] = hit.timestamp.into();
     }
+    // A `Value` would sort the fields of decoded JSON and round its numbers.
+    let mut embedded = String::new();
     for (name, part) in [("key", &hit.key), ("payload", &hit.value)] {
+        let mut set = |suffix: &str, value: Value| record[format!("{name}{suffix}")] = value;
+        let decoded = part.as_ref().and_then(|it| Some((it, it.decoded.as_ref()?)));
+        match decoded.map(|(part, it)| (part, it, &it.json)) {
+            Some((part, decoded, Ok((kind, content)))) => {
+                let text = String::from_utf8_lossy(content.whole().unwrap_or_default());
+                let encoding = Encoding::from_name(kind).filter(|_| decoded.is_plain);
+                let encoding = encoding.unwrap_or(Encoding::Schema);
+                set("_format", encoding.name().into());
+                if let Some(id) = decoded.id {
+                    set("_schema_id", id.into());
+                }
+                if kind == Format::Protobuf.name() {
+                    let data = part.joined.as_deref().or(part.raw.whole());
+                    set("_message_indexes", json!(data.and_then(message_indexes)));
+                }
+                if encoding.is_json() {
+                    embedded.extend([",\"", name, "\":"].into_iter().chain(json_tokens(&text)));
+                } else {
+                    set("", text.into());
+                }
+                continue;
+            }
+            Some((_, _, Err(reason))) => set("_error", json!(reason)),
+            None => {}
+        }
         let (suffix, mut texts) = texts(&[part.as_ref().map(|it| &it.raw)]);
-        record[format!("{name}{suffix}")] = texts.pop().into();
+        set(suffix, texts.pop().into());
     }
     if !hit.headers.is_empty() {
         let parts = hit.headers.iter().flat_map(|(name, value)| [Some(name), value.as_ref()]);
         let (suffix, texts) = texts(&Vec::from_iter(parts));
         record[format!("headers{suffix}")] = texts.into();
     }
-    record
+    let mut line = record.to_string();
+    line.insert_str(line.len() - 1, &embedded);
+    line
 }
 
 /// The suffix of the field's name, and the parts: in base64 if one of them is binary.

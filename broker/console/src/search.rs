@@ -25,15 +25,37 @@ const PAGE_BYTES_MAX: usize = 1 << 20;
 /// A page of an exact search ends with the record that reaches this size.
 const EXACT_PAGE_BYTES: usize = 4 << 20;
 const HEADERS_MAX: usize = 32;
+const RECORD_HEADERS_MAX: usize = 4_096;
 /// A backward search reads windows of offsets, which grow by this factor.
 const WINDOW_GROWTH: i64 = 4;
 const WINDOW_MAX: i64 = 4_096;
+
+/// How much of its record a hit keeps.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Detail {
+    /// A share of the page, with the first headers.
+    Row,
+    /// A page of its own.
+    Record,
+    /// All bytes and headers. The budget bounds them.
+    Exact,
+    /// As [`Self::Exact`], with the decoded key and value.
+    Readable,
+}
+
+impl Detail {
+    pub(crate) fn is_whole(self) -> bool {
+        matches!(self, Self::Exact | Self::Readable)
+    }
+}
 
 /// A key or a value.
 #[derive(Clone, Debug)]
 pub(crate) struct Part {
     pub(crate) raw: Content,
     pub(crate) decoded: Option<Decoded<Content>>,
+    /// The data behind the schema id of a header. Only [`Detail::Readable`] keeps it.
+    pub(crate) joined: Option<Vec<u8>>,
 }
 
 impl Part {
@@ -58,7 +80,7 @@ pub(crate) struct Hit {
 impl Hit {
     fn size_bytes(&self) -> usize {
         let headers = self.headers.iter().flat_map(|(name, value)| value.iter().chain([name]));
-        let parts = self.key.iter().chain(&self.value).map(|it| &it.raw);
+        let parts = self.key.iter().chain(&self.value).map(Part::shown);
         parts.chain(headers).map(|it| it.size + size_of::<Content>()).sum()
     }
 }
@@ -73,8 +95,7 @@ pub(crate) struct Search<'a> {
     pub(crate) filter: &'a Filter,
     pub(crate) decoder: Decoder,
     pub(crate) limit: usize,
-    /// Whether hits keep all their bytes and headers, and are not decoded. The budget bounds them.
-    pub(crate) is_exact: bool,
+    pub(crate) detail: Detail,
     pub(crate) budget: Budget,
     /// Why batches were skipped.
     pub(crate) errors: Vec<String>,
@@ -221,7 +242,8 @@ impl Search<'_> {
     fn merge(&mut self, mut found: BTreeMap<i32, VecDeque<Hit>>) -> Vec<Hit> {
         let (mut page, mut size_bytes) = (Vec::new(), 0);
         let rank = |hit: &Hit| if self.is_backward { !hit.timestamp } else { hit.timestamp };
-        while page.len() < self.limit && !(self.is_exact && size_bytes >= EXACT_PAGE_BYTES) {
+        while page.len() < self.limit && !(self.detail.is_whole() && size_bytes >= EXACT_PAGE_BYTES)
+        {
             let queues = found.values_mut().filter(|hits| !hits.is_empty());
             let Some(next) = queues.min_by_key(|hits| hits.front().map(rank)) else { break };
             size_bytes += next.front().map_or(0, Hit::size_bytes);
@@ -276,7 +298,7 @@ impl Search<'_> {
 
     /// The most that a hit keeps of a key or a value.
     fn share(&self, side: Side) -> usize {
-        if self.is_exact {
+        if self.detail.is_whole() {
             return usize::MAX;
         }
         PAGE_BYTES_MAX / self.limit.max(1) / if side == Side::Key { 4 } else { 1 }
@@ -288,7 +310,7 @@ impl Search<'_> {
         data: &[u8],
         joined: Option<Vec<u8>>,
     ) -> Option<Decoded<Content>> {
-        if self.is_exact {
+        if self.detail == Detail::Exact {
             return None;
         }
         let Decoded { id, is_plain, json } = self.decode(side, data, joined)?;
@@ -301,9 +323,15 @@ impl Search<'_> {
     fn part(&mut self, side: Side, data: &[u8], record: &Record) -> Part {
         let raw = Content::new(data, self.share(side));
         let joined = side.with_header_id(record);
+        if self.detail == Detail::Readable {
+            let decoded = self.decode_to_show(side, data, joined.clone());
+            let part = Part { raw, decoded, joined };
+            self.budget.examined += part.shown().size;
+            return part;
+        }
         let is_due = raw.whole().is_none() || joined.is_some();
         let decoded = if is_due { self.decode_to_show(side, data, joined) } else { None };
-        Part { raw, decoded }
+        Part { raw, decoded, joined: None }
     }
 
     /// Decodes what [`Self::part`] has left.
@@ -320,17 +348,26 @@ impl Search<'_> {
     }
 
     fn hit(&mut self, partition: i32, record: &Record) -> Hit {
-        let share = self.share(Side::Value);
-        let small = |bytes: &Bytes| Content::new(bytes, share / HEADERS_MAX);
-        let headers =
-            record.headers.iter().take(if self.is_exact { usize::MAX } else { HEADERS_MAX });
+        let (mut room, count) = match self.detail {
+            Detail::Row => (self.share(Side::Value), HEADERS_MAX),
+            Detail::Record => (PAGE_BYTES_MAX, RECORD_HEADERS_MAX),
+            Detail::Exact | Detail::Readable => (usize::MAX, usize::MAX),
+        };
+        // A large header must leave something for those after it.
+        let least = room / count;
+        let mut keep = |bytes: &Bytes| {
+            let content = Content::new(bytes, room.max(least));
+            room = room.saturating_sub(bytes.len());
+            content
+        };
+        let headers = record.headers.iter().take(count);
         Hit {
             partition,
             offset: record.offset.0,
             timestamp: record.timestamp.0,
             key: record.key.as_ref().map(|key| self.part(Side::Key, key, record)),
             value: record.value.as_ref().map(|value| self.part(Side::Value, value, record)),
-            headers: headers.map(|it| (small(&it.key), it.value.as_ref().map(small))).collect(),
+            headers: headers.map(|it| (keep(&it.key), it.value.as_ref().map(&mut keep))).collect(),
             header_count: record.headers.len(),
         }
     }
@@ -396,7 +433,7 @@ mod tests {
             filter,
             decoder,
             limit: 20,
-            is_exact: false,
+            detail: Detail::Row,
             budget,
             errors,
         }
@@ -478,7 +515,7 @@ mod tests {
     #[test]
     fn an_exact_search_cuts_nothing_and_has_smaller_pages() {
         let mut search = search(BTreeMap::from([(0, 0..7)]), false, "");
-        search.is_exact = true;
+        search.detail = Detail::Exact;
         let page = search.run(&mut |wanted| Ok(fetch(wanted, 1, 1 << 20))).unwrap();
         assert!(page.iter().all(|hit| hit.value.as_ref().unwrap().raw.whole().is_some()));
         assert_eq!((page.len(), search.remaining[&0].start), (4, 4));

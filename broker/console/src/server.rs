@@ -9,7 +9,7 @@ use axum::Router;
 use axum::body::to_bytes;
 use axum::extract::{Request, State};
 use axum::http::request::Parts;
-use axum::http::{HeaderValue, Method, StatusCode, Uri, header};
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{Html, IntoResponse, Redirect, Response};
 use axum::routing::any;
 use maud::Markup;
@@ -17,11 +17,12 @@ use serde_json::json;
 use tokio::sync::oneshot;
 
 use crate::access::{self, User};
-use crate::html::{self, Frame};
-use crate::pages::{self, Mode, Permits, View, Visit, actions};
+use crate::html::Frame;
+use crate::pages::{self, Mode, Page, Permits, Rights, View, Visit, actions};
 use crate::problem::Problem;
-use crate::query::{AGAIN, DONE, Query};
+use crate::query::{Query, link};
 use crate::sessions::Sessions;
+use crate::steps::{STEP, Steps};
 use crate::threads::Threads;
 use crate::tickets::{Claim, Tickets};
 use crate::{Backend, Logins, Settings, Visitor, login};
@@ -64,6 +65,7 @@ struct Console {
     settings: Settings,
     sessions: Mutex<Sessions>,
     tickets: Arc<Tickets>,
+    steps: Arc<Steps>,
     pages: Threads,
     actions: Threads,
     logins: Threads,
@@ -72,8 +74,8 @@ struct Console {
 /// The routes under `/console`.
 pub fn routes(backend: Arc<dyn Backend>, settings: Settings) -> Router {
     let [pages, actions, logins] = [PAGES_MAX, ACTIONS_MAX, LOGINS_MAX].map(Threads::new);
-    let (sessions, tickets) = (Mutex::default(), Arc::new(Tickets::new()));
-    let console = Console { backend, settings, sessions, tickets, pages, actions, logins };
+    let (sessions, tickets, steps) = (Mutex::default(), Arc::new(Tickets::new()), Arc::default());
+    let console = Console { backend, settings, sessions, tickets, steps, pages, actions, logins };
     let paths = ["/console", "/console/", "/console/{*rest}"].into_iter();
     paths
         .fold(Router::new(), |all, path| all.route(path, any(handle)))
@@ -89,21 +91,13 @@ async fn handle(State(console): State<Arc<Console>>, request: Request) -> Respon
         }
         None => {
             let (node_id, path) = (console.settings.node_id, path.to_owned());
-            let query = query_of(request.uri());
-            let (done, is_repeated) = (actions::result_of(query.get(DONE)), query.has(AGAIN));
-            let mut frame = Frame {
-                node_id,
-                path,
-                user: None,
-                has_login_form: false,
-                may_act: false,
-                done,
-                is_repeated,
-            };
+            let done = actions::outcome(&query_of(request.uri()));
+            let mut frame =
+                Frame { node_id, path, user: None, has_login_form: false, may_act: false, done };
             let is_json = wants_json(request.uri());
             console.respond(&mut frame, request).await.unwrap_or_else(|it| match is_json {
                 true => json_error(&it),
-                false => page(&frame, it.status, it.title, &html::problem(&it)),
+                false => response_of(&frame, View::Page(it.into())),
             })
         }
     };
@@ -119,7 +113,7 @@ fn page(frame: &Frame, status: StatusCode, title: &str, body: &Markup) -> Respon
 
 fn response_of(frame: &Frame, view: View) -> Response {
     match view {
-        View::Page { status, title, body } => page(frame, status, &title, &body),
+        View::Page(Page { status, title, body }) => page(frame, status, &title, &body),
         View::Redirect(to) => Redirect::to(&to).into_response(),
         View::Json(text) => ([(header::CONTENT_TYPE, "application/json")], text).into_response(),
     }
@@ -133,6 +127,11 @@ fn wants_json(uri: &Uri) -> bool {
     matches!(query_of(uri).get("format"), "json" | "export")
 }
 
+/// Whether a browser will show the response, and so add the request to its history.
+fn is_navigation(headers: &HeaderMap) -> bool {
+    headers.get(header::ACCEPT).is_some_and(|it| it.as_bytes().starts_with(b"text/html"))
+}
+
 fn json_error(problem: &Problem) -> Response {
     let text = json!({"error": problem.title, "message": problem.detail}).to_string();
     (problem.status, [(header::CONTENT_TYPE, "application/json")], text).into_response()
@@ -140,6 +139,10 @@ fn json_error(problem: &Problem) -> Response {
 
 fn internal(detail: impl Into<String>) -> Problem {
     Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "Internal error", detail)
+}
+
+fn visitor_of(request: &Parts) -> Result<&Visitor, Problem> {
+    request.extensions.get().ok_or_else(|| internal("No visitor."))
 }
 
 /// Runs a job on a new thread, once its owner has a turn.
@@ -171,7 +174,7 @@ impl Console {
     async fn respond(&self, frame: &mut Frame, request: Request) -> Result<Response, Problem> {
         let (request, body) = request.into_parts();
         let Parts { method, uri, version, headers, .. } = &request;
-        let visitor: &Visitor = request.extensions.get().ok_or_else(|| internal("No visitor."))?;
+        let visitor = visitor_of(&request)?;
         access::check_site(&self.settings, method, headers)?;
         let logins = self.backend.logins();
         let needs_https = logins == Logins::Passwords && visitor.must_use_tls(headers);
@@ -208,6 +211,10 @@ impl Console {
                             let token = self.sessions().open(&name, digest, limit, Instant::now());
                             redirect(&token, &next)
                         }
+                        None if is_navigation(headers) => {
+                            let again = link("/console/login", &[("next", &next), ("failed", "1")]);
+                            Redirect::to(&again).into_response()
+                        }
                         None => form(frame, StatusCode::FORBIDDEN, &next, true),
                     },
                 );
@@ -217,7 +224,8 @@ impl Console {
                 return Ok(redirect("", "/console"));
             }
             ("GET", "/console/login") if frame.has_login_form => {
-                return Ok(form(frame, StatusCode::OK, "", false));
+                let query = query_of(uri);
+                return Ok(form(frame, StatusCode::OK, query.get("next"), query.has("failed")));
             }
             ("POST", _) if is_action => {}
             _ if matches!(*method, Method::GET | Method::HEAD) => {}
@@ -240,11 +248,18 @@ impl Console {
                     uri.path(),
                     &to_bytes(body, ACTION_BYTES_MAX).await.map_err(too_large)?,
                 );
-                self.render((actor, Mode::Act), frame.clone(), user, visitor, input).await
+                self.render((actor, Mode::Act), frame.clone(), user, &request, input).await
+            }
+            (Some(user), _) if is_action && query.has(STEP) => {
+                let kept = self.steps.get(user.name(), query.get(STEP));
+                Ok(response_of(
+                    frame,
+                    View::Page(kept.map_or_else(|| actions::expired(&query), Ok)?),
+                ))
             }
             (Some(user), actor) => {
                 let mode = if actor.is_some() { Mode::OfferActions } else { Mode::Read };
-                self.render((Arc::clone(&self.backend), mode), frame.clone(), user, visitor, query)
+                self.render((Arc::clone(&self.backend), mode), frame.clone(), user, &request, query)
                     .await
             }
             (None, _) if frame.has_login_form && wants_json(uri) => Err(Problem::new(
@@ -252,6 +267,11 @@ impl Console {
                 "Not logged in",
                 "Log in at /console/login, and send the session cookie.",
             )),
+            (None, _)
+                if frame.has_login_form && *method == Method::POST && is_navigation(headers) =>
+            {
+                Ok(Redirect::to("/console/login").into_response())
+            }
             (None, _) if frame.has_login_form => {
                 let next = if *method == Method::POST { String::new() } else { query.with(&[]) };
                 Ok(form(frame, StatusCode::FORBIDDEN, &next, false))
@@ -266,10 +286,10 @@ impl Console {
         (backend, mode): (Arc<dyn Backend>, Mode),
         frame: Frame,
         user: User,
-        visitor: &Visitor,
+        request: &Parts,
         query: Query,
     ) -> Result<Response, Problem> {
-        let (bootstrap, address) = (self.settings.bootstrap.clone(), visitor.address);
+        let (bootstrap, address) = (self.settings.bootstrap.clone(), visitor_of(request)?.address);
         let owner = match user {
             User::Anonymous => address.ip().to_string(),
             _ => format!("User:{}", user.name()),
@@ -280,21 +300,34 @@ impl Console {
             Mode::Act => Some(actions::claim(&self.tickets, user.name(), &query).await),
             Mode::Read | Mode::OfferActions => None,
         };
+        let is_action = query.path.starts_with(actions::PREFIX);
+        let steps = (is_action && is_navigation(&request.headers)).then(|| Arc::clone(&self.steps));
+        let name = user.name().to_owned();
+        let respond = move |query: &Query, view: Result<View, Problem>| {
+            let (page, steps) = match (view, steps) {
+                (Ok(View::Page(page)), Some(steps)) => (page, steps),
+                (Err(problem), Some(steps)) if mode == Mode::Act => (problem.into(), steps),
+                (view, _) => return Ok(response_of(&frame, view?)),
+            };
+            let address = actions::address(query, &steps.keep(&name, page))?;
+            Ok::<_, Problem>(Redirect::to(&address).into_response())
+        };
         if let Some(Claim::Repeated(Ok(done))) = claim {
-            return Ok(response_of(&frame, actions::result(&query, done, true)?));
+            return respond(&query, actions::result(&query, done, true));
         }
         let tickets = Arc::clone(&self.tickets);
-        let job = move || -> Result<Response, Problem> {
+        let job = move || {
             let registry = backend.schema_registry(user.name(), address);
             let (judge, name) = (Arc::clone(&backend), user.name().to_owned());
             let permits: Permits = Box::new(move |it| judge.check_permission(&name, address, it));
+            let rights = Rights { permits, is_restricted: backend.is_restricted(user.name()) };
             let connect = move |broker: &str| backend.connect(user.name(), address, broker);
-            let visit = &mut Visit::new(bootstrap, mode, registry, permits, connect)?;
-            let view = match query.path.starts_with(actions::PREFIX) {
-                true => actions::render(visit, &query, &tickets, claim),
-                false => pages::render(visit, &query),
-            };
-            Ok(response_of(&frame, view?))
+            let visit = Visit::new(bootstrap, mode, registry, rights, connect);
+            let view = visit.and_then(|mut visit| match is_action {
+                true => actions::render(&mut visit, &query, &tickets, claim),
+                false => pages::render(&mut visit, &query),
+            });
+            respond(&query, view)
         };
         on_thread(if mode == Mode::Act { &self.actions } else { &self.pages }, owner, job).await?
     }

@@ -28,13 +28,23 @@ pub(crate) struct Done {
     pub(crate) page: String,
     /// A broker's warning, which a link cannot carry.
     pub(crate) warning: Option<String>,
+    /// Whether the cluster already had the requested state.
+    pub(crate) is_unchanged: bool,
 }
 
 pub(crate) type Outcome = Result<Done, Problem>;
 
 impl Done {
     pub(crate) fn at(page: impl Into<String>) -> Outcome {
-        Ok(Self { page: page.into(), warning: None })
+        Self::with_warning(page, None)
+    }
+
+    pub(crate) fn with_warning(page: impl Into<String>, warning: Option<String>) -> Outcome {
+        Ok(Self { page: page.into(), warning, is_unchanged: false })
+    }
+
+    pub(crate) fn unless(is_unchanged: bool, page: impl Into<String>) -> Outcome {
+        Ok(Self { page: page.into(), warning: None, is_unchanged })
     }
 }
 
@@ -79,9 +89,10 @@ fn bounded(outcome: &Outcome) -> Outcome {
         false => format!("{}…", &text[..text.floor_char_boundary(TEXT_BYTES_MAX)]),
     };
     match outcome {
-        Ok(Done { page, warning }) => Ok(Done {
+        Ok(Done { page, warning, is_unchanged }) => Ok(Done {
             page: if page.len() <= TEXT_BYTES_MAX { page } else { "/console" }.to_owned(),
             warning: warning.as_deref().map(cut),
+            is_unchanged: *is_unchanged,
         }),
         Err(problem) => Err(Problem::new(problem.status, problem.title, cut(&problem.detail))),
     }

@@ -20,6 +20,13 @@ use tempfile::TempDir;
 pub(crate) const MARKUP: &str =
     "</pre><img src=x onerror=document.title=1><script>document.title=1</script>";
 
+/// The fields whose name for a screen reader is missing or is their parameter, and the links in
+/// rows that do not name their row.
+const UNNAMED: &str =
+    "[...document.querySelectorAll('input:not([type=hidden]), select, textarea, td.actions a')]
+    .filter((it) => [undefined, it.name?.toLowerCase()].includes(it.ariaLabel ?? it.labels?.[0]?.textContent))
+    .map((it) => it.outerHTML)";
+
 const FLAGS: [&str; 10] = [
     "--headless",
     "--disable-gpu",
@@ -59,6 +66,8 @@ impl Browser {
             json!({"goog:chromeOptions": {"args": flags}, "goog:loggingPrefs": {"browser": "ALL"}});
         let session = browser.call("", &json!({"capabilities": {"alwaysMatch": options}}))?;
         browser.session = format!("/{}", session["sessionId"].as_str().context("no session")?);
+        let behavior = json!({"behavior": "allow", "downloadPath": browser.directory.path()});
+        browser.devtools("Browser.setDownloadBehavior", &behavior)?;
         Ok(browser)
     }
 
@@ -111,13 +120,71 @@ impl Browser {
         self.on_element(&format!("//input[@name='{name}']"), "value", &json!({"text": text}))
     }
 
-    /// Sets the fields of an action's form. The value `on` checks a box.
+    /// Sets the fields of an action's form, as if they were typed. The value `on` checks a box.
     pub(crate) fn set_fields(&self, fields: &[(&str, &str)]) -> Result<()> {
         let script = "forEach(([name, value]) => {
             const field = document.querySelector('form.action').elements.namedItem(name);
-            field[field.type == 'checkbox' ? 'checked' : 'value'] = value;
+            if (field.type == 'checkbox') return field.checked || field.click();
+            if (field.type == 'select-one') return field.value = value;
+            field.focus();
+            field.select();
+            document.execCommand('insertText', false, value);
         })";
         self.evaluate(&format!("{}.{script}", json!(fields))).map(drop)
+    }
+
+    /// The names and values that an action's form would send.
+    pub(crate) fn fields(&self) -> Result<Vec<(String, String)>> {
+        let fields = self.evaluate("[...new FormData(document.querySelector('form.action'))]");
+        Ok(serde_json::from_value(fields.with_context(|| self.text())?)?)
+    }
+
+    /// Presses and releases a key.
+    pub(crate) fn press(&self, key: char) -> Result<()> {
+        let actions = ["keyDown", "keyUp"].map(|kind| json!({"type": kind, "value": key}));
+        self.call(
+            "/actions",
+            &json!({"actions": [{"type": "key", "id": "keys", "actions": actions}]}),
+        )
+        .map(drop)
+    }
+
+    /// Clicks twice on the first element that a CSS selector finds.
+    pub(crate) fn double_click(&self, selector: &str) -> Result<()> {
+        let origin = self.evaluate(&format!("document.querySelector('{selector}')"))?;
+        let mut actions = vec![json!({"type": "pointerMove", "origin": origin, "x": 0, "y": 0})];
+        let kinds = ["pointerDown", "pointerUp"].repeat(2);
+        actions.extend(kinds.iter().map(|kind| json!({"type": kind, "button": 0})));
+        self.call(
+            "/actions",
+            &json!({"actions": [{"type": "pointer", "id": "mouse", "actions": actions}]}),
+        )
+        .map(drop)
+    }
+
+    /// Makes the requests fail whose URL matches one of these patterns, and no others.
+    pub(crate) fn block(&self, patterns: &[&str]) -> Result<()> {
+        self.devtools("Network.enable", &json!({}))?;
+        self.devtools("Network.setBlockedURLs", &json!({"urls": patterns})).map(drop)
+    }
+
+    /// Waits for a download, and returns its text. The file is removed, so its name can be reused.
+    pub(crate) fn take_download(&self, name: &str) -> Result<String> {
+        let path = self.directory.path().join(name);
+        let text = eventually(|| {
+            // Chromium reserves the name with an empty file.
+            Some(fs::read_to_string(&path)?).filter(|it| !it.is_empty()).context("an empty file")
+        })?;
+        fs::remove_file(path).map(|()| text).map_err(Into::into)
+    }
+
+    /// Fails if a download has not been taken.
+    pub(crate) fn has_no_download(&self) -> Result<()> {
+        for file in fs::read_dir(self.directory.path())? {
+            let name = file?.file_name();
+            ensure!(!name.to_string_lossy().contains(".jsonl"), "{} was saved", name.display());
+        }
+        Ok(())
     }
 
     /// Does something that loads a page, and waits for that page.
@@ -159,7 +226,7 @@ impl Browser {
         self.leave(|| self.evaluate(&format!("{script}({form})")).map(drop))
     }
 
-    /// `command` is `back` or `refresh`.
+    /// `command` is `back`, `forward` or `refresh`.
     pub(crate) fn navigate(&self, command: &str) -> Result<()> {
         self.call(&format!("/{command}"), &json!({})).map(drop)
     }
@@ -172,12 +239,6 @@ impl Browser {
         }
     }
 
-    /// Allows downloads, and returns their directory.
-    pub(crate) fn save_downloads(&self) -> Result<&Path> {
-        let behavior = json!({"behavior": "allow", "downloadPath": self.directory.path()});
-        self.devtools("Browser.setDownloadBehavior", &behavior).map(|_| self.directory.path())
-    }
-
     /// Waits, without reloading, until the page shows all of these texts. Returns all that it shows.
     pub(crate) fn shows(&self, parts: &[&str]) -> Result<String> {
         eventually(|| {
@@ -186,12 +247,15 @@ impl Browser {
         })
     }
 
-    /// As [`Self::shows`]. Also checks that no text became markup, and takes a screenshot.
+    /// As [`Self::shows`]. Also checks that no text became markup and that all controls have
+    /// readable names, and takes a screenshot.
     pub(crate) fn check(&self, name: &str, parts: &[&str]) -> Result<String> {
         let text = self.shows(parts)?;
         let injected = "document.querySelectorAll('main :is(img, script, u)').length";
         ensure!(self.evaluate(injected)? == 0, "{name}: text became markup");
         ensure!(self.evaluate("document.title.endsWith('Kelda')")? == true, "{name}: a script ran");
+        let unnamed = self.evaluate(UNNAMED)?;
+        ensure!(unnamed == json!([]), "{name}: {unnamed} have no readable name");
         let errors = self.errors()?;
         ensure!(errors.is_empty(), "{name}: {errors:?}");
         self.screenshot(name).map(|()| text)
@@ -199,8 +263,7 @@ impl Browser {
 
     /// Checks that the page fits a phone's screen, and takes a screenshot in the dark theme.
     pub(crate) fn check_narrow(&self, name: &str) -> Result<()> {
-        let screen = json!({"width": 390, "height": 860, "deviceScaleFactor": 1, "mobile": false});
-        self.devtools("Emulation.setDeviceMetricsOverride", &screen)?;
+        self.set_narrow(true)?;
         self.set_theme("dark")?;
         eventually(|| {
             let width = self.evaluate("document.documentElement.scrollWidth")?;
@@ -208,8 +271,17 @@ impl Browser {
             Ok(())
         })?;
         self.screenshot(&format!("{name}-narrow"))?;
-        self.devtools("Emulation.clearDeviceMetricsOverride", &json!({}))?;
+        self.set_narrow(false)?;
         self.set_theme("light")
+    }
+
+    /// Switches to a phone's screen, or back.
+    pub(crate) fn set_narrow(&self, is_narrow: bool) -> Result<()> {
+        let screen = json!({"width": 390, "height": 860, "deviceScaleFactor": 1, "mobile": false});
+        match is_narrow {
+            true => self.devtools("Emulation.setDeviceMetricsOverride", &screen).map(drop),
+            false => self.devtools("Emulation.clearDeviceMetricsOverride", &json!({})).map(drop),
+        }
     }
 
     /// Script errors and policy violations since the last call. An HTTP status is neither.

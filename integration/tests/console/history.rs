@@ -91,13 +91,25 @@ fn a_search_crosses_all_partitions_without_a_click_and_its_records_can_be_saved(
         (Browser::start()?, format!("http://{}/console/topics/t/records", node.address("admin")));
     browser.open(&format!("{url}?key_format=int64&where=key+%3D+14+or+value+%3D+pin"))?;
     let text = browser
-        .check("search", &["needle", "pin", "Records found: 2", "The search is complete"])?;
+        .check("search", &["needle", "pin", "Records on this page: 2", "The search is complete"])?;
     ensure!(!text.contains("hay") && !text.contains("hex"), "{text}");
     browser.check_narrow("search")?;
-    let directory = browser.save_downloads()?;
-    browser.click("Save")?;
+    browser.click("Save exact")?;
     browser.shows(&["Saved all 2 records"])?;
-    let saved = eventually(|| Ok(std::fs::read_to_string(directory.join("t.jsonl"))?))?;
+    let saved = browser.take_download("t.jsonl")?;
     assert_eq!(saved.lines().count(), 2);
-    contains_all(&saved, &["needle", r#""key_base64":"AAAAAAAAAA4=""#])
+    contains_all(&saved, &["needle", r#""key_base64":"AAAAAAAAAA4=""#])?;
+    browser.click("Save readable")?;
+    contains_all(
+        &browser.take_download("t-readable.jsonl")?,
+        &[r#""key":14"#, r#""key_format":"int64""#],
+    )?;
+
+    // The network fails after the first 100 partitions.
+    browser.block(&["*skip=*"])?;
+    browser.open(&format!("{url}?q=a"))?;
+    browser.shows(&["hay", "The search stopped before its end", "Continue the search"])?;
+    browser.click("Save")?;
+    browser.shows(&["Not saved: the broker did not respond"])?;
+    browser.has_no_download()
 }

@@ -5,6 +5,7 @@ mod actions;
 mod browser;
 mod filters;
 mod history;
+mod newcomer;
 mod once;
 mod records;
 mod save;

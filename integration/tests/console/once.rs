@@ -1,4 +1,4 @@
-//! Every action in a browser: with a stale preview or form, and with a form that is sent twice.
+//! Every action in a browser: with a stale preview or form, sent twice, and after Back.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -47,7 +47,7 @@ const CASES: &[Case] = &[
         effect: ["config list -t a", "+259200000"], ..CASE },
     Case { link: "topic/partitions?topic=a", fields: &[("count", "3")], name: "a",
         meanwhile: ["topic alter a -p 2", STALE], effect: ["kafka-topics --describe --topic a", "+PartitionCount: 3"], ..CASE },
-    Case { setup: "topic create b", link: "topic/produce?topic=b", fields: &[("value", "refund")],
+    Case { setup: "topic create b", link: "topic/produce?topic=b", fields: &[("key", "k"), ("value", "refund"), ("headers", "a=b")],
         meanwhile: ["topic delete b", "does not exist"], repair: "topic create b",
         effect: ["consume b -e", "+refund"], ..CASE },
     Case { link: "config?topic=b&name=segment.bytes", fields: &[("value", "64MiB")],
@@ -57,7 +57,7 @@ const CASES: &[Case] = &[
     Case { link: "config?topic=b&name=max.message.bytes", fields: &[("value", "10KiB")], name: "b",
         meanwhile: ["topic delete b && topic create b", STALE], effect: ["config list -t b", "+10240"], ..CASE },
     Case { setup: "produce b < r0\nr1\nr2\nr3\nr4\nr5 && consume b -g g -c 1", link: "group/reset?group=g",
-        fields: &[("way", "shift"), ("at", "3")], name: "g",
+        fields: &[("way", "shift"), ("at", "3"), ("topic", "b")], name: "g",
         meanwhile: ["group reset g --all-topics --to-offset 2 --execute", STALE], effect: ["kafka-consumer-groups --describe --group g", "+ 5 "], ..CASE },
     Case { link: "group/delete?group=g", name: "g",
         meanwhile: ["consume b -g g -e", STALE], effect: ["group list --json", "-\"g\""], ..CASE },
@@ -208,10 +208,32 @@ impl Rig {
         browser.set_fields(case.fields)?;
         if !case.name.is_empty() {
             if !case.fields.is_empty() {
+                let form = browser.fields()?;
                 browser.submit()?;
+                let preview = browser.fields()?;
+                self.returns_to("back", &form, case)?;
+                self.returns_to("forward", &preview, case)?;
             }
             browser.set_fields(&[("confirm", case.name)]).with_context(|| browser.text())?;
         }
+        Ok(())
+    }
+
+    /// Moves in the history, which must lead to a form with these fields and with a way out. Only
+    /// passwords and the confirmation are entered again.
+    fn returns_to(&self, direction: &str, fields: &[(String, String)], case: &Case) -> Result<()> {
+        let browser = &self.browser;
+        browser.navigate(direction)?;
+        let is_cleared = |name: &str| ["password", "repeated", "confirm"].contains(&name);
+        let cleared = fields.iter().filter(|it| is_cleared(&it.0) && !it.1.is_empty());
+        browser.set_fields(&Vec::from_iter(cleared.map(|it| (&*it.0, &*it.1))))?;
+        eventually(|| {
+            let shown = browser.fields()?;
+            ensure!(shown == fields, "{direction} in {}: {shown:?} is not {fields:?}", case.link);
+            Ok(())
+        })?;
+        let way_out = browser.evaluate("document.querySelector('form.action #cancel').pathname")?;
+        ensure!(way_out.as_str().is_some_and(|it| !it.contains("/actions/")), "{way_out}");
         Ok(())
     }
 
@@ -237,13 +259,16 @@ impl Rig {
             browser.set_fields(&[("confirm", case.name)])?;
         }
         ensure!(!is_done().unwrap_or_default(), "the probe does not tell the states apart");
-        let form = browser.submit_twice()?;
+        let (sent, form) = (browser.fields()?, browser.submit_twice()?);
         let result = browser.evaluate("document.querySelector('.notice.good').textContent");
         let result = result.with_context(|| browser.text())?;
         let result = result
             .as_str()
             .and_then(|it| it.split(" The form was sent").next())
             .context("no result")?;
+        self.returns_to("back", &sent, case)?;
+        browser.submit()?;
+        contains_all(&browser.text(), &[result, AGAIN])?;
         browser.send_form(&form)?;
         let shown = browser.text();
         contains_all(&shown, &[result, AGAIN])?;
@@ -261,7 +286,8 @@ impl Rig {
 }
 
 #[test]
-fn each_action_refuses_a_stale_form_and_acts_once_if_it_is_sent_twice() -> Result<()> {
+fn each_action_refuses_a_stale_form_and_acts_once_if_it_is_sent_twice_or_after_back() -> Result<()>
+{
     covers_every_action(CASES.iter().map(|case| case.link))?;
     let (rig, mut changes) = (Rig::start()?, 0);
     for case in CASES {
@@ -283,8 +309,32 @@ fn each_action_refuses_a_stale_form_and_acts_once_if_it_is_sent_twice() -> Resul
     browser.shows(&["The records are deleted"])?;
     browser.navigate("back")?;
     browser.navigate("refresh")?;
+    browser.set_fields(&[("confirm", "c")])?;
+    browser.submit()?;
     browser.shows(&["The records are deleted", AGAIN])?;
     assert_eq!(rig.run("consume c -e")?, "new\n");
+
+    // A page that the broker has forgotten does not become a new form by itself.
+    let start =
+        format!("http://{}/console/actions/topic/produce?topic=c", rig.node.address("admin"));
+    browser.open(&format!("{start}&step=0"))?;
+    browser.shows(&["This form has expired"])?;
+    browser.click("Start again")?;
+    browser.shows(&["Key format"])?;
+    browser.click("Cancel")?;
+    browser.shows(&["Live tail", "new"])?;
+
+    // Back also returns to a failed login.
+    browser.click("Log out")?;
+    for (secret, shown) in [("wrong", "Wrong user name"), (&password("node"), "User:node")] {
+        browser.shows(&["Password"])?;
+        browser.fill("user", "node")?;
+        browser.fill("password", secret)?;
+        browser.click("Log in")?;
+        browser.shows(&[shown])?;
+    }
+    browser.navigate("back")?;
+    browser.shows(&["Wrong user name"])?;
     Ok(())
 }
 

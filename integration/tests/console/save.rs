@@ -1,7 +1,5 @@
 //! The button Save, and the records of transactions, in a browser.
 
-use std::fs;
-
 use anyhow::{Result, ensure};
 use integration::harness::{eventually, retry_write};
 use integration::wire::router::Router;
@@ -24,6 +22,7 @@ fn a_saved_file_is_an_exact_copy_or_says_what_it_lacks() -> Result<()> {
     node.set(&[
         ("transaction.state.log.replication.factor", "1"),
         ("transaction.state.log.min.isr", "1"),
+        ("offsets.topic.replication.factor", "1"),
     ]);
     node.spawn()?;
     second.start()?;
@@ -33,19 +32,24 @@ fn a_saved_file_is_an_exact_copy_or_says_what_it_lacks() -> Result<()> {
     retry_write(|| Router::new(vec![address.clone()]).create("split", &[&[1], &[2]], &[]))?;
     kelda("produce split -p 0", b"online\n")?;
     kelda("produce split -p 1", b"offline\n")?;
+    retry_write(|| Router::new(vec![address.clone()]).commit("g", "split", 0))?;
     second.stop()?;
 
     let browser = Browser::start()?;
-    let directory = browser.save_downloads()?;
     let open = |topic: &str, query: &str| {
         browser.open(&format!("http://{admin}/console/topics/{topic}/records?{query}"))
     };
     let save = |topic: &str, shown: &[&str]| {
         browser.click("Save")?;
         browser.shows(shown)?;
-        let path = directory.join(format!("{topic}.jsonl"));
-        let saved = eventually(|| Ok(fs::read_to_string(&path)?))?;
-        fs::remove_file(path).map(|()| saved).map_err(anyhow::Error::from)
+        browser.take_download(&format!("{topic}.jsonl"))
+    };
+    let save_part = |topic: &str, shown: &str| {
+        browser.click("Save")?;
+        browser.shows(&["Not saved", "incomplete, with 1 record", shown])?;
+        browser.has_no_download()?;
+        browser.click("Download the incomplete file")?;
+        browser.take_download(&format!("{topic}-incomplete.jsonl"))
     };
 
     let odd = [
@@ -67,8 +71,16 @@ fn a_saved_file_is_an_exact_copy_or_says_what_it_lacks() -> Result<()> {
     assert_eq!(dump("copy")?, dump("t")?);
 
     open("split", "")?;
-    let saved = save("split", &["Saved only 1 record", "Offline partitions"])?;
+    let saved = save_part("split", "Offline partitions")?;
     ensure!(saved.contains("online") && saved.lines().count() == 1, "{saved}");
+    // The lists say what the stopped broker takes from them.
+    for (path, shown) in [
+        ("/groups", &["at least", "of <code>__consumer_offsets</code> are missing"][..]),
+        ("/topics/split", &["of <code>__consumer_offsets</code> are missing"]),
+        ("/topics?sort=size", &["1 topic of unknown size"]),
+    ] {
+        eventually(|| contains_all(&page(&admin, "", path, 200)?, shown))?;
+    }
 
     let mut client = Client::connect(&address)?;
     create_named(&mut client, "txn", 1, &[]);
@@ -82,7 +94,7 @@ fn a_saved_file_is_an_exact_copy_or_says_what_it_lacks() -> Result<()> {
     open("txn", "")?;
     let text = browser.check("committed", &["v-kept", "An open transaction hides"])?;
     ensure!(text.matches("v-").count() == 1, "{text}");
-    assert_eq!(save("txn", &["Saved only 1 record"])?.lines().count(), 1);
+    assert_eq!(save_part("txn", "An open transaction")?.lines().count(), 1);
     browser.evaluate("document.querySelector('[name=uncommitted]').click()")?;
     browser.click("Filter")?;
     browser.check("uncommitted", &["v-kept", "aborted v-undone", "open v-pending", "v-later"])?;

@@ -14,7 +14,7 @@ use kelda_client::{Client, report};
 
 use super::browser::{Browser, MARKUP};
 use super::node::{LIMIT, Node, Pki, password};
-use super::{contains_all, fill, log_in, page};
+use super::{contains_all, log_in, page};
 
 const ORDER: &str =
     r#"{"id":12345678901234567890,"items":[{"sku":"<b>A-7</b>","count":2}],"paid":true}"#;
@@ -169,7 +169,7 @@ fn each_page_shows_the_cluster_as_its_user_may_see_it() -> Result<()> {
 
     rig.nodes[2].stop()?;
     retry_write(|| rig.router.reassign("ledger", 0, &[3]))?;
-    check("reassignments", &["ledger", "0 B of"])?;
+    check("reassignments", &["ledger", "0 B of", "without a report from broker 3"])?;
     browser.set_theme("dark")?;
     follow("Cluster", "cluster-degraded", &["Degraded", "2 of 3", "Fenced", "under-replicated"])?;
     browser.set_theme("light")?;
@@ -177,7 +177,11 @@ fn each_page_shows_the_cluster_as_its_user_may_see_it() -> Result<()> {
     browser.click("Log out")?;
     enter("alice")?;
     check("cluster-restricted", &["User:alice", "need DESCRIBE on the cluster"])?;
-    let topics = follow("Topics", "topics-restricted", &["2 topics", "orders", "ledger"])?;
+    let topics = follow(
+        "Topics",
+        "topics-restricted",
+        &["2 topics", "orders", "ledger", "only the topics"],
+    )?;
     ensure!(!topics.contains("payroll"), "{topics}");
     browser.open(&format!("{url}/topics/payroll/records"))?;
     check("denied", &["Not allowed", "TOPIC_AUTHORIZATION_FAILED"]).map(drop)
@@ -197,10 +201,10 @@ fn every_node_enforces_the_acls(rig: &Rig) -> Result<()> {
             ("/topics/ledger/records", 403, &["Not allowed"]),
             ("/topics/ledger/records?format=json", 403, &["Not allowed"]),
             ("/topics/ledger/configs", 403, &["Not allowed"]),
-            ("/groups", 200, &["1 group", "billing", "orders"]),
+            ("/groups", 200, &["1 group", "billing", "orders", "only the groups"]),
             ("/groups/detail?id=billing", 200, &["orders", "is stable"]),
             ("/groups/detail?id=other", 403, &["Not allowed"]),
-            ("/transactions", 200, &["No open transactions"]),
+            ("/transactions", 200, &["No open transactions", "only the transactions"]),
             ("/reassignments", 403, &["Not allowed"]),
             ("/acls", 403, &["Not allowed"]),
             ("/brokers/2", 403, &["Not allowed"]),
@@ -226,27 +230,5 @@ fn every_node_enforces_the_acls(rig: &Rig) -> Result<()> {
         timelines += usize::from(report::timeline(&mut alice, "billing")?.is_some());
     }
     ensure!(timelines > 0, "no node has the group's timeline");
-    Ok(())
-}
-
-#[test]
-fn the_live_tail_keeps_an_opened_record() -> Result<()> {
-    let mut node = Node::new(1, &Pki::new()?, &["PLAINTEXT", "CONTROLLER"])?;
-    node.start()?;
-    fill(&node, "t", ["opened", "closed"].map(|value| (Vec::new(), Some(value.into()))))?;
-    let (browser, router) = (Browser::start()?, Router::new(vec![node.address("PLAINTEXT")]));
-    browser.open(&format!("http://{}/console/topics/t/records", node.address("admin")))?;
-    browser.click("Live tail")?;
-    browser.shows(&["Stop live tail", "closed"])?;
-    browser.click("opened")?;
-    let mut text = String::new();
-    for burst in 0..5 {
-        let value = format!("burst-{burst}");
-        let batch = Batch::of((0..45).map(|_| Record::value(&value).at(now_ms())).collect());
-        let response = router.leader("t", 0)?.try_produce(9, "t", 0, -1, batch.bytes())?;
-        success("Produce", response.error_code)?;
-        text = browser.shows(&[&value])?;
-    }
-    ensure!(text.contains("opened") && !text.contains("closed"), "{text}");
     Ok(())
 }

@@ -10,9 +10,12 @@ use maud::{Markup, html};
 use protocol_compat::ErrorCode;
 
 use super::{Rendered, Visit, page};
+use crate::form;
 use crate::format::plural;
 use crate::html::{self, badge};
-use crate::query::Query;
+use crate::query::{Query, link};
+
+const EVERYONE: &str = "User:*";
 
 /// `actions` fills the last column.
 fn table(acls: &[AccessControlEntry], actions: impl Fn(&AccessControlEntry) -> Markup) -> Markup {
@@ -51,6 +54,9 @@ pub(super) fn list(visit: &mut Visit, query: &Query) -> Rendered {
         }
         acls => acls?,
     };
+    let principal = query.get("principal");
+    let of_everyone = acls.iter().filter(|acl| acl.principal == EVERYONE).count();
+    acls.retain(|acl| principal.is_empty() || acl.principal == principal);
     acls.retain(|acl| query.matches(&[&acl.principal, &acl.resource_name]));
     acls.sort_by(|a, b| {
         let [a, b] =
@@ -66,14 +72,24 @@ pub(super) fn list(visit: &mut Visit, query: &Query) -> Rendered {
         let codes = ["type", "pattern", "operation", "permission"]
             .into_iter()
             .zip(codes.iter().map(String::as_str));
-        visit.action("acl/delete", &Vec::from_iter(names.into_iter().chain(codes)), "Delete")
+        let subjects = Vec::from_iter(names.into_iter().chain(codes));
+        visit.row_action("acl/delete", &subjects, "Delete", &acls::fields(acl).join(" "))
     };
     let body = html! {
         div.title {
             h1 { "ACLs" } span.muted { (plural(acls.len(), "ACL")) }
             div.actions { (visit.action("acl/create", &[], "Add ACLs")) }
         }
-        (html::filter(query, "Principal or resource name", &html! {}))
+        @if !principal.is_empty() {
+            p.notice {
+                "These are the ACLs of " b { (escape::line(principal)) } ". "
+                @if of_everyone > 0 && principal != EVERYONE {
+                    a href=(link(&query.path, &[("principal", EVERYONE)])) { "Those of all users" } " apply too. "
+                }
+                a href=(query.path) { "Show all ACLs" }
+            }
+        }
+        (html::filter(query, "Principal or resource name", &html! { @if !principal.is_empty() { (form::hidden("principal", principal)) } }))
         @if shown.is_empty() { (html::no_rows(query, "No ACLs", "Grant access with `kelda acl allow`.")) }
         @else { (table(shown, delete)) (pager) }
     };

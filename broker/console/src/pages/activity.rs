@@ -134,7 +134,10 @@ pub(super) fn of_group(visit: &mut Visit, group: &str, topics: BTreeSet<&String>
         1..=TOPICS_MAX => {
             collect(visit, &Series::Lag(group.to_owned(), topics.into_iter().cloned().collect())).0
         }
-        _ => return html! {},
+        0 => return html! {},
+        _ => {
+            return html! { p.notice { "A group with more than " (TOPICS_MAX) " topics has no plot." } };
+        }
     };
     html! {
         @if points.is_empty() { p.notice { "The lag has no history yet. A coordinator samples up to 1,000 groups every 15 seconds." } }

@@ -46,6 +46,11 @@ pub(super) fn overview(visit: &mut Visit, query: &Query) -> Rendered {
     let alarm = |name: &str, number: usize, tone: &str| {
         stat(name, &count(number), if number == 0 { "" } else { tone })
     };
+    for gap in &status.gaps {
+        visit.note(format!("The figures leave out {gap}"));
+    }
+    let has_reassignments = matches!(status.quorum, QuorumState::Active(_))
+        && !status.gaps.iter().any(|gap| gap.starts_with("reassignments"));
     let brokers_tone = if live.len() < status.brokers.len() { "warn" } else { "" };
     let (brokers, pager) = html::paginate(query, "page", &status.brokers);
     let headings = ["Broker", "State", "Address", "Rack", ">Leaders", ">Replicas", ">Logs", "Disk"];
@@ -56,6 +61,7 @@ pub(super) fn overview(visit: &mut Visit, query: &Query) -> Rendered {
                 h1 { "Cluster" } (badge(tone, health)) span.muted.mono { (status.cluster_id) }
             }
             (causes::banners(&status, &diagnosis))
+            (visit.notices())
             dl.stats {
                 (stat("Brokers up", &format!("{} of {}", live.len(), status.brokers.len()), brokers_tone))
                 (own("Topics", status.topics().len(), internal.chunk_by(|a, b| a.0 == b.0).count()))
@@ -63,13 +69,11 @@ pub(super) fn overview(visit: &mut Visit, query: &Query) -> Rendered {
                 (alarm("Offline", status.offline.len(), "bad"))
                 (alarm("Below min ISR", status.under_min_isr.len(), "bad"))
                 (alarm("Under-replicated", status.under_replicated.len(), "warn"))
-                (stat("Reassigning", &if is_denied { UNKNOWN.to_owned() } else { count(status.reassignments.len()) }, ""))
+                (stat("Reassigning", &if has_reassignments { count(status.reassignments.len()) } else { UNKNOWN.to_owned() }, ""))
             }
+            (visit.scope("topics"))
             @if let Some(plots) = plots { (plots) } @else {
-                p.notice {
-                    "Plots, disks and the quorum need DESCRIBE on the cluster. The figures cover \
-                     only the topics that you may describe."
-                }
+                p.notice { "Plots, disks and the quorum need DESCRIBE on the cluster." }
             }
             @if let Some(mirrors) = mirrors { (mirrors) }
             h2 { "Brokers" }
@@ -100,7 +104,10 @@ fn broker_row(status: &BrokerStatus) -> Markup {
             td { (escape::line(broker.rack.as_deref().unwrap_or(UNKNOWN))) }
             td.number { (count(status.leaders)) }
             td.number { (count(status.replicas)) }
-            td.number { (log_bytes.map_or_else(|| UNKNOWN.to_owned(), format::bytes)) }
+            td.number {
+                @if log_dirs.iter().any(|it| it.error_code != 0) { "≥ " }
+                (log_bytes.map_or_else(|| UNKNOWN.to_owned(), format::bytes))
+            }
             (disk(fullest))
         }
     }
@@ -116,7 +123,7 @@ fn disk(directory: Option<&LogDir>) -> Markup {
     html! {
         td.nowrap {
             @if let Some((it, used)) = directory.zip(directory.and_then(used)) {
-                progress.bad[it.is_full()] value=(format!("{used:.2}")) {}
+                progress.bad[it.is_full()] aria-label="Used space" value=(format!("{used:.2}")) {}
                 (format::bytes(it.usable_bytes.unwrap_or(0) as f64)) " free"
             } @else { (UNKNOWN) }
         }
@@ -159,6 +166,7 @@ pub(super) fn broker(visit: &mut Visit, query: &Query, id: &str) -> Rendered {
             div.title { h1 { a href="/console" { "Cluster" } " / Broker " (broker.id) } (badge("bad", "Fenced")) }
             p.notice.bad { "Broker " (broker.id) " is fenced: it has stopped, or lost contact with the controller." }
             (activity::of_brokers(visit, Some(broker.id)))
+            (visit.notices())
         };
         return page(format!("Broker {id}"), body);
     }
@@ -176,8 +184,9 @@ pub(super) fn broker(visit: &mut Visit, query: &Query, id: &str) -> Rendered {
                     @if directory.error_code == 0 { (badge("good", "Online")) }
                     @else { (badge("bad", &name_of(directory.error_code))) }
                 }
-                td.number { (count(directory.replicas.len())) }
-                td.number { (format::bytes(directory.log_bytes() as f64)) }
+                @for text in [count(directory.replicas.len()), format::bytes(directory.log_bytes() as f64)] {
+                    td.number { @if directory.error_code == 0 { (text) } @else { (UNKNOWN) } }
+                }
                 (disk(Some(directory)))
             }
         }
@@ -187,12 +196,15 @@ pub(super) fn broker(visit: &mut Visit, query: &Query, id: &str) -> Rendered {
             h1 { a href="/console" { "Cluster" } " / Broker " (broker.id) }
             span.muted { (escape::line(&broker.address)) }
         }
-        div id="live" data-refresh { (plots) }
-        h2 { "Log directories" }
-        @if directories.is_some() {
-            (html::table(&["Path", "State", ">Replicas", ">Logs", "Disk"], &rows))
-        } @else {
-            p.notice { "The broker does not offer DescribeLogDirs." }
+        div id="live" data-refresh {
+            (visit.notices())
+            (plots)
+            h2 { "Log directories" }
+            @if directories.is_some() {
+                (html::table(&["Path", "State", ">Replicas", ">Logs", "Disk"], &rows))
+            } @else {
+                p.notice { "The broker does not offer DescribeLogDirs." }
+            }
         }
         h2 { "Configs" }
         (configs.unwrap_or_else(|problem| html::problem(&problem)))

@@ -13,6 +13,14 @@ use crate::query::Query;
 
 /// Kafka's `ConfigSource` of a value that nobody set.
 const DEFAULT_SOURCE: i8 = 5;
+/// The configs of a topic that users change most often.
+const COMMON: [&str; 5] = [
+    "retention.ms",
+    "retention.bytes",
+    "cleanup.policy",
+    "min.insync.replicas",
+    "max.message.bytes",
+];
 
 /// A value with its unit, and then as the broker has it.
 pub(super) fn with_unit(name: &str, value: &str) -> Markup {
@@ -44,7 +52,7 @@ pub(super) fn source(entry: &ConfigEntry) -> Markup {
     }
 }
 
-/// Those that somebody set come first.
+/// The config that the filter names comes first, then the owner's own, and then the common ones.
 pub(super) fn table(
     visit: &mut Visit,
     query: &Query,
@@ -55,7 +63,10 @@ pub(super) fn table(
     }
     let mut configs = Vec::from_iter(visit.cluster.config_entries(owner)?);
     configs.retain(|(name, _)| query.matches(&[name]));
-    configs.sort_by_key(|(_, it)| (!it.is_own, it.config.source.min(DEFAULT_SOURCE)));
+    configs.sort_by_key(|(name, it)| {
+        let rank = COMMON.iter().position(|common| common == name).unwrap_or(COMMON.len());
+        (name != query.get("q").trim(), !it.is_own, rank, it.config.source.min(DEFAULT_SOURCE))
+    });
     let (shown, pager) = html::paginate(query, "page", &configs);
     let (kind, subject) = owner_parameters(owner);
     let rows = html! {
@@ -64,7 +75,7 @@ pub(super) fn table(
                 td.wrap.config { span.mono { (escape::line(name)) } small.muted { (html::prose(&entry.help)) } }
                 td.wrap { (value(name, entry)) }
                 td { (source(entry)) }
-                td.actions { @if !entry.is_read_only { (visit.action("config", &[(kind, &subject), ("name", name)], "Edit")) } }
+                td.actions { @if !entry.is_read_only { (visit.row_action("config", &[(kind, &subject), ("name", name)], "Edit", name)) } }
             }
         }
     };

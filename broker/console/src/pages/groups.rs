@@ -10,6 +10,7 @@ use kelda_client::admin::{ConfigOwner, Group, Lag, Member, Place, SHARE};
 use kelda_client::{CliError, escape, report};
 use kelda_coordinator::group::timeline::{Happening, Told};
 use maud::{Markup, html};
+use protocol_compat::system_topics;
 
 use super::{Rendered, Visit, activity, configs, page};
 use crate::format::{self, UNKNOWN, count, plural};
@@ -48,7 +49,7 @@ fn age(seconds: Option<f64>) -> String {
 /// The groups in the order of their ids, with their coordinators.
 pub(super) fn all(visit: &mut Visit) -> Vec<(ListedGroup, i32)> {
     let mut groups = Vec::new();
-    for id in visit.live_brokers() {
+    for id in visit.coordinators(&system_topics::OFFSETS, "groups") {
         let Some(response) = visit.call(id, &ListGroupsRequest::default()) else { continue };
         visit.accepts(id, response.error_code);
         groups.extend(response.groups.into_iter().map(|group| (group, id)));
@@ -103,6 +104,7 @@ fn measure(
 
 pub(super) fn list(visit: &mut Visit, query: &Query) -> Rendered {
     let mut groups = all(visit);
+    let at_least = if visit.notices.is_empty() { "" } else { "at least " };
     groups.retain(|(it, _)| query.matches(&[&it.group_id, &it.group_state, &it.group_type]));
     let (began, is_sorted) = (Instant::now(), query.get("sort") == "lag");
     let (page_range, pager) = html::page_range(query, "page", groups.len(), html::ROWS_PER_PAGE);
@@ -140,11 +142,12 @@ pub(super) fn list(visit: &mut Visit, query: &Query) -> Rendered {
         }
     };
     let body = html! {
-        div.title { h1 { "Groups" } span.muted { (plural(groups.len(), "group")) } }
+        div.title { h1 { "Groups" } span.muted { (at_least) (plural(groups.len(), "group")) } }
         (visit.notices())
-        (html::filter(query, "Group id, state or type", &html::select(query, "sort", &[("", "By id"), ("lag", "By lag")])))
+        (visit.scope("groups and topics"))
+        (html::filter(query, "Group id, state or type", &html::select(query, "sort", Some("Order"), &[("", "By id"), ("lag", "By lag")])))
         @if shown.is_empty() {
-            (html::no_rows(query, "No groups", "A group appears when a consumer joins it. Only groups that you may describe appear here."))
+            (html::no_rows(query, "No groups", "A group appears when a consumer joins it."))
         } @else {
             (html::table(&["Group", "State", "Type", "Coordinator", "Topics", ">Lag"], &rows))
             (pager)
@@ -209,12 +212,12 @@ pub(super) fn detail(visit: &mut Visit, query: &Query) -> Rendered {
                 td.wrap { (escape::line(owners.get(*place).map_or(UNKNOWN, |it| it.client.as_str()))) }
                 td.number {
                     @if let Some(offset) = lag.committed.filter(|_| lag.records() > Some(0)) {
-                        a href=(html::record_path(&place.0, (place.1, offset), &[])) title="The next record" { (count(offset)) }
+                        a href=(html::records_path(&place.0, (place.1, offset))) title="The next record" { (count(offset)) }
                     } @else { (count(lag.committed.unwrap_or(-1))) }
                 }
                 td.number { (count(lag.end.unwrap_or(-1))) }
                 td.nowrap {
-                    progress.warn max=(longest) value=(lag.records().unwrap_or(0)) {}
+                    progress.warn aria-hidden="true" max=(longest) value=(lag.records().unwrap_or(0)) {}
                     (count(lag.records().unwrap_or(-1)))
                     @if lag.lost() > 0 { " " (badge("bad", &format!("{} lost", count(lag.lost())))) }
                 }
@@ -258,6 +261,7 @@ pub(super) fn detail(visit: &mut Visit, query: &Query) -> Rendered {
             @if !group.members.is_empty() { h2 { "Members" } (members(query, &group.members)) }
             h2 { "Rebalance timeline" }
             (timeline)
+            (visit.scope("topics"))
         }
     };
     page(id, body)
@@ -285,9 +289,9 @@ fn timeline(visit: &mut Visit, query: &Query, group: &Group) -> Markup {
         Ok(json) => json,
         Err(error) => return html::problem(&error.into()),
     };
-    let events = match json.map(|json| serde_json::from_slice::<Told>(&json)) {
-        None => Vec::new(),
-        Some(Ok(timeline)) => timeline.events.into_iter().rev().collect(),
+    let (events, dropped) = match json.map(|json| serde_json::from_slice::<Told>(&json)) {
+        None => (Vec::new(), 0),
+        Some(Ok(timeline)) => (timeline.events.into_iter().rev().collect(), timeline.dropped),
         Some(Err(error)) => {
             return html::problem(&CliError::Failed(format!("invalid timeline: {error}")).into());
         }
@@ -312,5 +316,9 @@ fn timeline(visit: &mut Visit, query: &Query, group: &Group) -> Markup {
             }
         }
     };
-    html! { (html::table(&["Time", "Event", "Details"], &rows)) (pager) }
+    html! {
+        (html::table(&["Time", "Event", "Details"], &rows))
+        (pager)
+        @if dropped > 0 { p.muted { "Older events that the coordinator has dropped: " (count(dropped)) } }
+    }
 }

@@ -14,8 +14,11 @@ const PROBLEMS_MAX: usize = 3;
 /// Empty without a mirror.
 pub(super) fn overview(visit: &mut Visit) -> Markup {
     let query = Query::Status { name: None, refresh: false };
-    let all: Option<Vec<MirrorStatus>> =
-        visit.cluster.bootstrap().and_then(|it| query.ask(it)).unwrap_or_default();
+    let all = visit.cluster.bootstrap().and_then(|it| query.ask::<Vec<MirrorStatus>>(it));
+    let all = all.unwrap_or_else(|error| {
+        visit.note(format!("The mirrors are missing: {error}"));
+        None
+    });
     html! { @for it in all.iter().flatten() { (mirror(it)) } }
 }
 

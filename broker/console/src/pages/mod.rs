@@ -11,6 +11,7 @@ mod groups;
 mod mirrors;
 mod reassignments;
 mod records;
+mod save;
 mod schemas;
 mod topics;
 mod transactions;
@@ -20,13 +21,28 @@ mod visit;
 use axum::http::StatusCode;
 use maud::Markup;
 
-pub(crate) use self::visit::{Mode, Permits, Visit};
+pub(crate) use self::visit::{Mode, Permits, Rights, Visit};
 use crate::problem::Problem;
 use crate::query::Query;
 
+/// A page without its frame.
+#[derive(Clone)]
+pub(crate) struct Page {
+    pub(crate) status: StatusCode,
+    pub(crate) title: String,
+    pub(crate) body: Markup,
+}
+
+impl From<Problem> for Page {
+    fn from(problem: Problem) -> Self {
+        let body = crate::html::problem(&problem);
+        Self { status: problem.status, title: problem.title.to_owned(), body }
+    }
+}
+
 /// The content of a response.
 pub(crate) enum View {
-    Page { status: StatusCode, title: String, body: Markup },
+    Page(Page),
     Redirect(String),
     Json(String),
 }
@@ -34,7 +50,7 @@ pub(crate) enum View {
 type Rendered = Result<View, Problem>;
 
 fn page(title: impl Into<String>, body: Markup) -> Rendered {
-    Ok(View::Page { status: StatusCode::OK, title: title.into(), body })
+    Ok(View::Page(Page { status: StatusCode::OK, title: title.into(), body }))
 }
 
 /// Queries the cluster and renders a page. Blocks.

@@ -1,7 +1,7 @@
 //! The partition reassignments in progress.
 
 use kelda_client::CliError;
-use kelda_client::admin::{Place, Reassignment};
+use kelda_client::admin::{Place, Reassignment, partition_name};
 use maud::html;
 
 use super::{Rendered, Visit, page};
@@ -33,12 +33,14 @@ pub(super) fn list(visit: &mut Visit, query: &Query) -> Rendered {
                 td { (without(it, &it.removing)) }
                 td.nowrap {
                     @if let Some((copied, whole)) = progress(place, it) {
-                        progress max=(whole.max(1)) value=(copied) {}
+                        progress aria-hidden="true" max=(whole.max(1)) value=(copied) {}
                         (format::size(Some(copied))) " of " (format::size(Some(whole)))
+                        @let silent = format::list(it.adding.iter().filter(|id| !sizes.contains_key(id)));
+                        @if !silent.is_empty() { span.muted { ", without a report from broker " (silent) } }
                     } @else { (UNKNOWN) }
                 }
                 td.actions {
-                    (visit.action("reassignment/cancel", &[("topic", &place.0), ("partition", &place.1.to_string())], "Cancel"))
+                    (visit.row_action("reassignment/cancel", &[("topic", &place.0), ("partition", &place.1.to_string())], "Cancel", &partition_name(place)))
                 }
             }
         }

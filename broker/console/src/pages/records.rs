@@ -19,14 +19,14 @@ use protocol_compat::ErrorCode;
 use serde_json::json;
 
 use super::visit::{Numbers, by_broker};
-use super::{Rendered, View, Visit, page, topics};
+use super::{Rendered, View, Visit, page, save, topics};
 use crate::content::{self, preview};
 use crate::decoder::{Decoded, Decoder, Side};
 use crate::format::{self, count};
 use crate::marks::{Mark, Marks};
 use crate::problem::Problem;
 use crate::query::{Query, link};
-use crate::search::{Budget, Hit, Part, Search};
+use crate::search::{Budget, Detail, Hit, Part, Search};
 use crate::{html, record_json};
 
 const RECORDS_MAX: usize = 50;
@@ -37,6 +37,8 @@ const FETCH_BYTES: i32 = 8 << 20;
 const REMOTE_WAIT_MS: i32 = 2_000;
 /// The parameter that shows aborted and open records.
 pub(super) const UNCOMMITTED: &str = "uncommitted";
+/// The parameter that says that an earlier page of a search could not read all records.
+pub(super) const GAPS: &str = "gaps";
 const STARTS: [(&str, &str); 4] =
     [("", "Newest"), ("oldest", "Oldest"), ("offset", "From offset"), ("time", "From time")];
 
@@ -115,52 +117,40 @@ fn is_committed(query: &Query) -> Result<bool, Problem> {
     }
 }
 
+/// The partition and the offset, if the request is that of [`html::record_path`]. JSON has pages
+/// of one record instead.
+fn alone(query: &Query) -> Option<(i32, i64)> {
+    let is_alone = query.get("from") == "offset"
+        && query.get("limit") == "1"
+        && query.get("format") != "json"
+        && !query.has("cursor");
+    query.get("partition").parse().ok().zip(query.get("at").parse().ok()).filter(|_| is_alone)
+}
+
 /// One page of records.
-struct Found {
-    topic: String,
-    hits: Vec<Hit>,
+pub(super) struct Found {
+    pub(super) topic: String,
+    pub(super) hits: Vec<Hit>,
     marks: Marks,
     /// The link to the next page.
-    next: Option<String>,
+    pub(super) next: Option<String>,
     /// The share of the selected offsets that this page and those before it have covered.
     progress: f64,
     /// Whether these partitions have further records.
     has_more: bool,
     /// The cursor after the newest records.
     ends: String,
-    is_backward: bool,
+    pub(super) is_backward: bool,
     /// Whether the search ended before the page was full.
     is_partial: bool,
     /// Whether the page has a notice about records that it could not read.
-    has_gaps: bool,
+    pub(super) has_gaps: bool,
 }
 
 impl Found {
-    fn mark(&self, hit: &Hit) -> Option<Mark> {
+    pub(super) fn mark(&self, hit: &Hit) -> Option<Mark> {
         self.marks.of(hit.partition, hit.offset)
     }
-}
-
-/// One page of a file that the button Save assembles. Each notice says why the file is incomplete,
-/// or why a replay would differ from the topic.
-fn export(visit: &mut Visit, found: &Found) -> Rendered {
-    if found.hits.iter().any(|hit| found.mark(hit).is_some()) {
-        visit.note(
-            "The file has aborted or open records, which `kelda produce` would write as ordinary \
-             ones."
-                .to_owned(),
-        );
-    }
-    let records =
-        Vec::from_iter(found.hits.iter().map(|it| record_json::exported(&found.topic, it)));
-    let page = json!({
-        "records": records,
-        "next": found.next,
-        "notices": visit.notices,
-        "has_gaps": found.has_gaps,
-        "is_backward": found.is_backward,
-    });
-    Ok(View::Json(page.to_string()))
 }
 
 pub(super) fn browse(visit: &mut Visit, query: &Query, topic: &str) -> Rendered {
@@ -174,38 +164,43 @@ pub(super) fn browse(visit: &mut Visit, query: &Query, topic: &str) -> Rendered 
             let page = json!({"records": records, "next": next, "notices": visit.notices});
             return Ok(View::Json(page.to_string()));
         }
-        "export" => return export(visit, &found?),
+        "export" => return Ok(save::part(visit, &found?)),
         _ => {}
     }
-    let is_live = !query.get("live").is_empty();
+    let (is_live, is_alone) = (!query.get("live").is_empty(), alone(query).is_some());
+    let is_absent = is_alone && found.as_ref().is_ok_and(|it| it.hits.is_empty());
     let results = match found {
         Ok(found) if is_live => {
             let next = query.with(&[("since", &found.ends)]);
             list(query, &found, Some(&next))
         }
+        Ok(found) if is_alone => one_record(query, &found),
         Ok(found) => results(query, &found),
         // The form stays, so that the input can be corrected.
         Err(problem) if problem.status.as_u16() == 400 => html::problem(&problem),
         Err(problem) => return Err(problem),
     };
+    let (json, saves) =
+        (query.with(&[("format", "json")]), save::buttons(visit, query, topic, is_alone));
+    // A search that starts at one record's page covers the topic.
+    let blank = query.only(&[]);
+    let query = if is_alone { &blank } else { query };
     let kept = ["partition", "q", "where", UNCOMMITTED, "key_format", "value_format"]
         .map(|name| (name, query.get(name)));
-    // A file starts with the first page, whichever one is shown.
-    let file = query.with(&[("format", "export"), ("cursor", ""), ("skip", ""), ("limit", "")]);
     let controls = html! {
         input type="search" name="where" value=(query.get("where")) aria-label="Field filter"
             placeholder="value.customer.id = 42" spellcheck="false"
             title="Compare fields with =, !=, <, <=, >, >= or contains. Join conditions with and, or with or.";
         input name="partition" value=(query.get("partition")) placeholder="All partitions"
             aria-label="Partition";
-        (html::select(query, "from", &STARTS))
+        (html::select(query, "from", Some("Start"), &STARTS))
         input name="at" value=(query.get("at")) placeholder="17, 2h or 2026-12-17 06:21"
             aria-label="Offset or time";
         @for (side, label) in Side::BOTH.into_iter().zip(["Key", "Value"]) {
             @let labels = FORMATS.map(|(_, name)| format!("{label}: {name}"));
             @let automatic = format!("{label}: automatic");
             @let options = FORMATS.iter().zip(&labels).map(|((name, _), label)| (*name, &**label));
-            (html::select(query, format_parameter(side), &Vec::from_iter([("", &*automatic)].into_iter().chain(options))))
+            (html::select(query, format_parameter(side), Some(&format!("{label} format")), &Vec::from_iter([("", &*automatic)].into_iter().chain(options))))
         }
         (html::checkbox(query, UNCOMMITTED, "Show aborted and open"))
     };
@@ -216,16 +211,17 @@ pub(super) fn browse(visit: &mut Visit, query: &Query, topic: &str) -> Rendered 
             div.toolbar {
                 @if is_live { a.button.primary href=(link(&query.path, &kept)) { "Stop live tail" } }
                 @else {
-                    a.button href=(link(&query.path, &[&kept[..], &[("live", "1")]].concat())) {
+                    a.button data-applied href=(link(&query.path, &[&kept[..], &[("live", "1")]].concat())) {
                         "Live tail"
                     }
                 }
-                a.button href=(query.with(&[("format", "json")])) { "JSON" }
-                @if !is_live {
-                    button id="save" hidden data-save=(file) data-name={ (topic) ".jsonl" } { "Save" }
+                @if !is_absent {
+                    a.button data-applied href=(json) { "JSON" }
+                    @if !is_live { (saves) }
                 }
             }
         }
+        (save::status())
         div id="notices" { (visit.notices()) }
         (results)
     };
@@ -253,7 +249,10 @@ fn find(
     partitions.drain(..skipped);
     partitions.truncate(PARTITIONS_MAX);
     let next_skip = Some(skipped + partitions.len()).filter(|it| *it < selected);
-    let is_exact = query.get("format") == "export";
+    let alone = alone(query);
+    let shown = if alone.is_some() { Detail::Record } else { Detail::Row };
+    let detail = save::detail(query).unwrap_or(shown);
+    let is_exact = detail.is_whole();
     if selected > PARTITIONS_MAX && !is_exact {
         let effect = if query.get("live").is_empty() {
             "and merges only those by time"
@@ -264,6 +263,9 @@ fn find(
             "The browser reads {PARTITIONS_MAX} partitions at a time, {effect}. To choose them, enter a range such \
              as `100-199` as the partition."
         ));
+    }
+    if let Some(doubt) = filter.doubt() {
+        visit.note(format!("In the field filter, {doubt}."));
     }
     let remarks = visit.notices.len();
     if let Some(((_, index), _)) = partitions.iter().find(|(_, it)| it.leader.is_none()) {
@@ -304,7 +306,10 @@ fn find(
     };
     let total: f64 =
         remaining.iter().map(|(at, range)| length(range, *lowest.get(at).unwrap_or(&0))).sum();
-    let mut highest = Cursor::new();
+    if from == "offset" && !query.has("cursor") {
+        note_unreachable(visit, &remaining, &lowest, alone.is_some());
+    }
+    let mut highest = Cursor::from_iter(alone.map(|(at, offset)| (at, offset.saturating_add(1))));
     let side = if is_backward { &mut highest } else { &mut lowest };
     let resumed = parse_cursor(query.get("cursor"))?;
     if resumed.iter().any(|(at, offset)| remaining.get(at).is_some_and(|it| *offset < it.start)) {
@@ -323,7 +328,7 @@ fn find(
     let (budget, errors) = (Budget::start(), Vec::new());
     let decoder = Decoder::new(visit.registry.as_ref(), topic, formats);
     let mut search =
-        Search { remaining, is_backward, filter, decoder, limit, is_exact, budget, errors };
+        Search { remaining, is_backward, filter, decoder, limit, detail, budget, errors };
     let unread = search.remaining.clone();
     let mut marks = Marks::default();
     let hits = search.run(&mut |wanted| {
@@ -346,6 +351,10 @@ fn find(
         let detail = format!("No records could be read. {}", visit.notices.join(" "));
         return Err(CliError::Failed(detail).into());
     }
+    if alone.is_some() && !hits.is_empty() {
+        // Whatever hides other records does not matter for this one.
+        visit.notices.truncate(remarks);
+    }
     let needs_schemas =
         filter.has_conditions() || (search.is_filtered() && visit.registry.is_some());
     if let Some(failure) = &search.decoder.failure {
@@ -362,9 +371,12 @@ fn find(
                 .to_owned(),
         );
     }
+    let gaps = (GAPS, if has_gaps { "1" } else { query.get(GAPS) });
     let next = match has_more {
-        true => Some(query.with(&[("cursor", &cursor(&search.remaining, is_backward))])),
-        false => next_skip.map(|skip| query.with(&[("cursor", ""), ("skip", &skip.to_string())])),
+        true => Some(query.with(&[("cursor", &cursor(&search.remaining, is_backward)), gaps])),
+        false => {
+            next_skip.map(|skip| query.with(&[("cursor", ""), ("skip", &skip.to_string()), gaps]))
+        }
     };
     let unread =
         search.remaining.values().map(|range| length(range, 0)).sum::<f64>() / total.max(1.0);
@@ -380,6 +392,28 @@ fn find(
         ends,
         is_backward,
     })
+}
+
+/// Leaves a notice if a partition no longer has the wanted offset. For one record, also if it does
+/// not have it yet.
+fn note_unreachable(
+    visit: &mut Visit,
+    logs: &BTreeMap<i32, Range<i64>>,
+    wanted: &Cursor,
+    is_alone: bool,
+) {
+    let text = logs.iter().find_map(|(partition, Range { start, end })| match wanted.get(partition)? {
+        offset if (0..*start).contains(offset) => Some(format!(
+            "The record at offset {offset} of partition {partition} is deleted. The partition starts at offset {start}."
+        )),
+        offset if is_alone && offset >= end => {
+            Some(format!("The readable records of partition {partition} end before offset {end}."))
+        }
+        _ => None,
+    });
+    if let Some(text) = text {
+        visit.note(text);
+    }
 }
 
 /// The last stable offsets or the high watermarks. A difference between them leaves a notice.
@@ -451,9 +485,28 @@ fn fetch(
     Ok(fetched)
 }
 
+/// The page of one record never shows another one in its place.
+fn one_record(query: &Query, found: &Found) -> Markup {
+    let (partition, offset) = alone(query).unwrap_or_default();
+    html! {
+        @if found.hits.is_empty() {
+            @let hint = match found.has_gaps {
+                true => "See the notice above.",
+                false => "Compaction has removed it, its transaction was aborted, or the offset is that of a transaction marker.",
+            };
+            (html::empty(&format!("No record at offset {offset} of partition {partition}"), hint))
+        } @else { (list(query, found, None)) }
+        nav.pager { a.button href=(html::records_path(&found.topic, (partition, offset))) { "Show the records from this offset on" } }
+    }
+}
+
 fn results(query: &Query, found: &Found) -> Markup {
     let is_everything =
         matches!(query.get("from"), "" | "oldest") && !query.has("cursor") && !query.has("skip");
+    let is_narrowed =
+        !query.get("partition").is_empty() || !matches!(query.get("from"), "" | "oldest");
+    let whole =
+        query.with(&["partition", "from", "at", "cursor", "skip", GAPS].map(|name| (name, "")));
     let is_search = !query.get("q").is_empty()
         || !query.get("where").is_empty()
         || found.is_partial
@@ -472,11 +525,12 @@ fn results(query: &Query, found: &Found) -> Markup {
             nav.pager id="more" data-search=[found.next.as_ref().filter(|_| found.is_partial)] {
                 @if found.next.is_some() || is_search {
                     span role="status" {
-                        "Records found: " b { (found.hits.len()) }
+                        "Records on this page: " b { (found.hits.len()) }
                         @if is_search {
-                            " · " progress value=(format!("{:.3}", found.progress)) {}
+                            " · " progress aria-hidden="true" value=(format!("{:.3}", found.progress)) {}
                             @if found.next.is_some() { (format!("{:.0}% searched", (found.progress * 100.0).floor())) }
-                            @else if found.has_gaps { "The search has ended, but could not read all records" }
+                            @else if found.has_gaps || query.has(GAPS) { "The search has ended, but could not read all records" }
+                            @else if is_narrowed { "The search has covered only the chosen partitions and offsets. " a href=(whole) { "Search the whole topic" } }
                             @else { "The search is complete" }
                         }
                     }
@@ -538,7 +592,7 @@ fn full(part: Option<&Part>, subject: &str) -> Markup {
 fn record(query: &Query, topic: &str, hit: &Hit, mark: Option<Mark>) -> Markup {
     let (key, value) = (hit.key.as_ref(), hit.value.as_ref());
     let kept = [&formats(query)[..], &[(UNCOMMITTED, query.get(UNCOMMITTED))]].concat();
-    let alone = html::record_path(topic, (hit.partition, hit.offset), &kept);
+    let path = html::record_path(topic, (hit.partition, hit.offset), &kept);
     let size: usize = key.iter().chain(&value).map(|it| it.raw.size).sum();
     html! {
         details open[query.get("limit") == "1"] {
@@ -560,12 +614,13 @@ fn record(query: &Query, topic: &str, hit: &Hit, mark: Option<Mark>) -> Markup {
                 dt { "Value" } dd { (full(value, &Side::Value.subject(topic))) }
                 @for (name, value) in &hit.headers {
                     dt { "Header" }
-                    dd.mono { span.name { (preview(Some(name))) } ": " (preview(value.as_ref())) }
+                    dd.mono { span.name { (content::inline(Some(name))) } ": " (content::inline(value.as_ref())) }
                 }
                 @if hit.header_count > hit.headers.len() {
-                    dt {} dd.muted { "and " (count(hit.header_count - hit.headers.len())) " more" }
+                    dt {} dd.muted { "and " (count(hit.header_count - hit.headers.len())) " more. Save has all headers." }
                 }
-                dt {} dd { a href=(alone) { "Link to this record" } }
+                dt { "Offset" }
+                dd { (hit.offset) " in partition " (hit.partition) " · " a href=(path) { "Link to this record" } }
             }
         }
     }

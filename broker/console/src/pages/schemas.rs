@@ -199,12 +199,13 @@ impl Pages<'_> {
                 div.actions { (self.visit.action("schema/register", &[], "Register schema")) }
             }
             (self.visit.notices())
+            (self.visit.scope("subjects"))
             (html::filter(query, "Subject or schema id", &html::checkbox(query, "deleted", "Deleted subjects")))
             @if let Ok(id @ 0..) = query.get("q").trim().parse::<i32>() {
                 p.notice { a href=(schema_path(id, "")) { "Open the schema with id " (id) } }
             }
             @if shown.is_empty() {
-                (html::no_rows(query, "No subjects", "Register a schema with a serializer or with `kelda schema register`. Only subjects that you may describe appear here."))
+                (html::no_rows(query, "No subjects", "Register a schema with a serializer or with `kelda schema register`."))
             } @else {
                 (html::table(&["Subject", "Latest", "Format", ">Schema id"], &rows))
                 (pager)
@@ -305,6 +306,7 @@ impl Pages<'_> {
             }
             (content)
             (referrers)
+            (self.visit.scope("referring subjects"))
         };
         page(subject, body)
     }
@@ -397,6 +399,7 @@ impl Pages<'_> {
             @if !shown.is_empty() {
                 h2 { "Registered as" } (html::table(&["Subject", "Version"], &uses(shown))) (pager)
             }
+            (self.visit.scope("subjects"))
         };
         page(format!("Schema {id}"), body)
     }
@@ -414,9 +417,9 @@ impl Pages<'_> {
         let body = html! {
             div.title { (self.heading(&format!("Version {} to {}", from.version, to.version))) }
             (self.visit.notices())
-            form.toolbar action=(self.query.path) {
+            form.toolbar action=(self.query.path) autocomplete="off" {
                 input type="hidden" name="subject" value=(self.subject);
-                @for (label, name, it) in [("From version", "from", &from), ("to", "to", &to)] {
+                @for (label, name, it) in [("From version", "from", &from), ("to version", "to", &to)] {
                     label.check { (label) input type="number" min="1" name=(name) value=(it.version); }
                 }
                 button { "Compare" }

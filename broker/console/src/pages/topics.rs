@@ -16,6 +16,9 @@ use crate::query::{Query, link};
 
 type Partitions = [(Place, Partition)];
 
+const COUNTING: &str = "A number of records is a difference of offsets, so it includes transaction \
+    markers and compacted records. A dash stands for a number that not all leaders have reported.";
+
 /// Metadata does not mark every system topic as internal.
 pub(super) fn is_internal(topic: &str) -> bool {
     system_topics::rules(topic).owner.is_some()
@@ -75,6 +78,13 @@ pub(super) fn list(visit: &mut Visit, query: &Query) -> Rendered {
             let (local, remote) = sizes.insert(visit.leader_sizes(&topics.concat()));
             topics
                 .sort_by_cached_key(|topic| Reverse(total(topic, local).max(total(topic, remote))));
+            if let unknown @ 1.. = topics.iter().filter(|it| total(it, local).is_none()).count() {
+                visit.note(format!(
+                    "The order leaves out {} of unknown size. A size needs a leader of each \
+                     partition, and DESCRIBE on the cluster.",
+                    plural(unknown, "topic")
+                ));
+            }
         }
         _ => {}
     }
@@ -90,7 +100,7 @@ pub(super) fn list(visit: &mut Visit, query: &Query) -> Rendered {
                 td { (health(topic)) }
                 td.number { (count(topic.len())) }
                 td.number { (replication_factor(topic)) }
-                td.number { a href=(topic_path(name, "/records")) { (records(topic, &bounds)) } }
+                td.number { @let records = records(topic, &bounds); a href=(topic_path(name, "/records")) aria-label={ "Records of " (name) ": " (records) } { (records) } }
                 td.number { (format::size(total(topic, &sizes))) }
                 @if !remote.is_empty() { td.number { (format::size(total(topic, &remote))) } }
             }
@@ -98,7 +108,7 @@ pub(super) fn list(visit: &mut Visit, query: &Query) -> Rendered {
     };
     let orders = [("", "By name"), ("size", "By size"), ("partitions", "By partitions")];
     let controls = html! {
-        (html::select(query, "sort", &orders))
+        (html::select(query, "sort", Some("Order"), &orders))
         (html::checkbox(query, "unhealthy", "Only unhealthy"))
         (html::checkbox(query, "internal", "Internal topics"))
     };
@@ -111,14 +121,16 @@ pub(super) fn list(visit: &mut Visit, query: &Query) -> Rendered {
             div.actions { (visit.action("topic/create", &[], "Create topic")) }
         }
         (visit.notices())
+        (visit.scope("topics"))
         (html::filter(query, "Topic name", &controls))
         @if !shown.is_empty() {
             (html::table(&headings, &rows))
             (pager)
+            p.muted { (COUNTING) }
         } @else if only_unhealthy {
             (html::no_rows(query, "All topics are in sync", "Each partition has a leader and a full ISR."))
         } @else {
-            (html::no_rows(query, "No topics", "Create one with `kelda topic create NAME`. Only topics that you may describe appear here."))
+            (html::no_rows(query, "No topics", "Create one with `kelda topic create NAME`."))
         }
     };
     page("Topics", body)
@@ -141,7 +153,9 @@ pub(super) fn heading(
         div.title {
             h1 { a href="/console/topics" { "Topics" } " / " (topic) }
             (health(partitions))
-            div.actions { @for (path, label) in actions { (visit.action(path, &[("topic", topic)], label)) } }
+            @if is_internal(topic) { (badge("", "System topic")) } @else {
+                div.actions { @for (path, label) in actions { (visit.action(path, &[("topic", topic)], label)) } }
+            }
         }
         nav.tabs aria-label="Topic" {
             @for (suffix, name) in [("", "Partitions"), ("/records", "Records"), ("/traffic", "Traffic"), ("/configs", "Configs")] {
@@ -175,7 +189,7 @@ pub(super) fn partitions(visit: &mut Visit, query: &Query, topic: &str) -> Rende
                 @for offsets in &bounds { td.number { (count(*offsets.get(place).unwrap_or(&-1))) } }
                 td.number { (format::size(sizes.get(place).copied())) }
                 @if !remote.is_empty() { td.number { (format::size(remote.get(place).copied())) } }
-                td.actions { (visit.action("reassignment/start", &[("topic", topic), ("partition", &index)], "Reassign")) }
+                td.actions { (visit.row_action("reassignment/start", &[("topic", topic), ("partition", &index)], "Reassign", &format!("partition {index}"))) }
             }
         }
     };
@@ -202,7 +216,9 @@ pub(super) fn partitions(visit: &mut Visit, query: &Query, topic: &str) -> Rende
         }
         (html::table(&headings, &rows))
         (pager)
+        p.muted { (COUNTING) }
         (groups)
+        (visit.scope("groups and subjects"))
     };
     page(topic, body)
 }

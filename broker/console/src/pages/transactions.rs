@@ -2,11 +2,11 @@
 
 use kafka_protocol::messages::describe_transactions_response::TransactionState;
 use kafka_protocol::messages::{DescribeTransactionsRequest, ListTransactionsRequest};
-use kelda_client::admin::examples;
 use kelda_client::client::text;
 use kelda_client::clock::wall_clock;
 use kelda_client::escape;
 use maud::{Markup, html};
+use protocol_compat::{ErrorCode, system_topics};
 
 use super::{Rendered, Visit, page};
 use crate::format::{self, UNKNOWN, plural};
@@ -21,17 +21,20 @@ pub(super) fn list(visit: &mut Visit, query: &Query) -> Rendered {
     let request =
         ListTransactionsRequest::default().with_state_filters(OPEN_STATES.map(text).into());
     let mut open = Vec::new();
-    for id in visit.live_brokers() {
+    for id in visit.coordinators(&system_topics::TRANSACTIONS, "transactions") {
         let Some(listed) = visit.call(id, &request) else { continue };
         visit.accepts(id, listed.error_code);
         let ids = listed.transaction_states.into_iter().map(|it| it.transactional_id);
         let mut ids: Vec<_> = ids.filter(|it| query.matches(&[it])).collect();
         if ids.len() > DESCRIBED_MAX {
-            visit.note(format!("Broker {id} has too many open transactions. Use the filter."));
+            visit.note(format!("Broker {id} has too many open transactions, so the list lacks some, which may be the oldest. Use the filter."));
             ids.truncate(DESCRIBED_MAX);
         }
         let request = DescribeTransactionsRequest::default().with_transactional_ids(ids);
         let states = visit.call(id, &request).into_iter().flat_map(|it| it.transaction_states);
+        // A transaction may have ended and expired since the listing.
+        let states = states.filter(|it| it.error_code != ErrorCode::TransactionalIdNotFound.code());
+        let states = states.filter(|it| visit.accepts(id, it.error_code));
         let states = states.filter(|it| OPEN_STATES.contains(&it.transaction_state.as_str()));
         open.extend(states.map(|state| (state, id)));
     }
@@ -41,6 +44,7 @@ pub(super) fn list(visit: &mut Visit, query: &Query) -> Rendered {
         ["Transactional id", "State", ">Age", ">Timeout", "Producer", "Coordinator", "Partitions"];
     let body = html! {
         div.title { h1 { "Open transactions" } }
+        (visit.scope("transactions and topics"))
         (html::filter(query, "Transactional id", &html! {}))
         div id="live" data-refresh {
             (visit.notices())
@@ -73,7 +77,7 @@ fn row(state: &TransactionState, coordinator: i32) -> Markup {
             td.number { (format::millis(state.transaction_timeout_ms.into())) }
             td.nowrap { (state.producer_id.0) span.muted { ", epoch " (state.producer_epoch) } }
             td.nowrap { "Broker " (coordinator) }
-            td.wrap { (examples(topics)) }
+            td.wrap { (escape::line(&format::list(topics))) }
         }
     }
 }

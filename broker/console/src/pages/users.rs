@@ -19,10 +19,10 @@ pub(super) fn list(visit: &mut Visit, query: &Query) -> Rendered {
             tr {
                 td.wrap { (escape::line(&user.name)) }
                 td { (format::list(user.credentials.iter().map(|(mechanism, _)| mechanism.name()))) }
-                td { a href=(link("/console/acls", &[("q", &format!("User:{}", user.name))])) { "ACLs" } }
+                td { a href=(link("/console/acls", &[("principal", &format!("User:{}", user.name))])) aria-label={ "ACLs of " (escape::line(&user.name)) } { "ACLs" } }
                 td.actions {
-                    (visit.action("user/password", &subject, "Change password"))
-                    (visit.action("user/delete", &subject, "Delete"))
+                    (visit.row_action("user/password", &subject, "Change password", &user.name))
+                    (visit.row_action("user/delete", &subject, "Delete", &user.name))
                 }
             }
         }
@@ -55,7 +55,11 @@ pub(super) fn quotas(visit: &mut Visit, query: &Query) -> Rendered {
                 @for name in entity.names() { td { (escape::line(name.unwrap_or(UNKNOWN))) } }
                 td.mono { (escape::line(name)) }
                 td.nowrap { (configs::with_unit(name, &value.to_string())) }
-                td.actions { (visit.action("quota/set", &subject, "Edit")) (visit.action("quota/delete", &subject, "Delete")) }
+                @let row = format!("{name} of {entity}");
+                td.actions {
+                    (visit.row_action("quota/set", &subject, "Edit", &row))
+                    (visit.row_action("quota/delete", &subject, "Delete", &row))
+                }
             }
         }
     };

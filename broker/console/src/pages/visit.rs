@@ -13,8 +13,10 @@ use kelda_client::Security;
 use kelda_client::admin::{Broker, Cluster, Partition, Place, Sizes, by_topic};
 use kelda_client::client::{ClientError, name_of};
 use kelda_client::connect::{Connect, topics};
-use maud::Markup;
+use maud::{Markup, html};
+use protocol_compat::system_topics::TopicRules;
 
+use crate::format::plural;
 use crate::problem::{DENIED, Problem};
 use crate::registry::Source;
 use crate::{Permission, html};
@@ -33,6 +35,13 @@ pub(super) type Numbers = BTreeMap<Place, i64>;
 /// [`crate::Backend::check_permission`] for one user.
 pub(crate) type Permits = Box<dyn Fn(Permission<'_>) -> Result<(), String>>;
 
+/// What the ACLs mean for one user.
+pub(crate) struct Rights {
+    pub(crate) permits: Permits,
+    /// [`crate::Backend::is_restricted`].
+    pub(crate) is_restricted: bool,
+}
+
 /// What a request may do.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Mode {
@@ -49,7 +58,7 @@ pub(crate) struct Visit {
     /// The registered brokers, by id.
     pub(super) brokers: Vec<Broker>,
     pub(super) registry: Option<Source>,
-    permits: Permits,
+    rights: Rights,
     failed: BTreeSet<i32>,
     pub(super) notices: Vec<String>,
 }
@@ -59,7 +68,7 @@ impl Visit {
         bootstrap: String,
         mode: Mode,
         registry: Option<Source>,
-        permits: Permits,
+        rights: Rights,
         connect: impl Fn(&str) -> io::Result<UnixStream> + Send + Sync + 'static,
     ) -> Result<Self, Problem> {
         // The user decides when to retry a page.
@@ -84,7 +93,7 @@ impl Visit {
             cluster,
             brokers,
             registry,
-            permits,
+            rights,
             failed: BTreeSet::new(),
             notices: Vec::new(),
         })
@@ -92,13 +101,43 @@ impl Visit {
 
     /// Fails unless the user has the permission.
     pub(super) fn require(&self, permission: Permission<'_>) -> Result<(), Problem> {
-        (self.permits)(permission)
+        (self.rights.permits)(permission)
             .map_err(|it| Problem::new(StatusCode::FORBIDDEN, "Not allowed", it))
     }
 
     /// The ids of the unfenced brokers.
     pub(super) fn live_brokers(&self) -> Vec<i32> {
         self.brokers.iter().filter(|it| !it.is_fenced).map(|it| it.id).collect()
+    }
+
+    /// The brokers that may coordinate `what`, whose state is in `topic`. A broker lists only its
+    /// own, so a partition of that topic without a leader leaves a notice.
+    pub(super) fn coordinators(&mut self, topic: &TopicRules, what: &str) -> Vec<i32> {
+        let (live, name) = (self.live_brokers(), topic.name);
+        // Each page of a restricted user could log a denial.
+        let asked =
+            (!self.rights.is_restricted).then(|| self.cluster.partitions(&[name.to_owned()]));
+        if let Some(Ok(partitions)) = asked {
+            let is_offline = |it: &&Partition| it.leader.is_none_or(|id| !live.contains(&id));
+            if let offline @ 1.. = partitions.values().filter(is_offline).count() {
+                let offline = plural(offline, "partition");
+                self.note(format!(
+                    "The {what} in {offline} of `{name}` are missing, because they have no leader."
+                ));
+            }
+        } else if live.len() < self.brokers.len() {
+            self.note(format!("A broker is down, so {what} without a coordinator may be missing."));
+        }
+        live
+    }
+
+    /// Says that the page omits those of `what` that the ACLs hide, unless they hide nothing.
+    pub(super) fn scope(&self, what: &str) -> Markup {
+        html! {
+            @if self.rights.is_restricted {
+                p.muted { "This page shows and counts only the " (what) " that your ACLs let you describe." }
+            }
+        }
     }
 
     /// Sends a request to a broker, unless the broker is fenced or has failed.

@@ -15,7 +15,9 @@ use kelda_client::escape;
 use kelda_client::refusal::Refusal;
 use maud::{Markup, html};
 
-use super::{Action, PLANNED, Plan, Planned, Question, check_seen, number, required, seen};
+use super::{
+    Action, PLANNED, Plan, Planned, Question, check_seen, number, required, required_as, seen,
+};
 use crate::pages::{self, Visit};
 use crate::problem::Problem;
 use crate::query::Query;
@@ -27,6 +29,7 @@ pub(super) const ALL: &[Action] = &[
         path: "acl/create",
         title: "Add ACLs",
         subjects: &[],
+        origin: |_| "/console/acls".to_owned(),
         permit: |visit, _| visit.require(Needs::Cluster(ApiKey::CreateAcls, AclOperation::Alter)),
         form: Some(acl_form),
         plan: create_acls,
@@ -36,6 +39,7 @@ pub(super) const ALL: &[Action] = &[
         path: "acl/delete",
         title: "Delete ACL",
         subjects: &["principal", "resource", "host", "type", "pattern", "operation", "permission"],
+        origin: |_| "/console/acls".to_owned(),
         permit: |visit, _| visit.require(Needs::Cluster(ApiKey::DeleteAcls, AclOperation::Alter)),
         form: None,
         plan: delete_acl,
@@ -45,6 +49,7 @@ pub(super) const ALL: &[Action] = &[
         path: "user/create",
         title: "Create user",
         subjects: &[],
+        origin: |_| "/console/users".to_owned(),
         permit: permit_users,
         form: Some(|_, input| {
             Ok(
@@ -58,6 +63,7 @@ pub(super) const ALL: &[Action] = &[
         path: "user/password",
         title: "Change password",
         subjects: &["user"],
+        origin: |_| "/console/users".to_owned(),
         permit: permit_users,
         // The form is its own preview, so that the password is entered only once.
         form: Some(|visit, input| {
@@ -70,6 +76,7 @@ pub(super) const ALL: &[Action] = &[
         path: "user/delete",
         title: "Delete user",
         subjects: &["user"],
+        origin: |_| "/console/users".to_owned(),
         permit: permit_users,
         form: None,
         plan: delete_user,
@@ -79,6 +86,7 @@ pub(super) const ALL: &[Action] = &[
         path: "quota/set",
         title: "Set quota",
         subjects: &["user", "client", "ip", "quota"],
+        origin: |_| "/console/quotas".to_owned(),
         permit: permit_quotas,
         form: Some(quota_form),
         plan: set_quota,
@@ -88,6 +96,7 @@ pub(super) const ALL: &[Action] = &[
         path: "quota/delete",
         title: "Delete quota",
         subjects: &["user", "client", "ip", "quota"],
+        origin: |_| "/console/quotas".to_owned(),
         permit: permit_quotas,
         form: None,
         plan: delete_quota,
@@ -147,7 +156,7 @@ fn entered_acls(input: &Query) -> Result<Vec<AccessControlEntry>, Problem> {
         .ok_or_else(|| Problem::invalid("Choose a resource type and a permission."))?;
     let name = match input.get("resource") {
         "" if kind == ResourceType::Cluster => CLUSTER_NAME,
-        _ => required(input, "resource")?.trim(),
+        _ => required_as(input, "resource", "resource name")?.trim(),
     };
     let pattern =
         if input.get("prefix").is_empty() { PatternType::Literal } else { PatternType::Prefixed };
@@ -191,8 +200,11 @@ fn create_acls<'a>(visit: &mut Visit, input: &'a Query) -> Planned<'a> {
         return Err(Problem::invalid("Choose at least one operation."));
     }
     Plan::if_dangerous(input, visit.cluster.preview_acl_creation(&entries)?, move |visit| {
+        // ALTER, which this action needs, implies DESCRIBE unless an ACL denies that.
+        let filter = AclFilter { principal: Some(&entries[0].principal), ..AclFilter::ANY };
+        let before = acls::describe(visit.cluster.bootstrap()?, &filter).unwrap_or_default();
         acls::create(visit.cluster.bootstrap()?, &entries)?;
-        Done::at("/console/acls")
+        Done::unless(entries.iter().all(|it| before.contains(it)), "/console/acls")
     })
 }
 
@@ -261,7 +273,7 @@ fn change_credentials<T>(
             }
         })?;
     }
-    Ok(Done { page: "/console/users".to_owned(), warning })
+    Done::with_warning("/console/users", warning)
 }
 
 /// Sets the password of each mechanism that the user has, or of all for a new user.
@@ -352,10 +364,12 @@ fn quota_form(visit: &mut Visit, input: &Query) -> Result<Markup, Problem> {
 fn set_quota<'a>(visit: &mut Visit, input: &'a Query) -> Planned<'a> {
     let (entity, name) = quota(input)?;
     let value = entity.parse_quota(name, input.get("value")).map_err(Problem::invalid)?;
-    check_seen(input, &limit(visit, &entity, name)?)?;
+    let before = limit(visit, &entity, name)?;
+    check_seen(input, &before)?;
     let preview = visit.cluster.preview_quotas(&entity, &[(name, Some(value))])?;
     Plan::if_dangerous(input, preview, move |visit| {
-        alter_quota(visit, &entity, (name, Some(value)))
+        let done = alter_quota(visit, &entity, (name, Some(value)))?;
+        Done::unless(before == value.to_string(), done.page)
     })
 }
 

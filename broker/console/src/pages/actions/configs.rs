@@ -18,6 +18,7 @@ pub(super) const ALL: &[Action] = &[Action {
     path: "config",
     title: "Change config",
     subjects: &["topic", "group", "broker", "name"],
+    origin: origin,
     permit,
     form: Some(fields),
     plan: change,
@@ -92,6 +93,8 @@ fn change<'a>(visit: &mut Visit, input: &'a Query) -> Planned<'a> {
         text if is_sensitive => Some(text.to_owned()),
         text => Some(units::deliberate(name, text.trim()).map_err(Problem::invalid)?.to_string()),
     };
+    let own = entry.config.value.as_ref().filter(|_| entry.is_own);
+    let is_unchanged = owner == page && !is_sensitive && own == value.as_ref();
     let changes = [(name, value.as_deref())];
     let preview = visit.cluster.preview_configs(owner, &changes)?;
     if preview.is_dangerous() {
@@ -101,10 +104,17 @@ fn change<'a>(visit: &mut Visit, input: &'a Query) -> Planned<'a> {
         if is_sensitive && !is_reset { &[("value", "New value again")] } else { &[] };
     Plan::if_dangerous(input, Question::from(preview).with_secrets(secrets), move |visit| {
         visit.cluster.change_configs(owner, &[(name, value.as_deref())], false)?;
-        Done::at(match page {
-            ConfigOwner::Topic(topic) => link(&topic_path(topic, "/configs"), &[("q", name)]),
-            ConfigOwner::Group(id) => link("/console/groups/configs", &[("id", id), ("q", name)]),
-            _ => link(&format!("/console/brokers/{}", owner_parameters(page).1), &[("q", name)]),
-        })
+        Done::unless(is_unchanged, origin(input))
     })
+}
+
+/// The owner's page, with the config.
+fn origin(input: &Query) -> String {
+    let name = input.get("name");
+    match owner(input) {
+        Ok(ConfigOwner::Topic(topic)) => link(&topic_path(topic, "/configs"), &[("q", name)]),
+        Ok(ConfigOwner::Group(id)) => link("/console/groups/configs", &[("id", id), ("q", name)]),
+        Ok(ConfigOwner::Broker(id)) => link(&format!("/console/brokers/{id}"), &[("q", name)]),
+        _ => "/console".to_owned(),
+    }
 }

@@ -25,6 +25,7 @@ pub(super) const ALL: &[Action] = &[
         path: "group/reset",
         title: "Reset offsets",
         subjects: &["group"],
+        origin: |input| group_path(input.get("group")),
         permit: |visit, input| {
             visit.require(Permission::Group(
                 ApiKey::OffsetCommit,
@@ -40,6 +41,7 @@ pub(super) const ALL: &[Action] = &[
         path: "group/delete",
         title: "Delete group",
         subjects: &["group"],
+        origin: |input| group_path(input.get("group")),
         permit: |visit, input| {
             visit.require(Permission::Group(
                 ApiKey::DeleteGroups,
@@ -139,8 +141,12 @@ fn reset<'a>(visit: &mut Visit, input: &'a Query) -> Planned<'a> {
     let find = |visit: &mut Visit| new_offsets(visit, input, &group);
     let (question, offsets) = Question::about_offsets(visit, input, preview, find)?;
     Plan::confirmed(question, move |visit| {
+        let before = visit.cluster.positions(id, is_share).unwrap_or_default();
+        let is_unchanged = offsets.iter().all(|(place, offset)| before.get(place) == Some(offset));
         let rejected = visit.cluster.set_positions(id, is_share, &offsets)?;
-        let Some((place, reason)) = rejected.first() else { return Done::at(group_path(id)) };
+        let Some((place, reason)) = rejected.first() else {
+            return Done::unless(is_unchanged, group_path(id));
+        };
         let (name, all) = (partition_name(place), offsets.len());
         let done = all.saturating_sub(rejected.len());
         Err(CliError::Failed(format!("{name}: {reason} ({done} of {all} offsets are reset)"))

@@ -26,9 +26,10 @@ use maud::{Markup, html};
 
 pub(super) use self::configs::owner_parameters;
 use self::plan::{CONFIRM, PLANNED, Plan, Planned, Question};
-use super::{Rendered, View, Visit};
+use super::{Page, Rendered, View, Visit};
 use crate::problem::Problem;
-use crate::query::{AGAIN, DONE, Query, link};
+use crate::query::{AGAIN, DONE, Query, UNCHANGED, link};
+use crate::steps::STEP;
 use crate::tickets::{Claim, Done, Outcome, Tickets};
 use crate::{form, html};
 
@@ -49,6 +50,8 @@ struct Action {
     title: &'static str,
     /// The parameters that a link may set. The first names the subject.
     subjects: &'static [&'static str],
+    /// The page of the subject, to which Cancel leads.
+    origin: fn(&Query) -> String,
     /// Fails if the ACLs will deny the action, so that nobody fills in a form in vain.
     permit: fn(&Visit, &Query) -> Result<(), Problem>,
     /// Without a form, the link leads to the preview.
@@ -78,9 +81,56 @@ fn all() -> impl Iterator<Item = &'static Action> {
     lists.into_iter().flatten()
 }
 
-/// The message for the parameter `done`. A link cannot put its own words on a page.
-pub(crate) fn result_of(path: &str) -> Option<&'static str> {
-    all().find(|action| action.path == path).map(|action| action.done)
+/// What an action says if the cluster already had the requested state.
+fn unchanged(action: &Action) -> &'static str {
+    match action.path {
+        "schema/register" => {
+            "Nothing was added: this version already has the schema. The subject's latest version stays the same."
+        }
+        "acl/create" => "Nothing was added: the cluster already has these ACLs.",
+        "reassignment/start" => "Nothing was changed: the partition already has these replicas.",
+        _ => "Nothing was changed: the value was the same before.",
+    }
+}
+
+fn message(action: &Action, is_unchanged: bool, is_repeated: bool) -> Markup {
+    html! {
+        p.notice.good[!is_unchanged].warn[is_unchanged] id="done" role="status" {
+            (if is_unchanged { unchanged(action) } else { action.done })
+            @if is_repeated { " The form was sent more than once, and acted only the first time." }
+        }
+    }
+}
+
+/// The result of the action that led to a page. A link cannot put its own words there.
+pub(crate) fn outcome(query: &Query) -> Option<Markup> {
+    let action = all().find(|action| action.path == query.get(DONE))?;
+    Some(message(action, query.has(UNCHANGED), query.has(AGAIN)))
+}
+
+/// The address of a kept page of an action, or with an empty `step` of its start.
+pub(crate) fn address(input: &Query, step: &str) -> Result<String, Problem> {
+    Ok(input.only(action_of(input)?.subjects).with(&[(STEP, step)]))
+}
+
+/// Stands in for a page that is no longer kept. A new form in its place could act a second time.
+pub(crate) fn expired(query: &Query) -> Result<Page, Problem> {
+    let action = action_of(query)?;
+    let body = html! {
+        (heading(action, query))
+        div.card.action {
+            p.notice.warn role="alert" {
+                "This form has expired. If you have sent it, check its effect before you start again."
+            }
+            div.toolbar { a.button href=(address(query, "")?) { "Start again" } (cancel(action, query)) }
+        }
+    };
+    Ok(Page { status: StatusCode::GONE, title: action.title.to_owned(), body })
+}
+
+fn cancel(action: &Action, input: &Query) -> Markup {
+    let label = if action.title.starts_with("Cancel") { "Go back" } else { "Cancel" };
+    html! { a.button id="cancel" href=((action.origin)(input)) { (label) } }
 }
 
 fn action_of(input: &Query) -> Result<&'static Action, Problem> {
@@ -100,16 +150,17 @@ pub(crate) async fn claim(tickets: &Tickets, user: &str, input: &Query) -> Claim
 
 /// The response to a change that was made. `is_repeated` says that an earlier request made it.
 pub(crate) fn result(input: &Query, done: Done, is_repeated: bool) -> Rendered {
-    let (action, Done { page, warning }) = (action_of(input)?, done);
+    let (action, Done { page, warning, is_unchanged }) = (action_of(input)?, done);
     let Some(warning) = warning else {
         let separator = if page.contains('?') { '&' } else { '?' };
-        let again = if is_repeated { format!("&{AGAIN}=1") } else { String::new() };
-        return Ok(View::Redirect(format!("{page}{separator}{DONE}={}{again}", action.path)));
+        let flags = [(AGAIN, is_repeated), (UNCHANGED, is_unchanged)].into_iter();
+        let flags = String::from_iter(flags.filter(|it| it.1).map(|it| ["&", it.0, "=1"].concat()));
+        return Ok(View::Redirect(format!("{page}{separator}{DONE}={}{flags}", action.path)));
     };
     let body = html! {
         (heading(action, input))
         div.card.action {
-            (html::done(action.done, is_repeated))
+            (message(action, is_unchanged, is_repeated))
             p.notice.warn { (escape::line(&warning)) }
             div.toolbar { a.button href=(page) { "Continue" } }
         }
@@ -159,7 +210,7 @@ pub(crate) fn render(
         (visit.notices())
         form.card.action method="post" action=(input.path) { (form::hidden(TICKET, &ticket)) (content) }
     };
-    Ok(View::Page { status, title: action.title.to_owned(), body })
+    Ok(View::Page(Page { status, title: action.title.to_owned(), body }))
 }
 
 /// Only a rejection proves that a change was not made.
@@ -193,7 +244,7 @@ fn fields(
         }
         @for (name, value) in input.only(action.subjects).pairs() { (form::hidden(name, value)) }
         @if let Some(fields) = fields { (fields) }
-        div.toolbar { button.primary { (action.title) } }
+        div.toolbar { button.primary { (action.title) } (cancel(action, input)) }
     };
     Ok((problem.map_or(StatusCode::OK, |it| it.status), content))
 }
@@ -211,7 +262,7 @@ fn preview(action: &Action, input: &Query, question: &Question) -> (StatusCode, 
         }
         @for (name, value) in kept { (form::hidden(name, value)) }
         (question.fields(input))
-        div.toolbar { button.danger { (action.title) } }
+        div.toolbar { button.danger { (action.title) } (cancel(action, input)) }
     };
     (if is_answer { StatusCode::CONFLICT } else { StatusCode::OK }, content)
 }
@@ -232,12 +283,17 @@ fn check_seen(input: &Query, value: &str) -> Result<(), Problem> {
 
 /// The value of a field that must not be empty.
 fn required<'a>(input: &'a Query, name: &str) -> Result<&'a str, Problem> {
+    required_as(input, name, name)
+}
+
+/// As [`required`], for a field whose label is not its name.
+fn required_as<'a>(input: &'a Query, name: &str, label: &str) -> Result<&'a str, Problem> {
     // A string on the wire has at most this length.
     const BYTES_MAX: usize = 32_767;
     match input.get(name) {
-        "" => Err(Problem::invalid(format!("The field `{name}` is empty."))),
+        "" => Err(Problem::invalid(format!("Enter the {label}."))),
         text if text.len() > BYTES_MAX => {
-            Err(Problem::invalid(format!("The field `{name}` is too long.")))
+            Err(Problem::invalid(format!("The input for the {label} is too long.")))
         }
         text => Ok(text),
     }
@@ -250,7 +306,8 @@ fn number<T: FromStr + Default + PartialOrd>(
 ) -> Result<Option<T>, Problem> {
     let text = input.get(name).trim();
     let number = text.parse().ok().filter(|it| *it >= T::default());
-    let invalid = || Problem::invalid(format!("The field `{name}` needs a number such as `3`."));
+    let invalid =
+        || Problem::invalid(format!("The form needs a number such as `3`, not `{text:.40}`."));
     (!text.is_empty()).then(|| number.ok_or_else(invalid)).transpose()
 }
 
@@ -266,6 +323,28 @@ fn pairs<'a>(input: &'a Query, name: &str) -> Result<Vec<(&'a str, &'a str)>, Pr
 impl Visit {
     /// The link to an action, unless actions are off.
     pub(super) fn action(&self, path: &str, subjects: &[(&str, &str)], label: &str) -> Markup {
-        html! { @if self.may_act { a.button href=(link(&format!("{PREFIX}{path}"), subjects)) { (label) } } }
+        self.action_link(path, subjects, label, None)
+    }
+
+    /// As [`Self::action`], in a table. `row` tells a screen reader which of the rows it changes.
+    pub(super) fn row_action(
+        &self,
+        path: &str,
+        subjects: &[(&str, &str)],
+        label: &str,
+        row: &str,
+    ) -> Markup {
+        self.action_link(path, subjects, label, Some(format!("{label}: {}", escape::line(row))))
+    }
+
+    fn action_link(
+        &self,
+        path: &str,
+        subjects: &[(&str, &str)],
+        label: &str,
+        name: Option<String>,
+    ) -> Markup {
+        let target = link(&format!("{PREFIX}{path}"), subjects);
+        html! { @if self.may_act { a.button href=(target) aria-label=[name] { (label) } } }
     }
 }

@@ -8,7 +8,6 @@ use kelda_client::admin::{Cluster, Place};
 use kelda_client::escape;
 use maud::{Markup, html};
 
-use crate::format::count;
 use crate::pages::Visit;
 use crate::problem::Problem;
 use crate::query::Query;
@@ -18,7 +17,6 @@ use crate::{form, html};
 /// The fields of a confirmation: the name as the user entered it, and the state that was shown.
 pub(super) const CONFIRM: &str = "confirm";
 pub(super) const PLANNED: &str = "planned";
-const ROWS_MAX: usize = 20;
 
 type Offsets = BTreeMap<Place, i64>;
 pub(super) type Planned<'a> = Result<Plan<'a>, Problem>;
@@ -124,7 +122,7 @@ impl Question {
                     _ => { p.notice.bad { (html::prose(text)) } }
                 }
             }
-            @if let Some(table) = preview.table() { (excerpt(table.headings(), table.rows())) }
+            @if let Some(table) = preview.table() { (details(table.headings(), table.rows())) }
             (form::hidden(PLANNED, &format!("{}/{}", preview.seal(), write_offsets(offsets))))
             @if !secrets.is_empty() {
                 (form::row(&html! { @for (name, label) in *secrets { (form::password(name, label)) } }))
@@ -142,17 +140,12 @@ fn planned(input: &Query) -> (&str, &str) {
     input.get(PLANNED).split_once('/').unwrap_or_default()
 }
 
-/// A preview's table, with its first rows.
-fn excerpt(headings: &[&str], rows: &[Vec<String>]) -> Markup {
-    let shown = html! {
-        @for row in rows.iter().take(ROWS_MAX) {
-            tr { @for cell in row { td.wrap[cell.len() > 16] { (escape::line(cell)) } } }
-        }
+/// A preview's table, with all its rows.
+fn details(headings: &[&str], rows: &[Vec<String>]) -> Markup {
+    let rows = html! {
+        @for row in rows { tr { @for cell in row { td.wrap[cell.len() > 16] { (escape::line(cell)) } } } }
     };
-    html! {
-        (html::table(headings, &shown))
-        @if rows.len() > ROWS_MAX { p.muted { "and " (count(rows.len() - ROWS_MAX)) " more" } }
-    }
+    html::table(headings, &rows)
 }
 
 /// Writes offsets as `orders=0:17,1:4;payments=0:9`. No topic name has these separators.

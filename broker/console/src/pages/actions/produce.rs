@@ -27,6 +27,7 @@ pub(super) const ALL: &[Action] = &[Action {
     path: "topic/produce",
     title: "Produce record",
     subjects: &["topic"],
+    origin: |input| html::topic_path(input.get("topic"), "/records"),
     permit: |visit, input| {
         visit.require(Permission::Topic(
             ApiKey::Produce,

@@ -11,7 +11,8 @@ use kelda_client::refusal::check;
 use maud::Markup;
 
 use super::topics::{selected, subject};
-use super::{Action, Plan, Planned, required};
+use super::{Action, Plan, Planned, required, required_as};
+use crate::html::topic_path;
 use crate::pages::Visit;
 use crate::problem::Problem;
 use crate::query::Query;
@@ -23,6 +24,7 @@ pub(super) const ALL: &[Action] = &[
         path: "reassignment/start",
         title: "Reassign partition",
         subjects: &["topic", "partition"],
+        origin: |input| topic_path(input.get("topic"), ""),
         permit,
         form: Some(fields),
         plan: start,
@@ -32,6 +34,7 @@ pub(super) const ALL: &[Action] = &[
         path: "reassignment/cancel",
         title: "Cancel reassignment",
         subjects: &["topic", "partition"],
+        origin: |_| "/console/reassignments".to_owned(),
         permit,
         form: None,
         plan: cancel,
@@ -76,15 +79,20 @@ fn begin_preview(visit: &mut Visit, place: &Place) -> Result<Preview, Problem> {
 
 fn start<'a>(visit: &mut Visit, input: &'a Query) -> Planned<'a> {
     let ((place, current), live) = (partition(visit, input)?, visit.live_brokers());
-    let ids = required(input, "replicas")?.split([',', ' ']).filter(|it| !it.is_empty());
+    let ids =
+        required_as(input, "replicas", "brokers")?.split([',', ' ']).filter(|it| !it.is_empty());
     let is_usable = |id: &i32| live.contains(id) || current.replicas.contains(id);
     let target: Option<Vec<i32>> = ids.map(|it| it.parse().ok().filter(is_usable)).collect();
     let target = target.filter(|it| !it.is_empty() && BTreeSet::from_iter(it).len() == it.len());
     let target = target.ok_or_else(|| {
         Problem::invalid("Enter the ids of running brokers, each once, such as `1, 2, 3`.")
     })?;
+    let is_unchanged =
+        target == current.replicas && !visit.cluster.reassignments()?.contains_key(&place);
     let preview = preview_start(visit, &(place.clone(), current), &target)?;
-    Plan::confirmed(preview, move |visit| reassign(visit, place, Some(target)))
+    Plan::confirmed(preview, move |visit| {
+        Done::unless(is_unchanged, reassign(visit, place, Some(target))?.page)
+    })
 }
 
 fn preview_start(

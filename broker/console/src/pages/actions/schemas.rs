@@ -8,7 +8,7 @@ use kelda_client::registry::{Definition, Reference, Registry};
 use kelda_serdes::Format;
 use maud::{Markup, html};
 
-use super::{Action, Plan, Planned, number, pairs, required};
+use super::{Action, Plan, Planned, number, pairs, required, required_as};
 use crate::pages::{Visit, schemas};
 use crate::problem::Problem;
 use crate::query::{Query, link};
@@ -22,6 +22,7 @@ pub(super) const ALL: &[Action] = &[
         path: "schema/register",
         title: "Register schema",
         subjects: &["subject"],
+        origin: origin,
         permit: |visit, input| match entered_subject(input) {
             Ok(subject) => visit.require(Permission::Subject(AclOperation::Write, subject)),
             // The form has yet to name the subject.
@@ -35,6 +36,7 @@ pub(super) const ALL: &[Action] = &[
         path: "schema/delete",
         title: "Delete schema",
         subjects: &["subject", "version"],
+        origin: origin,
         permit: |visit, input| {
             visit.require(Permission::Subject(AclOperation::Delete, required(input, "subject")?))
         },
@@ -43,6 +45,13 @@ pub(super) const ALL: &[Action] = &[
         done: "The deletion is complete.",
     },
 ];
+
+fn origin(input: &Query) -> String {
+    match input.get("subject") {
+        "" => "/console/schemas".to_owned(),
+        subject => schemas::subject_path(subject),
+    }
+}
 
 fn open(visit: &Visit) -> Result<Registry<'static>, Problem> {
     let source = visit
@@ -83,7 +92,7 @@ fn fields(visit: &mut Visit, input: &Query) -> Result<Markup, Problem> {
 
 fn entered_subject(input: &Query) -> Result<&str, Problem> {
     match input.get("subject") {
-        "" => required(input, "new_subject").map(str::trim),
+        "" => required_as(input, "new_subject", "subject").map(str::trim),
         subject => Ok(subject),
     }
 }
@@ -103,8 +112,13 @@ fn register<'a>(visit: &mut Visit, input: &'a Query) -> Planned<'a> {
     let registry = open(visit)?;
     let preview = preview::schema_registration(&registry, subject, &definition, false);
     Plan::if_dangerous(input, preview, move |_| {
-        let version = registry.register(subject, &definition, false)?.version.to_string();
-        Done::at(link("/console/schemas/version", &[("subject", subject), ("version", &version)]))
+        let before = match registry.versions(subject, false) {
+            Err(error) if matches!(error.status(), Some(403 | 404)) => Vec::new(),
+            versions => versions?,
+        };
+        let version = registry.register(subject, &definition, false)?.version;
+        let parameters = [("subject", subject), ("version", &version.to_string())];
+        Done::unless(before.contains(&version), link("/console/schemas/version", &parameters))
     })
 }
 

@@ -12,6 +12,7 @@ use kelda_client::client::text;
 use kelda_client::refusal::check;
 use kelda_client::{time, units};
 use maud::{Markup, html};
+use protocol_compat::system_topics;
 
 use super::{Action, Plan, Planned, Question, TIMEOUT_MS, number, pairs, required};
 use crate::format::plural;
@@ -27,6 +28,7 @@ pub(super) const ALL: &[Action] = &[
         path: "topic/create",
         title: "Create topic",
         subjects: &[],
+        origin: |_| "/console/topics".to_owned(),
         permit: |visit, input| match input.get("name").trim() {
             // The form has yet to name the topic.
             "" => Ok(()),
@@ -42,6 +44,7 @@ pub(super) const ALL: &[Action] = &[
         path: "topic/partitions",
         title: "Add partitions",
         subjects: &["topic"],
+        origin: |input| topic_path(input.get("topic"), ""),
         permit: |visit, input| {
             visit.require(Permission::Topic(
                 ApiKey::CreatePartitions,
@@ -57,6 +60,7 @@ pub(super) const ALL: &[Action] = &[
         path: "topic/trim",
         title: "Delete records",
         subjects: &["topic"],
+        origin: |input| topic_path(input.get("topic"), ""),
         permit: |visit, input| {
             visit.require(Permission::Topic(
                 ApiKey::DeleteRecords,
@@ -72,6 +76,7 @@ pub(super) const ALL: &[Action] = &[
         path: "topic/delete",
         title: "Delete topic",
         subjects: &["topic"],
+        origin: |input| topic_path(input.get("topic"), ""),
         permit: |visit, input| {
             visit.require(Permission::Topic(
                 ApiKey::DeleteTopics,
@@ -210,16 +215,25 @@ fn trim<'a>(visit: &mut Visit, input: &'a Query) -> Planned<'a> {
     let (question, mut offsets) = Question::about_offsets(visit, input, preview, find)?;
     offsets.retain(|(name, _), _| name == topic);
     Plan::confirmed(question, move |visit| {
-        visit.cluster.trim(&offsets)?;
-        Done::at(topic_path(topic, ""))
+        Done::with_warning(topic_path(topic, ""), visit.cluster.trim(&offsets)?)
     })
 }
 
 fn delete<'a>(visit: &mut Visit, input: &'a Query) -> Planned<'a> {
+    let rules = system_topics::rules(input.get("topic"));
+    if rules.owner.is_some() {
+        return Err(Problem::invalid(format!(
+            "`{}` is a system topic: deleting it loses {}. The console does not do that. \
+             `kelda topic delete --help` names the option that does.",
+            rules.name, rules.deletion_loses
+        )));
+    }
     let (topic, _) = subject(visit, input)?;
     Plan::confirmed(visit.cluster.preview_topic_deletion(topic)?, move |visit| {
         let results = delete_topics(visit.cluster.bootstrap()?, &[topic.to_owned()], TIMEOUT_MS)?;
         results.iter().try_for_each(|it| check(it.error_code, it.error_message.as_deref()))?;
-        Done::at("/console/topics")
+        let warning =
+            results.iter().find_map(|it| it.error_message.as_deref().filter(|it| !it.is_empty()));
+        Done::with_warning("/console/topics", warning.map(str::to_owned))
     })
 }
