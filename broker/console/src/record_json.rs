@@ -64,7 +64,7 @@ pub(crate) fn exported(topic: &str, hit: &Hit) -> String {
                     set("_schema_id", id.into());
                 }
                 if kind == Format::Protobuf.name() {
-                    let data = part.joined.as_deref().or(part.raw.whole());
+                    let data = part.joined.as_deref().or_else(|| part.raw.whole());
                     set("_message_indexes", json!(data.and_then(message_indexes)));
                 }
                 if encoding.is_json() {

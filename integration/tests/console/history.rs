@@ -65,7 +65,8 @@ fn traffic_and_lag_outlive_the_broker_that_measured_them() -> Result<()> {
     eventually(|| {
         let body = page(&admin, "", "", 200)?;
         ensure!(
-            body.contains("lost contact with voter") && body.matches("class=\"notice").count() == 2,
+            body.contains("lost contact with voter")
+                && body.matches("class=\"notice ").count() == 2,
             "{body}"
         );
         Ok(())

@@ -28,6 +28,8 @@ impl Rig {
             ("kelda.console.actions", "loopback"),
             ("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer"),
             ("super.users", "User:ANONYMOUS"),
+            ("log.retention.check.interval.ms", "1000"),
+            ("log.initial.task.delay.ms", "0"),
             ("kelda.schema.registry.listener", &format!("127.0.0.1:{}", free_port_pair())),
         ]);
         node.start()?;

@@ -264,9 +264,6 @@ fn find(
              as `100-199` as the partition."
         ));
     }
-    if let Some(doubt) = filter.doubt() {
-        visit.note(format!("In the field filter, {doubt}."));
-    }
     let remarks = visit.notices.len();
     if let Some(((_, index), _)) = partitions.iter().find(|(_, it)| it.leader.is_none()) {
         visit.note(format!("Offline partitions, such as partition {index}, are left out."));
@@ -364,6 +361,7 @@ fn find(
     }
     search.errors.into_iter().for_each(|error| visit.note(error));
     let has_gaps = visit.notices.len() > remarks;
+    filter.doubt().into_iter().for_each(|doubt| visit.note(doubt));
     if has_more && partitions.len() > 1 && !hits.is_empty() && search.budget.is_spent() && !is_exact
     {
         visit.note(

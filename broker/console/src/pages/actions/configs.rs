@@ -18,7 +18,7 @@ pub(super) const ALL: &[Action] = &[Action {
     path: "config",
     title: "Change config",
     subjects: &["topic", "group", "broker", "name"],
-    origin: origin,
+    origin,
     permit,
     form: Some(fields),
     plan: change,

@@ -22,7 +22,7 @@ pub(super) const ALL: &[Action] = &[
         path: "schema/register",
         title: "Register schema",
         subjects: &["subject"],
-        origin: origin,
+        origin,
         permit: |visit, input| match entered_subject(input) {
             Ok(subject) => visit.require(Permission::Subject(AclOperation::Write, subject)),
             // The form has yet to name the subject.
@@ -36,7 +36,7 @@ pub(super) const ALL: &[Action] = &[
         path: "schema/delete",
         title: "Delete schema",
         subjects: &["subject", "version"],
-        origin: origin,
+        origin,
         permit: |visit, input| {
             visit.require(Permission::Subject(AclOperation::Delete, required(input, "subject")?))
         },

@@ -224,7 +224,7 @@ fn delete<'a>(visit: &mut Visit, input: &'a Query) -> Planned<'a> {
     if rules.owner.is_some() {
         return Err(Problem::invalid(format!(
             "`{}` is a system topic: deleting it loses {}. The console does not do that. \
-             `kelda topic delete --help` names the option that does.",
+             Use `kelda topic delete --allow-internal`.",
             rules.name, rules.deletion_loses
         )));
     }
