@@ -4,9 +4,6 @@ use kafka_protocol::messages::alter_share_group_offsets_request::{
     AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
 };
 use kafka_protocol::messages::delete_share_group_offsets_request::DeleteShareGroupOffsetsRequestTopic;
-use kafka_protocol::messages::offset_delete_request::{
-    OffsetDeleteRequestPartition, OffsetDeleteRequestTopic,
-};
 use kafka_protocol::messages::{self as m, GroupId, TopicName};
 use kelda_client::client::text;
 use protocol_compat::ErrorCode;
@@ -82,30 +79,24 @@ pub(super) async fn commit(client: &mut Client, group: &str, place: Place, offse
     )?)
 }
 
-/// Deletes a group, or only its offsets in the first partition of `topic`. A share group loses all
-/// of that topic.
-pub(super) async fn delete(site: &Site, group: &str, topic: Topic, is_whole: bool) {
+/// Deletes a consumer group, or a share group's offsets in `topic`. The client cannot send
+/// OffsetDelete, which has no flexible version.
+pub(super) async fn delete(site: &Site, group: &str, topic: Topic) {
     let (id, name) = (GroupId(text(group)), TopicName(text(topic)));
     eventually("offsets are not deleted", async || {
         let client = &mut site.client();
         let coordinator = client.coordinator(0, group).await?;
-        if is_whole {
+        if group != JOBS {
             let request = m::DeleteGroupsRequest::default().with_groups_names(vec![id.clone()]);
             client.call(coordinator, 2, &request).await?;
-        } else if group == JOBS {
+        } else {
             let topic =
                 DeleteShareGroupOffsetsRequestTopic::default().with_topic_name(name.clone());
             let request = m::DeleteShareGroupOffsetsRequest::default().with_group_id(id.clone());
             client.call(coordinator, 0, &request.with_topics(vec![topic])).await?;
-        } else {
-            let topic = OffsetDeleteRequestTopic::default()
-                .with_name(name.clone())
-                .with_partitions(vec![OffsetDeleteRequestPartition::default()]);
-            let request = m::OffsetDeleteRequest::default().with_group_id(id.clone());
-            client.call(coordinator, 0, &request.with_topics(vec![topic])).await?;
         }
         let left = offsets(client, group, topic).await?;
-        ensure!(left.iter().all(|it| it.0 > 0), "{group} has {left:?}");
+        ensure!(left.is_empty(), "{group} has {left:?}");
         Ok(())
     })
     .await;

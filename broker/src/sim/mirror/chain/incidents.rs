@@ -4,7 +4,7 @@ use controller::mirror::{self, GroupHome, Phase};
 
 use super::commands::{Command, Link};
 use super::contents::Contents;
-use super::topics::{self, GROUP_RESOURCE, GROUPS, Names, ORDERS, TOPIC_RESOURCE, Topic};
+use super::topics::{self, GROUP_RESOURCE, GROUPS, JOBS, Names, ORDERS, TOPIC_RESOURCE, Topic};
 use super::{Chain, groups};
 use crate::sim::checks::eventually;
 use crate::sim::random;
@@ -119,7 +119,10 @@ impl Chain {
         self.achieve(link, &Command::Wait).await;
         let image = link.copy.cluster.metadata.image();
         let readers = Vec::from_iter(GROUPS.into_iter().filter(|(group, topics)| {
-            topics.contains(&topic)
+            // The operator waits for only this link.
+            let is_own = *group == JOBS || topics.iter().all(|it| link.planned.contains(it));
+            is_own
+                && topics.contains(&topic)
                 && topics.iter().all(|it| !self.moved.contains(it))
                 && mirror::home(&image, link.name, group) == Some(GroupHome::Source)
         }));
@@ -127,10 +130,8 @@ impl Chain {
             return true;
         }
         let (group, topics) = random::pick(&readers);
-        // The operator waits for only this link.
-        let is_whole = topics.iter().all(|it| link.planned.contains(it)) && !random::one_in(3);
-        tracing::info!(group, topic, is_whole, "SIM source deletes offsets");
-        groups::delete(&link.source, group, topic, is_whole).await;
+        tracing::info!(group, topic, "SIM source deletes offsets");
+        groups::delete(&link.source, group, topic).await;
         for topic in topics {
             self.observe(topic).await;
         }
