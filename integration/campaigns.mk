@@ -116,7 +116,7 @@ sim-brokers: ## Simulate three nodes under compound faults [SEEDS]
 	KELDA_SEEDS=$(SEEDS) $(SIM_TESTS) brokers_keep --nocapture
 
 sim-tiered: ## Simulate three nodes with a faulty object store [SEEDS]
-	KELDA_SEEDS=$(SEEDS) $(SIM_TESTS) both_tiers_keep a_backlog_of_uploads --nocapture
+	KELDA_SEEDS=$(SEEDS) $(SIM_TESTS) both_tiers_keep a_backlog_of_uploads trimmed_records_leave --nocapture
 
 sim-backup: ## Simulate an operator who clones, loses and restores clusters [SEEDS]
 	KELDA_SEEDS=$(SEEDS) $(SIM_TESTS) the_bucket_keeps --nocapture

@@ -297,10 +297,11 @@ fn omission(
         return Some(NOT_ENABLED);
     }
     let (config, acls) = (core.config(), image.acls());
-    let (authorizer, is_open) = (core.shared.authorizer.as_ref()?, config.opens_without_acls());
+    let (super_users, is_open) = (config.authorizer()?.super_users, config.opens_without_acls());
     let [copy, original] = [queue, topic].map(|name| TopicAccess { name, acls, is_open });
-    let excess =
-        copy.excess_over(original, &[AclOperation::Read], |it| authorizer.is_super_user(it))?;
+    let excess = copy.excess_over(original, &[AclOperation::Read], |it| {
+        super_users.iter().any(|user| user == it)
+    })?;
     if let Some(suppressed) = ACL_WARNINGS.with(|it| it.line(monotonic())) {
         tracing::warn!(
             group,
