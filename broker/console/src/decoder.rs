@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use kelda_client::encoding::Encoding;
 pub(crate) use kelda_client::registry::Side;
 use kelda_client::registry::{RecordType, Registry};
-use kelda_serdes::{SchemaId, split_id, split_prefix};
+use kelda_serdes::{Datum, SchemaId, split_id, split_prefix};
 
 use crate::registry::{self, Source, WAIT_MAX};
 
@@ -31,6 +31,8 @@ pub(crate) struct Decoded<T> {
     pub(crate) is_plain: bool,
     /// The name of the format, and the text.
     pub(crate) json: Result<(String, T), String>,
+    /// The first field that the text lacks, because the schema does not declare it.
+    pub(crate) dropped: Option<String>,
 }
 
 #[derive(Default)]
@@ -88,7 +90,7 @@ impl Decoder {
             Some(Encoding::Schema) | None => {}
             Some(plain) => {
                 let json = plain.print(data).map(|text| (plain.name(), text));
-                return Some(Decoded { id: None, is_plain: true, json });
+                return Some(Decoded { id: None, is_plain: true, json, dropped: None });
             }
         }
         let (data, has_header) = (joined.unwrap_or(data), joined.is_some());
@@ -120,7 +122,9 @@ impl Decoder {
         if let Err(reason) = &json {
             self.first_error.get_or_insert_with(|| reason.clone());
         }
-        Some(Decoded { id, is_plain: false, json })
+        let dropped = json.as_ref().ok().and_then(|(_, it)| it.dropped.first().cloned());
+        let json = json.map(|(format, it)| (format, it.json));
+        Some(Decoded { id, is_plain: false, json, dropped })
     }
 
     fn read(
@@ -128,7 +132,7 @@ impl Decoder {
         side: Side,
         (id, subject): (i32, &str),
         payload: &[u8],
-    ) -> Result<(String, String), String> {
+    ) -> Result<(String, Datum), String> {
         let registry = self.registry.as_mut().ok_or("no schema registry is configured")?;
         let is_new = !self.requested.contains(&(side, id));
         let misses = &mut self.misses[side as usize];
@@ -160,7 +164,7 @@ impl Decoder {
         let json = schema.decode_within(payload, DECODED_BYTES_MAX);
         self.decoding += loaded.elapsed();
         let json = json.map_err(|error| format!("the data does not match the schema: {error}"))?;
-        self.last_type = Some(RecordType { schema: schema.clone(), root: json.root });
-        Ok((schema.format().name().to_owned(), json.json))
+        self.last_type = Some(RecordType { schema: schema.clone(), root: json.root.clone() });
+        Ok((schema.format().name().to_owned(), json))
     }
 }

@@ -313,9 +313,9 @@ impl Search<'_> {
         if self.detail == Detail::Exact {
             return None;
         }
-        let Decoded { id, is_plain, json } = self.decode(side, data, joined)?;
+        let Decoded { id, is_plain, json, dropped } = self.decode(side, data, joined)?;
         let json = json.map(|(format, it)| (format, Content::new(it.as_bytes(), self.share(side))));
-        Some(Decoded { id, is_plain, json })
+        Some(Decoded { id, is_plain, json, dropped })
     }
 
     /// Most hits never reach the page, so only content that is about to be cut, or to lose its

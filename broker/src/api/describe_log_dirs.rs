@@ -11,6 +11,7 @@ use kafka_protocol::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse, 
 use kelda_client::admin::Sizes;
 use kelda_client::admin::preview::{Forecast, Limits};
 use kelda_client::client::text;
+use kelda_config::topic::is_retention_paused;
 use protocol_compat::ids::{DirectoryId, PartitionIndex};
 use protocol_compat::{ErrorCode, codec};
 use storage::log::LocalRetention;
@@ -42,7 +43,10 @@ pub(crate) async fn handle(
     let wants_remote = request.unknown_tagged_fields.contains_key(&Sizes::REMOTE_TAG);
     let mut sizes: BTreeMap<DirectoryId, BTreeMap<String, Vec<DescribeLogDirsPartition>>> =
         BTreeMap::new();
-    let limits = Limits::of(&request).map(|it| LocalRetention::new(it.ms, it.bytes));
+    // While retention is paused, the next check deletes nothing, and the one after the pause is unknown.
+    let limits = Limits::of(&request)
+        .filter(|_| !is_retention_paused(core.config(), core.image().configs()));
+    let limits = limits.map(|it| LocalRetention::new(it.ms, it.bytes));
     for size in sizes_of(core, request.topics, limits).await.into_iter().flatten() {
         let remote = size.remote_bytes.filter(|_| wants_remote);
         let remote = remote.map(|it| (Sizes::REMOTE_TAG, it.to_be_bytes().to_vec().into()));

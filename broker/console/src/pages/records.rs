@@ -571,7 +571,8 @@ fn full(part: Option<&Part>, subject: &str) -> Markup {
         (content::full(part.map(Part::shown)))
         @if let Some(Decoded { is_plain: true, json, .. }) = part.and_then(|it| it.decoded.as_ref()) {
             @if let Err(reason) = json { p.muted.origin { "Not decoded: " (escape::line(reason)) } }
-        } @else if let Some(Decoded { id, json, .. }) = part.and_then(|it| it.decoded.as_ref()) {
+        } @else if let Some(Decoded { id, json, dropped, .. }) = part.and_then(|it| it.decoded.as_ref()) {
+            @if let Some(field) = dropped { p.notice.warn { "This lacks " (escape::line(field)) ", which the schema does not declare." } }
             @let schema = html! {
                 @match id {
                     Some(id) => { a href=(html::schema_path(*id, subject)) { "schema " (id) } }

@@ -58,8 +58,11 @@ pub(super) fn part(visit: &mut Visit, found: &Found) -> View {
         );
     }
     let parts = found.hits.iter().flat_map(|hit| hit.key.iter().chain(&hit.value));
-    let failure = parts.filter_map(|it| it.decoded.as_ref()).find_map(|it| it.json.as_ref().err());
-    if let Some(reason) = failure {
+    let failure = parts.filter_map(|it| it.decoded.as_ref()).find_map(|it| {
+        let dropped = it.dropped.as_ref().map(|it| format!("the schema does not declare {it}"));
+        it.json.as_ref().err().cloned().or(dropped)
+    });
+    if let Some(reason) = &failure {
         visit.note(format!("Some keys or values are not readable: {reason}"));
     }
     let lines = found.hits.iter().map(|hit| record_json::exported(&found.topic, hit));

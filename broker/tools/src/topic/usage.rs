@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use indicatif::HumanBytes;
 use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
 use kelda_client::CliError;
-use kelda_client::admin::{Cluster, Lag, Place, Reader, Sizes, examples, partition_name, partitions_of};
+use kelda_client::admin::{
+    Cluster, Lag, Place, Reader, Sizes, examples, partition_name, partitions_of,
+};
 use kelda_client::connect::{Connect, name};
 use kelda_client::consumer::{EARLIEST, EARLIEST_LOCAL, LATEST};
 use serde_json::{Value, json};
