@@ -185,7 +185,7 @@ impl ConsoleConsumer {
             }
             ended => ended,
         };
-        ended.and(printing.finish()).and_then(|()| gaps.check())
+        ended.and_then(|()| printing.finish()).and_then(|()| gaps.check())
     }
 
     /// Where a partition begins that has no offset yet.
