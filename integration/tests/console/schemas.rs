@@ -195,8 +195,7 @@ fn a_super_user_sees_everything(node: &Node) -> Result<()> {
     ] {
         assert_eq!(offsets(&admin, &cookie, "orders", query)?, expected, "{query}");
     }
-    for (filter, text) in [("value.total%3Emany", "is a number"), ("value.totl=1", "has the field")]
-    {
+    for (filter, text) in [("value.total%3Emany", "is a number"), ("key.id=1", "has the field")] {
         let path = format!("/topics/orders/records?from=oldest&where={filter}");
         contains_all(&page(&admin, &cookie, &path, 200)?, &[text])?;
     }
