@@ -64,6 +64,8 @@ pub(super) struct Condition {
     is_known: Cell<bool>,
     /// Whether a value could not be compared, because it contradicts its schema.
     has_misfit: Cell<bool>,
+    /// Whether a number, whose unit is unknown, met an operand that is a time.
+    has_count: Cell<bool>,
 }
 
 /// The condition's field and operand for one record type.
@@ -144,6 +146,7 @@ impl Condition {
             refusal: OnceCell::new(),
             is_known: Cell::new(false),
             has_misfit: Cell::new(false),
+            has_count: Cell::new(false),
         })
     }
 
@@ -183,6 +186,10 @@ impl Condition {
         if self.has_misfit.get() {
             Some(format!(
                 "The filter skipped records whose `{name:.80}` is not of its schema's type."
+            ))
+        } else if self.has_count.get() {
+            Some(format!(
+                "The filter skipped records whose `{name:.80}` is a number: give the limit as one."
             ))
         } else if typings.is_empty() || self.is_known.get() {
             None
@@ -281,6 +288,8 @@ impl Condition {
         if let Some(order) = instant.and_then(|it| it.compare(text, is_string, "")) {
             Some(order)
         } else if self.is_string {
+            let is_count = instant.is_some() && !is_string && is_number(text);
+            self.has_count.set(self.has_count.get() || is_count);
             is_string.then(|| text.cmp(&self.operand))
         } else if is_keyword(&self.operand) {
             (!is_string && text == self.operand).then_some(Ordering::Equal)

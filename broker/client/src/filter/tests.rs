@@ -196,6 +196,7 @@ fn json_may_depart_from_its_schema() {
     let schema = parse(Format::Json, JSON);
     let records = [r#"{"at":1799398800000,"extra":5}"#, "{}"].map(|it| (&schema, it.into()));
     assert_eq!(select(&records, "value.extra > 1"), "0");
+    assert!(select(&records, "value.extra > 2h").contains("`value.extra` is a number"));
     assert!(select(&records, "value.at > 2027-01-01").starts_with("The filter skipped records"));
 }
 

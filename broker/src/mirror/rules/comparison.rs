@@ -157,10 +157,9 @@ pub(crate) fn of_configs(
         causes.push(other(MIN_ISR, &theirs.to_string(), &min_isr.to_string()));
     }
     let others = theirs.others.iter().filter(|(name, value)| ours.get(*name) != Some(*value));
-    causes
-        .extend(others.map(|(name, value)| {
-            other(name, value, ours.get(name).map_or("its default", |it| it))
-        }));
+    causes.extend(
+        others.map(|(name, value)| other(name, value, ours.get(name).map_or("(default)", |it| it))),
+    );
     causes
 }
 

@@ -196,7 +196,8 @@ impl Produce {
         };
         let check_keys = |count: u64| match self.key_delimiter {
             Some(_) if count > 0 && !has_key.get() => Err(CliError::Failed(
-                "no line contains the -K delimiter, so every key is null".to_owned(),
+                "no line contains the -K delimiter: correct it, or omit -K for null keys"
+                    .to_owned(),
             )),
             _ => Ok(()),
         };

@@ -29,6 +29,12 @@ pub(super) struct Delete {
 impl Delete {
     pub(super) fn run(self, cluster: &mut Cluster, timeout_ms: i32) -> Result<(), CliError> {
         let consent = self.mode.consent();
+        if self.if_exists {
+            // Such a name is a slip, as from a list with CRLF, and its topic would stay in silence.
+            let checked =
+                self.names.iter().try_for_each(|it| controller::decide::names::validate(it));
+            checked.map_err(|why| CliError::Usage(escape::line(&why).to_string()))?;
+        }
         if !self.allow_internal {
             internal_topics::refuse_deletion(&topics(cluster.bootstrap()?, &self.names)?)?;
         }
