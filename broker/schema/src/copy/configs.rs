@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::edits::{self, Edit};
 use super::requests::{Body, has_code};
 use super::round::{Progress, Round, Step};
-use super::{Part, Reason, Sides, responses};
+use super::{Depth, Part, Reason, Sides, responses};
 use crate::api::{LEVEL, LEVELS};
 use crate::error::{NO_CONFIG, NO_SUBJECT};
 use crate::listing::segment;
@@ -64,6 +64,9 @@ impl<S: Sides> Round<'_, S> {
         let aliases = self.aliases.iter().filter(|it| state.alias(it.0).as_ref() != Some(it.1));
         let mut subjects = BTreeSet::from_iter(aliases.map(|it| it.0.clone()));
         subjects.extend(self.examined.keys().map(ToString::to_string));
+        if self.options.depth == Depth::Final {
+            subjects.extend(self.skipped.iter().map(ToString::to_string));
+        }
         let globals = ["", subject::GLOBAL].map(|it| vec![it.to_owned()]);
         for scopes in globals.into_iter().chain([contexts, Vec::from_iter(subjects)]) {
             if !scopes.is_empty() {

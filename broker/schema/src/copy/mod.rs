@@ -92,6 +92,8 @@ pub enum Depth {
     Sample,
     /// The subjects that have changed since they were [`Settled`], and a few of the others.
     News,
+    /// As [`Self::News`], and each subject's config and live versions, because no round may follow.
+    Final,
     /// Every version.
     Full,
 }

@@ -5,9 +5,11 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 use std::sync::Arc;
 
 use super::lists::latest_path;
+use super::requests::is_absent;
 use super::responses::{self, ITEMS_MAX};
 use super::round::{ENTRY_BYTES, Round, Step};
 use super::{Depth, Part, Reason, Sides};
+use crate::listing::segment;
 use crate::state::Version;
 use crate::{State, subject};
 
@@ -108,6 +110,27 @@ impl<S: Sides> Round<'_, S> {
                 let now = body.and_then(|it| responses::version(&it, name, None));
                 if now.is_ok_and(|it| Some(Latest::of(&it)) == entry.latest) {
                     round.skip(name, entry);
+                }
+                Ok(())
+            },
+        )?;
+        if self.options.depth == Depth::Final { self.find_deletions(state) } else { Ok(()) }
+    }
+
+    /// No subject stays skipped whose live versions differ from those here.
+    fn find_deletions(&mut self, state: &State) -> Step<(), S> {
+        let skipped = Vec::from_iter(self.skipped.iter().cloned());
+        self.each(
+            &skipped,
+            |name| format!("/subjects/{}/versions?deleted=false", segment(name)),
+            |round, name, body| {
+                let ours = state.versions(name).filter(|it| !it.is_deleted).map(|it| it.number);
+                let theirs = match body.and_then(|it| responses::numbers(&it)) {
+                    Err(reason) if is_absent(&reason) => Ok(Vec::new()),
+                    other => other,
+                };
+                if !theirs.is_ok_and(|it| it.into_iter().eq(ours)) {
+                    round.skipped.remove(name);
                 }
                 Ok(())
             },

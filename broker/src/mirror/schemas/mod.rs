@@ -113,7 +113,7 @@ pub(super) async fn run(core: Rc<Core>, link: Rc<LocalLink>) {
         }
         if file.is_some() && wait.is_zero() {
             is_asked = false;
-            copy(&core, &link).await;
+            copy(&core, &link, Depth::News).await;
             continue;
         }
         tokio::select! {
@@ -125,14 +125,14 @@ pub(super) async fn run(core: Rc<Core>, link: Rc<LocalLink>) {
 
 /// Runs a round that begins after this call, and publishes its result. `None` if the link has
 /// changed meanwhile, or a promotion has taken the turn.
-async fn copy(core: &Core, link: &LocalLink) -> Option<Vec<Difference>> {
+async fn copy(core: &Core, link: &LocalLink, depth: Depth) -> Option<Vec<Difference>> {
     let schemas = &link.source.schemas;
     let _turn = tasks::idle(schemas.turn.lock()).await;
     let (file, definition, start) = (due(core, link)?, link.definition(), monotonic());
     let (verification, depth, settled) = {
         let known = lock(&schemas.known);
         let verification = definition.verification.or(known.verification);
-        let depth = if verification == known.verified { Depth::News } else { Depth::Full };
+        let depth = if verification == known.verified { depth } else { Depth::Full };
         (verification, depth, known.settled.clone().filter(|it| it.0 == file).map(|it| it.1))
     };
     // The promotion's round would have to repeat the work of a longer one.

@@ -3,6 +3,7 @@
 use std::rc::Rc;
 
 use controller::mirror::{Cause, Difference, Phase, Severity};
+use kelda_schema::copy::Depth;
 use protocol_compat::system_topics::SCHEMAS;
 
 use crate::core::Core;
@@ -26,7 +27,7 @@ pub(in crate::mirror) async fn find_losses(
         return of_topic(core, link, phase).await;
     }
     link.source.schemas.urgent.notify_waiters();
-    let mut losses = super::copy(core, link)
+    let mut losses = super::copy(core, link, Depth::Final)
         .await
         .ok_or_else(|| Wait::Reported(Cause::StaleSchemas.to_string()))?;
     losses.retain(|it| it.cause.severity() == Severity::Loss);

@@ -158,6 +158,18 @@ fn the_unchanged_subjects_take_turns_and_a_verification_reads_all() {
 }
 
 #[test]
+fn the_final_round_finds_a_config_and_a_deletion_out_of_turn() {
+    let mut pair = with_subjects(150, None);
+    pair.source.register("s98", &record("s98", 1));
+    pair.assert_copies();
+    pair.source.call("PUT /config/s99", &json!({"compatibility": "FULL"}));
+    pair.source.send("DELETE /subjects/s98/versions/1");
+    pair.run(&options(Depth::Final));
+    assert_eq!(pair.copy.send("GET /config/s99")["compatibilityLevel"], "FULL");
+    assert_eq!(pair.copy.send("GET /subjects/s98/versions"), json!([2]));
+}
+
+#[test]
 fn an_alias_is_copied() {
     let mut pair = with_subjects(1, None);
     pair.source.call("PUT /config/old", &json!({"alias": "s0"}));
