@@ -302,7 +302,7 @@ impl Pass<'_> {
                 .iter()
                 .filter_map(|name| Some((Arc::clone(name), self.topics.get(name)?.1.phase)));
             let (mut theirs, home) = (Vec::from_iter(own), self.local.home(&group.id));
-            let local = match home {
+            let mut local = match home {
                 None if theirs.is_empty() => continue,
                 Some(GroupHome::Here) if !is_full => continue,
                 Some(GroupHome::Source) if theirs.is_empty() && !group.is_listed => {
@@ -321,12 +321,15 @@ impl Pass<'_> {
                 _ => self.local.describe(&group.id).await?,
             };
             if home.is_none() {
-                // Offsets from before a resync must follow too, once the source has some.
-                let only_here = local.topics.difference(&group.topics);
-                theirs.extend(only_here.filter_map(|name| {
-                    let phase = self.topics.get(name)?.1.phase;
-                    phase.is_copying().then(|| (Arc::clone(name), phase))
-                }));
+                // Offsets from before a resync must follow too, once the source has some. In a copy
+                // that has had no resync, this cluster's clients have committed them.
+                for name in local.topics.difference(&group.topics) {
+                    match self.topics.get(name).map(|it| &it.1).filter(|it| it.phase.is_copying()) {
+                        Some(it) if it.epoch == it.first_epoch => local.is_settled = true,
+                        Some(it) => theirs.push((Arc::clone(name), it.phase)),
+                        None => {}
+                    }
+                }
             }
             let is_taken =
                 mirror::group(&image, &group.id).is_some_and(|it| it.0 != self.link.name);

@@ -33,6 +33,21 @@ fn a_deleted_group_and_deleted_offsets_are_deleted_here_too() {
 }
 
 #[test]
+fn offsets_that_were_committed_here_outlast_a_namesake_at_the_source() {
+    let (source, mirror) = pair(&["orders", "payments"]);
+    for topic in ["orders", "payments"] {
+        write(&source, topic, &["a", "b"]);
+    }
+    mirror.run("mirror create old");
+    mirror.await_copy();
+    commit(&mirror.router(), "etl", [(first_of("orders"), 2)]);
+    commit(&source.router(), "etl", [(first_of("payments"), 1)]);
+    mirror.run("mirror status old --wait");
+    let said = mirror.run("group describe etl");
+    assert!(said.contains("orders") && said.contains("payments"), "{said}");
+}
+
+#[test]
 fn offsets_that_only_one_side_has_need_consent() {
     let (source, mirror) = pair(&["orders"]);
     write(&source, "orders", &["a", "b"]);
