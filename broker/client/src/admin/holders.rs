@@ -10,6 +10,9 @@ use crate::error::CliError;
 
 type Held = BTreeMap<String, BTreeSet<String>>;
 
+/// A classic group shows neither subscriptions nor assignments in these states.
+const REBALANCING: [&str; 2] = ["PreparingRebalance", "CompletingRebalance"];
+
 impl Listed {
     /// The groups that keep their positions as committed offsets.
     pub(super) fn ids_with_offsets<'a>(groups: &[&'a Self]) -> Vec<&'a str> {
@@ -43,9 +46,12 @@ impl Group {
         Listed { id, kind: self.kind.to_owned(), state, protocol_type: self.protocol_type.clone() }
     }
 
-    pub(super) fn held_topics(&self) -> BTreeSet<String> {
+    /// `None` if a rebalance hides them.
+    pub(super) fn held_topics(&self) -> Option<BTreeSet<String>> {
+        let is_hidden =
+            self.listed().consumes_whole_topics() && REBALANCING.contains(&self.state.as_str());
         let places = self.members.iter().flat_map(|member| &member.partitions);
-        places.map(|(topic, _)| topic.clone()).collect()
+        (!is_hidden).then(|| places.map(|(topic, _)| topic.clone()).collect())
     }
 }
 
@@ -61,7 +67,8 @@ impl Cluster {
             if !held.contains_key(&group.id) {
                 match self.describe(&group.id) {
                     Ok(it) => {
-                        _ = held.insert(group.id.clone(), it.unwrap_or_default().held_topics())
+                        let topics = it.unwrap_or_default().held_topics();
+                        held.extend(topics.map(|topics| (group.id.clone(), topics)));
                     }
                     Err(CliError::TimedOut(_)) => break,
                     Err(_) => {}
@@ -83,6 +90,7 @@ impl Cluster {
                 if kind == "classic" {
                     let request = DescribeGroupsRequest::default().with_groups(ids);
                     let found = self.call(&address, &request)?.groups.into_iter();
+                    let found = found.filter(|it| !REBALANCING.contains(&it.group_state.as_str()));
                     held.extend(found.filter(|it| it.error_code == 0).map(|group| {
                         let places =
                             group.members.iter().flat_map(|it| assigned(&it.member_assignment));

@@ -107,7 +107,7 @@ impl Lags {
 impl Cluster {
     /// The lag in each partition that a group consumes.
     pub fn lags(&mut self, group: &Group) -> Result<Lags, CliError> {
-        self.lags_of(&group.listed(), Some(group.held_topics()))
+        self.lags_of(&group.listed(), group.held_topics())
     }
 
     /// As [`Cluster::lags`], for a group that was not described.

@@ -155,7 +155,7 @@ fn check_whole<'a>(groups: impl Iterator<Item = (&'a String, &'a Lags)>) -> Resu
         return Ok(());
     }
     Err(CliError::Incomplete(format!(
-        "the lag of {} omits partitions that have no leader, or topics that you may not describe",
+        "the lag of {} omits partitions that have no leader, or topics that you may not describe or that a rebalance hides",
         escape::line(&partial)
     )))
 }
