@@ -24,12 +24,15 @@ pub(super) async fn describe(
     let epochs = vec![EpochEntry { epoch: LeaderEpoch(0), start_offset: start }];
     let mut segment = Segment::new(id, start, start, 0, -1, epochs);
     (segment.state, segment.event_timestamp) = (State::DeleteStarted, draft.now.0);
+    // The catalog rejects a rewrite that ends before its first record.
+    let first = segment.first_offset();
+    segment.end_offset = first;
     let Some(size) = size else { return Ok(Some(segment)) };
     // Replicas roll at different offsets, so the next segment's start does not bound this one.
     let key = layout::key(store.prefix(), &draft.name, &segment, Kind::Log);
     let tail = store.get(&key, Some(size.saturating_sub(TAIL_BYTES)..size)).await;
     let tail = intact(tail.map_err(Error::from), &mut Vec::new())?;
-    Ok(tail.and_then(|it| last_offset(&it)).filter(|last| *last >= start).map(|last| {
+    Ok(tail.and_then(|it| last_offset(&it)).filter(|last| *last >= first).map(|last| {
         segment.end_offset = last;
         segment
     }))
