@@ -1,11 +1,13 @@
 //! Replaces a remote segment that the log start divides with one that lacks the trimmed records.
 
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use controller::stated::Files;
 use kelda_objects::{ErrorKind, Payload, PutMode};
 use kelda_tiered::rules::{Tiers, may_delete};
 use kelda_tiered::{Manifest, Record, Segment, SegmentId, layout};
@@ -53,7 +55,9 @@ pub(super) fn start_if_due(handle: &Handle, tiered: &Rc<Tiered>) -> Result<(), E
     let known = schedule.next.get().filter(|(id, _)| *id == old.id);
     let due = known.map_or_else(|| now + delay(handle), |(_, due)| due);
     schedule.next.set(Some((old.id, due)));
-    if due > now || upload::check(handle).is_err() {
+    // A leader of an earlier release would take an unfinished rewrite for abandoned, and delete it.
+    let are_upgraded = || Files::new(&handle.core.image(), &BTreeMap::new()).are_all_known();
+    if due > now || upload::check(handle).is_err() || !are_upgraded() {
         return Ok(());
     }
     let Some(new) = old.rewritten(start, Uuid::new_v4()) else { return Ok(()) };

@@ -282,6 +282,7 @@ fn produce_checks_its_files_before_it_creates_or_sends_anything() -> Result<()> 
     shell.says(2, &format!("produce {topic} a.jsonl"), "pass --lines")?;
     shell.says(2, &format!("produce {topic} -K : /dev/null"), "pass --lines")?;
     shell.says(1, &format!("produce {absent} -K : --lines a.jsonl"), "no line contains")?;
+    shell.says(2, "topic delete a,b --if-exists", "Topic name is invalid")?;
     shell.says(0, &format!("produce {topic} --whole-files a.jsonl"), "produced 1 record")?;
     shell.says(0, &format!("produce {topic} --lines a.jsonl"), "produced 2 records")?;
     let strict = shell.topic("-c cleanup.policy=compact -c max.message.bytes=1KiB")?;
