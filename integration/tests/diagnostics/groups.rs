@@ -1,7 +1,7 @@
 //! `kelda group lag`, `timeline` and `list`.
 
 use anyhow::{Context, Result, ensure};
-use integration::harness::{Broker, Cluster, eventually};
+use integration::harness::{Broker, Cluster, eventually, retry_write};
 use integration::load::commit;
 use integration::wire::batch::{Batch, Record, now_ms};
 use integration::wire::create_named;
@@ -83,7 +83,7 @@ fn lag_counts_partitions_without_a_commit_or_says_that_it_is_partial() -> Result
         let response = router.coordinator(0, "stuck")?.try_call(1, &heartbeat)?;
         success("ConsumerGroupHeartbeat", response.error_code)
     })?;
-    eventually(|| router.commit("manual", "t", 3))?;
+    retry_write(|| router.commit("manual", "t", 3))?;
 
     let all = run(1, "group lag --json")?;
     let totals = |at: usize| all.json().map(|it| json!([it[at]["lag"], it[at]["is_complete"]]));
