@@ -64,13 +64,13 @@ fn lag_counts_partitions_without_a_commit_or_says_that_it_is_partial() -> Result
         ("offsets.topic.replication.factor", "1"),
         ("offsets.topic.num.partitions", "3"),
     ]);
-    let router = Router::new(cluster.nodes.iter().map(|it| it.address().to_string()).collect());
+    let router = Router::new(cluster.nodes.iter().map(|it| it.address()).collect());
     router.create("t", &[&[1], &[2], &[3]], &[])?;
     for index in 0..3 {
         let records = vec![Record::value("v").at(now_ms() - HOUR_MS); 10];
         produce(&router, "t", index, &Batch::of(records).bytes())?;
     }
-    let addresses = [1, 2, 3].map(|id| cluster.node(id).address().to_string());
+    let addresses = [1, 2, 3].map(|id| cluster.node(id).address());
     let run = |node: usize, line: &str| kelda(&format!("{line} -b {}", addresses[node - 1]));
     assert_eq!(run(1, "topic trim t --before-offset 2 --execute")?.code, 0);
     let heartbeat = ConsumerGroupHeartbeatRequest::default()

@@ -502,8 +502,10 @@ fn a_dry_run_without_a_quorum_says_what_it_could_not_do() -> Result<()> {
         ensure!(warnings.contains("groups that consume there were not checked"), "{warnings}");
         Ok(())
     })?;
+    // A dry run writes nothing, so it may be repeated after any error.
+    let dry_run = "topic create u --dry-run --timeout 1";
     eventually(|| {
-        let (code, _, errors) = rig.script("topic create u --dry-run --timeout 1")?;
+        let (code, _, errors) = rig.script(dry_run)?;
         ensure!(code == 5 && errors.contains("the controller quorum behind it"), "{errors}");
         Ok(())
     })

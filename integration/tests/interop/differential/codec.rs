@@ -3,13 +3,14 @@
 use anyhow::{Context, Result, ensure};
 use bytes::{Buf, BufMut};
 use protocol_compat::ids::{Uuid, from_base64, to_base64};
+use protocol_compat::private_tags::{HIDDEN_TOPICS, LINEAGE, PrivateTag};
 use serde_json::{Map, Value};
 
 use super::records;
 use super::schema::{Field, Type};
 
-/// The history of the quorum, which Kelda adds to Raft messages and Kafka ignores.
-const LINEAGE_TAG: u64 = 19_269;
+/// The fields that Kelda sends without being asked, and that Kafka and its clients ignore.
+const PRIVATE_TAGS: [PrivateTag; 2] = [LINEAGE, HIDDEN_TOPICS];
 
 /// The encoding of one API version.
 #[derive(Clone, Copy)]
@@ -101,7 +102,7 @@ impl Format {
         }
         for _ in 0..if self.flexible { get_uvarint(input)? } else { 0 } {
             let (tag, size) = (get_uvarint(input)?, get_uvarint(input)?);
-            if tag == LINEAGE_TAG {
+            if PRIVATE_TAGS.iter().any(|it| u64::try_from(it.number) == Ok(tag)) {
                 take(input, size.try_into()?)?;
                 continue;
             }
