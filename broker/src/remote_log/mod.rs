@@ -21,7 +21,7 @@
 //!   and then the other objects, and appends DELETE_SEGMENT_FINISHED. The objects stay for the
 //!   backup's retention after the first record.
 //! - **A rewrite** is the upload of a remote segment without its trimmed records, under a new id. The
-//!   leader reads it back before it puts the manifest, and deletes the original once it is finished.
+//!   leader reads it back before it puts the manifest, and starts the original's deletion as it finishes.
 //! - **A crash or a leader change** leaves segments in a STARTED state. The next leader completes the
 //!   deletions. It deletes an unfinished upload only once other segments hold its offsets, because
 //!   the former leader may still finish it. It deletes such objects twice, to remove late puts too.

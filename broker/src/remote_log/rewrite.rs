@@ -99,7 +99,7 @@ async fn run(handle: &Handle, tiered: &Tiered, old: &Segment, new: Segment) -> R
         let _ = deletion::delete(core, storage, name, &new).await;
         return Err(error);
     }
-    upload::finish(handle, tiered, &new).await.then_some(()).ok_or(Error::Cancelled)
+    upload::finish(handle, tiered, &new, Some(old)).await.then_some(()).ok_or(Error::Cancelled)
 }
 
 /// The first batches that stay, without the records below `first`. The cursor ends after them.

@@ -115,7 +115,7 @@ async fn upload_all(handle: &Handle, tiered: &Tiered, segments: Vec<SealedSegmen
         let ready = uploads.iter().take_while(|it| it.is_stored && !is_cancelled.get()).count();
         let (ready, abandoned) = uploads.split_at(ready);
         let ready = Vec::from_iter(ready.iter().filter_map(|it| it.started.clone()));
-        if !finish(handle, tiered, &ready).await || !abandoned.is_empty() {
+        if !finish(handle, tiered, &ready, None).await || !abandoned.is_empty() {
             is_cancelled.set(true);
         }
         // No COPY_SEGMENT_FINISHED was sent for these, so no replica can rely on their objects.
@@ -129,11 +129,20 @@ async fn upload_all(handle: &Handle, tiered: &Tiered, segments: Vec<SealedSegmen
 }
 
 /// Appends COPY_SEGMENT_FINISHED. Returns false if that was cancelled, with an unknown outcome.
-pub(super) async fn finish(handle: &Handle, tiered: &Tiered, segments: &[Segment]) -> bool {
+///
+/// The same batch starts the deletion of a rewrite's `original`. Kafka keeps one finished segment
+/// for each start offset, so it would never delete the objects of the other.
+pub(super) async fn finish(
+    handle: &Handle,
+    tiered: &Tiered,
+    segments: &[Segment],
+    original: Option<&Segment>,
+) -> bool {
     let Handle { core, storage, name, .. } = handle;
     let append = async || {
         check(handle)?;
-        let records = deletion::updates(core, name, segments.iter(), State::CopyFinished);
+        let mut records = deletion::updates(core, name, segments.iter(), State::CopyFinished);
+        records.extend(deletion::updates(core, name, original.into_iter(), State::DeleteStarted));
         metadata::append(core, storage, name, &records).await?;
         tiered.publish_remote_end(handle)
     };

@@ -258,6 +258,15 @@ fn each_broker_serves_and_deletes_what_the_other_uploaded() -> Result<()> {
     assert_eq!(offset(&mut broker.connect(), TIMES, MAX_TIMESTAMP)?, 31);
     committed.extend(write(&broker, 100)?);
     delete_records(&broker, &store, 15)?;
+    // Kafka must also serve and delete a segment that Kelda has rewritten, which is not compressed.
+    eventually(|| {
+        let objects = store.objects().into_iter();
+        let own = objects.filter(|it| it.to_string_lossy().contains("/cluster/times-"));
+        let mut contents = own.filter_map(|it| std::fs::read(it).ok());
+        let first = super::tiers::value(15);
+        ensure!(contents.any(|it| String::from_utf8_lossy(&it).contains(&first)), "no rewrite");
+        Ok(())
+    })?;
 
     changed.extend(hand_over(&mut broker, Kind::Kafka)?);
     committed.extend(write(&broker, 150)?);
