@@ -68,15 +68,6 @@ pub(crate) async fn find_ranges(core: &Rc<Core>, ranges: &mut Ranges) {
     }
 }
 
-/// The high watermarks that a leader reports for the partitions of the sorted `positions`.
-pub(crate) async fn high_watermarks(
-    core: &Rc<Core>,
-    leader: BrokerId,
-    positions: &[Position],
-) -> Vec<Position> {
-    offsets(core, leader, positions, LATEST).await
-}
-
 /// What a consumer's ListOffsets returns for the partitions of the sorted `positions`.
 pub(crate) async fn offsets(
     core: &Rc<Core>,
@@ -112,7 +103,7 @@ pub(crate) async fn high_watermark(
     let image = core.image();
     let topic = image.topics().by_id(topic)?;
     let position = (Arc::clone(topic.name()), index, Offset(0));
-    Some(high_watermarks(core, topic.partition(index)?.leader?, &[position]).await.first()?.2.0)
+    Some(offsets(core, topic.partition(index)?.leader?, &[position], LATEST).await.first()?.2.0)
 }
 
 /// The timestamps of the batches at the sorted `positions`, from a local replica or the leader.

@@ -32,9 +32,13 @@ pub(super) enum Error {
     Cancelled,
 }
 
+pub(super) fn damaged_object(key: &str, reason: impl Display) -> kelda_objects::Error {
+    kelda_objects::Error::new(ErrorKind::Corrupt, key, format!("is damaged: {reason}"))
+}
+
 impl Error {
     pub(super) fn damaged(key: &str, reason: impl Display) -> Self {
-        kelda_objects::Error::new(ErrorKind::Corrupt, key, format!("is damaged: {reason}")).into()
+        damaged_object(key, reason).into()
     }
 
     /// Whether the error is likely to end without an operator.

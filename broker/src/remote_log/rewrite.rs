@@ -8,13 +8,13 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use controller::stated::Files;
-use kelda_objects::{ErrorKind, Payload, PutMode};
+use kelda_objects::{Payload, PutMode};
 use kelda_tiered::rules::{Tiers, may_delete};
 use kelda_tiered::{Manifest, Record, Segment, SegmentId, layout};
 use protocol_compat::ids::{Offset, Uuid};
 use storage::log::{TRIM_PASSES, records_from};
 
-use super::error::Error;
+use super::error::{Error, damaged_object};
 use super::handle::Handle;
 use super::read::segment::Cursor;
 use super::replicas::{Tiered, report};
@@ -143,9 +143,8 @@ fn payload(handle: &Handle, old: &Cursor, head: Bytes, size: u32) -> Payload {
                 return Ok(first);
             }
             let stored = store.get(&key, Some(manifest.object_range(start..end))).await?;
-            let tail = manifest.decompress(start..end, stored).map_err(|error| {
-                kelda_objects::Error::new(ErrorKind::Corrupt, &key, format!("is damaged: {error}"))
-            })?;
+            let tail = manifest.decompress(start..end, stored);
+            let tail = tail.map_err(|error| damaged_object(&key, error))?;
             Ok(if first.is_empty() { tail } else { [first, tail].concat().into() })
         }
     })
