@@ -34,13 +34,17 @@ pub(super) struct Schedule {
     is_running: Cell<bool>,
 }
 
-/// Further trims often take the whole segment meanwhile. The original stays for the backup's
-/// retention, so a delay of that time keeps at most two copies in the store.
+/// Further trims often take the whole segment meanwhile.
 fn delay(handle: &Handle) -> Duration {
-    let passes_ms = handle.core.config().log_retention_check_interval_ms;
+    let interval_ms = handle.core.config().log_retention_check_interval_ms;
+    Duration::from_millis(interval_ms.saturating_mul(TRIM_PASSES.into()).min(1 << 40))
+}
+
+/// An original stays for the backup's retention, so rewrites that far apart keep at most two copies
+/// in the store. The segment's own time counts, because a restart must not begin this wait anew.
+fn is_recent(handle: &Handle, segment: &Segment) -> bool {
     let retention_ms = u64::try_from(handle.storage.backup_retention_ms()).unwrap_or(0);
-    let ms = passes_ms.saturating_mul(TRIM_PASSES.into()).max(retention_ms);
-    Duration::from_millis(ms.min(1 << 40))
+    handle.core.wall_clock().0.abs_diff(segment.event_timestamp) < retention_ms
 }
 
 /// Notes the segment that the log start divides, and lets a leader rewrite it when that is due.
@@ -57,7 +61,7 @@ pub(super) fn start_if_due(handle: &Handle, tiered: &Rc<Tiered>) -> Result<(), E
     schedule.next.set(Some((old.id, due)));
     // A leader of an earlier release would take an unfinished rewrite for abandoned, and delete it.
     let are_upgraded = || Files::new(&handle.core.image(), &BTreeMap::new()).are_all_known();
-    if due > now || upload::check(handle).is_err() || !are_upgraded() {
+    if due > now || is_recent(handle, &old) || upload::check(handle).is_err() || !are_upgraded() {
         return Ok(());
     }
     let Some(new) = old.rewritten(start, Uuid::new_v4()) else { return Ok(()) };
