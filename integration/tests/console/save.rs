@@ -29,7 +29,9 @@ fn a_saved_file_is_an_exact_copy_or_says_what_it_lacks() -> Result<()> {
     node.wait_until_started()?;
     let (admin, address) = (node.address("admin"), node.address("PLAINTEXT"));
     let kelda = |words: &str, input: &[u8]| run(&format!("kelda {words} -b {address}"), input);
-    retry_write(|| Router::new(vec![address.clone()]).create("split", &[&[1], &[2]], &[]))?;
+    for topic in ["split", "__consumer_offsets"] {
+        retry_write(|| Router::new(vec![address.clone()]).create(topic, &[&[1], &[2]], &[]))?;
+    }
     kelda("produce split -p 0", b"online\n")?;
     kelda("produce split -p 1", b"offline\n")?;
     retry_write(|| Router::new(vec![address.clone()]).commit("g", "split", 0))?;
