@@ -2,14 +2,17 @@
 
 use std::rc::Rc;
 
-use controller::mirror::Phase;
+use controller::mirror::{Cause, Phase};
 use kelda_client::mirror::Failure;
 use tokio::time::sleep;
 
 use super::commands::{Command, Error, Link};
+use super::contents::Contents;
 use super::progress::{ATTEMPTS, RETRY_PAUSE};
 use super::topics::{self, ARCHIVE, EVENTS, Names, Topic, USERS};
 use super::{Chain, some_of};
+use crate::sim::checks::eventually;
+use crate::sim::client::ensure;
 use crate::sim::random;
 
 /// All topics, or some as with `--topics`.
@@ -141,12 +144,51 @@ impl Chain {
         }
     }
 
+    /// Promotes a topic, and cancels its return once that has written to the source. A late write
+    /// then hides behind the return's offsets.
+    pub(super) async fn rehearse_return(&mut self, link: &mut Link) -> bool {
+        let all = link.topics_in(|it| matches!(it, Phase::Mirroring | Phase::Promoted));
+        let all = Vec::from_iter(all.into_iter().filter(|it| self.keeps_late_writes(link, it)));
+        if all.is_empty() {
+            return false;
+        }
+        let topic = random::pick(&all);
+        tracing::info!(link = link.name, topic, "SIM rehearsal");
+        let (copy, names) = (Rc::clone(&link.copy), Some(Names::from([topic])));
+        let is_in = |phase| topics::phase(&copy, topic) == Some(phase);
+        if is_in(Phase::Mirroring) {
+            self.achieve(link, &Command::Promote(names.clone())).await;
+        }
+        if !is_in(Phase::Promoted) || !self.write_back(link, names.clone(), false).await {
+            return true;
+        }
+        self.write_burst(topic).await;
+        self.observe(topic).await;
+        if is_in(Phase::PreparingReturn) && !self.maybe_unequal.contains(topic) {
+            let end = |it: &Contents| it.logs[0].end;
+            eventually("a prepared return writes nothing", async || {
+                let source = Contents::try_read(&link.source, topic).await?;
+                ensure!(end(&source) >= end(&self.expected[topic]), "{topic}");
+                Ok(())
+            })
+            .await;
+        }
+        self.cancel(link, names).await;
+        self.write_late(link, topic).await;
+        true
+    }
+
+    /// Whether the source has the topic that was copied, and removes none of its records.
+    fn keeps_late_writes(&self, link: &Link, topic: Topic) -> bool {
+        ![USERS, EVENTS].contains(&topic)
+            && topics::exists(&link.source, topic)
+            && !self.recreated.contains(topic)
+    }
+
     /// A forgotten producer writes to the source, but fewer records than the clients write here.
     async fn write_late(&mut self, link: &Link, topic: Topic) {
-        if [USERS, EVENTS].contains(&topic)
+        if !self.keeps_late_writes(link, topic)
             || topics::phase(&link.copy, topic) != Some(Phase::Promoted)
-            || !topics::exists(&link.source, topic)
-            || self.recreated.contains(topic)
         {
             return;
         }
@@ -156,7 +198,9 @@ impl Chain {
         self.write_stray(&link.source, topic).await;
         self.maybe_unequal.insert(topic);
         let exit = link.run(&Command::Wait, None).await;
-        assert!(exit.result.is_err(), "the status hides a late record: {:?}", exit.status);
+        let late = exit.status.topics_with(|it| matches!(it, Cause::LateRecords { .. }));
+        let is_reported = exit.result.is_err() && late.contains(topic);
+        assert!(is_reported, "the status hides a late record: {:?}", exit.status);
     }
 
     /// Returns whether the command has succeeded. Otherwise its topics were broken, and are repaired.

@@ -167,7 +167,7 @@ impl Chain {
 
     /// Performs a random operation. False if it does not fit the link's state.
     async fn operate(&mut self, link: &mut Link) -> bool {
-        let fits = match random::within(0..23) {
+        let fits = match random::within(0..26) {
             0..3 => self.next_wave(link).await,
             3 => self.inspect(link, &Command::Wait).await,
             4 => self.inspect(link, &Command::Verify).await,
@@ -179,6 +179,7 @@ impl Chain {
             16 | 17 => self.remove_topic(link).await,
             18 | 19 => self.change_topic(link).await,
             20 | 21 => self.delete_offsets(link).await,
+            22..25 => self.rehearse_return(link).await,
             _ => self.configure_group(link).await,
         };
         if fits && !random::one_in(4) {

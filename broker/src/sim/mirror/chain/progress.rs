@@ -102,7 +102,7 @@ impl Chain {
             Cause::ExtraPartitions | Cause::NoWayBack => theirs < ours,
             Cause::Recreated | Cause::MaybeRecreated => is_recreated,
             Cause::LateRecords { .. } if self.maybe_unequal.contains(topic) => {
-                matches!(command, Command::Wait)
+                matches!(command, Command::Wait | Command::Verify)
             }
             _ if cause.severity() < Severity::Problem => false,
             // Only the records and partitions of another topic can be late.
