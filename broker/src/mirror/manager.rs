@@ -73,19 +73,20 @@ async fn promote(core: &Rc<Core>, link: &LocalLink, promotion: Promotion) {
         Duration::from_millis(promotion.timeout_ms.saturating_add(promotion.quiet_ms).min(1 << 40));
     let mut patience = Patience { limit, deadline: Instant::now() + limit, least: i64::MAX };
     let (first_id, mut obstacle) = (promotion.first_id, Halt::from(Failure::Unreachable));
+    let mut schemas = schemas::promotion::Check::new(core, link);
     while let Some(promotion) = link.definition().promotion.filter(|it| it.first_id == first_id)
         && is_manager(core)
     {
         rewind::end(core, link).await;
         let outcome = match timeout_at(
             patience.deadline,
-            await_records(core, link, promotion, &mut patience),
+            await_records(core, link, promotion, (&mut patience, &mut schemas)),
         )
         .await
         {
             // The time of a survey follows the source's size, and its requests have their own timeouts.
             Ok(Ok((marks, cluster))) => {
-                find_losses(core, link, promotion, (&marks, &cluster)).await
+                find_losses(core, link, promotion, (&marks, &cluster), &mut schemas).await
             }
             Ok(Err(halt)) => Err(halt),
             Err(_) => Err(obstacle.clone()),
@@ -119,13 +120,14 @@ async fn await_records(
     core: &Rc<Core>,
     link: &LocalLink,
     promotion: Promotion,
-    patience: &mut Patience,
+    (patience, schemas): (&mut Patience, &mut schemas::promotion::Check<'_>),
 ) -> Result<(Marks, ClusterReport), Halt> {
     let first = promoted_marks(core, link, promotion).await?;
     if Safeguard::PromotionWait.is_disabled() {
         return Ok((first, report::collect(core, link).await));
     }
-    tasks::pause(Duration::from_millis(promotion.quiet_ms.min(1 << 40))).await;
+    let quiet = Duration::from_millis(promotion.quiet_ms.min(1 << 40));
+    schemas.during(&first, tasks::pause(quiet)).await;
     let cluster = report::collect(core, link).await;
     patience.note(marks::remaining(&first, &cluster.partitions));
     let second = promoted_marks(core, link, promotion).await?;
@@ -155,6 +157,7 @@ async fn find_losses(
     link: &LocalLink,
     promotion: Promotion,
     (marks, cluster): (&Marks, &ClusterReport),
+    schemas: &mut schemas::promotion::Check<'_>,
 ) -> Result<Vec<String>, Halt> {
     if Safeguard::PromotionWait.is_disabled() {
         return Ok(Vec::new());
@@ -174,7 +177,7 @@ async fn find_losses(
     if let Some(line) = Difference::lines(&of(Severity::Pending)).pop() {
         return Err(Wait::Reported(line).into());
     }
-    let of_schemas = schemas::promotion::find_losses(core, link).await?;
+    let of_schemas = schemas.find_losses(marks).await?;
     marks::check_quiet(marks, &promoted_marks(core, link, promotion).await?)?;
     let mut losses = Difference::lines(&[of(Severity::Loss), of_schemas].concat());
     let definition = link.definition();

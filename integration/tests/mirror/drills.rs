@@ -117,7 +117,7 @@ fn a_resync_without_its_source_holds_consumers_and_a_failover_keeps_its_cut() {
 }
 
 /// Starts an operation without the command and its checks.
-fn start(site: &Site, change: &Value) {
+pub(super) fn start(site: &Site, change: &Value) {
     let response = site.client().call(1, &controller::mirror::request("old", change));
     assert_eq!(response.responses[0].error_code, 0);
 }

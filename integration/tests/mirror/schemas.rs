@@ -15,6 +15,8 @@ use protocol_compat::threads;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+use super::clients::{append_to, numbered};
+use super::drills::start;
 use super::life::write;
 use super::{LIMIT, Site, kelda, succeed, text};
 
@@ -427,6 +429,43 @@ fn a_promotion_ends_with_a_comparison_of_its_own_that_reads_what_has_changed() -
     assert!(subjects <= 51 * rounds, "{subjects} subjects in {rounds} rounds");
     let connections = mock.connections.load(Ordering::Relaxed);
     assert!(connections * 8 < requests.len(), "{connections} for {} requests", requests.len());
+    Ok(())
+}
+
+#[test]
+fn a_promotion_reads_the_registry_during_its_quiet_time() {
+    let mock = Mock::start(|path| many(path, 1));
+    let (_source, mirror, _) = mirror_of(&mock);
+    mirror.await_copy();
+    let before = mock.requests().len();
+    start(&mirror, &json!({"op": "promote", "quiet_ms": 3_600_000, "timeout_ms": 1}));
+    // No other round reads the configs of all subjects.
+    let is_read = wait_for(LIMIT, || {
+        let requests = mock.requests();
+        let last = requests[before..].rsplit(|it| it.1.contains("GET /v1/metadata/id")).next()?;
+        (last.iter().filter(|it| it.1.contains("GET /config/s")).count() >= SUBJECTS).then_some(())
+    });
+    assert!(is_read.is_some());
+}
+
+#[test]
+fn a_record_during_a_promotion_needs_another_round_for_its_schema() -> Result<()> {
+    let mock = Mock::start(|path| many(path, 1));
+    let (source, mirror, mut ours) = mirror_of(&mock);
+    mirror.await_copy();
+    let (cluster, mut configs, mut versions) = (source.router(), 0, 1);
+    // The promotion's round reads the configs last. A producer registers and writes just then.
+    mock.set(move |path| {
+        configs = if path == "/v1/metadata/id" { 0 } else { configs };
+        configs += usize::from(path.starts_with("/config/s"));
+        if configs == SUBJECTS && versions == 1 {
+            versions = 2;
+            append_to(&cluster, "orders", numbered("last", 0..1));
+        }
+        many(path, versions)
+    });
+    mirror.run(PROMOTE);
+    assert_eq!(ours.get(&format!("/subjects/s{SUBJECTS}/versions"))?, json!([1, 2]));
     Ok(())
 }
 

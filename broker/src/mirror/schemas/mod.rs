@@ -6,7 +6,7 @@
 //! promotion.rs  what a promotion needs of the schemas, however they are copied
 //! ```
 //!
-//! No other job of the link waits for a round, apart from a promotion.
+//! No other job of the link waits for a round, apart from a promotion. That runs its own rounds.
 
 pub(super) mod promotion;
 mod sides;
@@ -21,7 +21,7 @@ use kelda_client::properties::Properties;
 use kelda_client::registry::Http;
 use kelda_schema::copy::{Depth, Options, Settled, Stop};
 use protocol_compat::system_topics::SCHEMAS;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use self::sides::{Error, Outcome, Round, SAMPLE_TIME};
@@ -46,8 +46,6 @@ const ASKED_DIVISOR: u32 = 25;
 pub(super) struct Schemas {
     /// Rounds take turns.
     turn: tokio::sync::Mutex<()>,
-    /// A promotion needs the turn.
-    urgent: Notify,
     known: Mutex<Known>,
 }
 
@@ -103,6 +101,7 @@ pub(super) async fn run(core: Rc<Core>, link: Rc<LocalLink>) {
         link.resumed().await;
         is_asked |= refreshes.borrow_and_update().has_changed();
         let (file, mut wait) = (due(&core, &link), Duration::ZERO);
+        let is_due = file.is_some() && link.definition().promotion.is_none();
         {
             let mut known = lock(&link.source.schemas.known);
             known.last.take_if(|it| Some(it.0) != file);
@@ -111,14 +110,14 @@ pub(super) async fn run(core: Rc<Core>, link: Rc<LocalLink>) {
                 wait = (ended + pause / divisor).saturating_duration_since(monotonic());
             }
         }
-        if file.is_some() && wait.is_zero() {
+        if is_due && wait.is_zero() {
             is_asked = false;
             copy(&core, &link, Depth::News).await;
             continue;
         }
         tokio::select! {
             _ = refreshes.changed() => refreshes.mark_changed(),
-            () = link.pause(if file.is_some() { wait.min(INTERVAL) } else { INTERVAL }) => {}
+            () = link.pause(if is_due { wait.min(INTERVAL) } else { INTERVAL }) => {}
         }
     }
 }
@@ -140,14 +139,15 @@ async fn copy(core: &Core, link: &LocalLink, depth: Depth) -> Option<Vec<Differe
     let plan = (depth, settled.unwrap_or_default());
     let (time_ms, metadata_offset) = (core.wall_clock().0, core.image().offset().0);
     let changed = async {
-        while due(core, link) == Some(file) && !link.definition().settings.paused {
+        let is_wanted =
+            |it: &MirrorLink| !(it.settings.paused || is_short && it.promotion.is_some());
+        while due(core, link) == Some(file) && is_wanted(&link.definition()) {
             link.pause(INTERVAL).await;
         }
     };
     let outcome = tokio::select! {
         outcome = round(core, (&link.name, &definition.settings), &link.source, plan) => outcome,
         () = changed => return None,
-        () = schemas.urgent.notified(), if is_short => return None,
     };
     let (differences, mut known) = (differences(&outcome), lock(&schemas.known));
     if let Some(settled) = outcome.0.settled {
