@@ -1,5 +1,6 @@
 //! Checks the source's lists against its ids. A registry issues those in order, so a schema that the
-//! lists omit has an id shortly after another one.
+//! lists omit has an id shortly after another one. If the list of subjects may be cut off, the search
+//! also crosses the gaps that permanent deletions and imports leave.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,6 +15,10 @@ use crate::{State, subject};
 
 /// This many unused ids in a row end a search.
 const GAP_IDS: i32 = 32;
+/// How far the search for a cut-off list reaches from both ends of a gap, and beyond the highest id.
+const REACH_IDS: i32 = 500;
+/// The ids that it tries in all gaps together. Many gaps shorten its reach.
+const GAP_IDS_MAX: usize = 50_000;
 
 /// The prefix of a context, and an id in it.
 type Id = (Arc<str>, i32);
@@ -26,6 +31,17 @@ fn path((context, id): &Id, rest: &str) -> String {
 
 fn following((context, id): &Id) -> impl Iterator<Item = Id> {
     (1..=GAP_IDS).map(|it| (Arc::clone(context), id.saturating_add(it)))
+}
+
+/// The ids near the ends of these gaps. Each gap is given by the id below it and the one above it.
+fn within(gaps: &[(Id, i32)]) -> impl Iterator<Item = Id> {
+    let share = GAP_IDS_MAX / (2 * gaps.len()).max(1);
+    let reach = i32::try_from(share).unwrap_or(REACH_IDS).min(REACH_IDS);
+    gaps.iter().flat_map(move |((context, below), above)| {
+        let ids = below + 1..*above;
+        let ends = ids.clone().zip(ids.rev()).zip(0..reach).flat_map(|(it, _)| [it.0, it.1]);
+        ends.map(|id| (Arc::clone(context), id))
+    })
 }
 
 impl<S: Sides> Round<'_, S> {
@@ -89,6 +105,30 @@ impl<S: Sides> Round<'_, S> {
             || state.version(&name.0, name.1).is_some_and(|it| it.id == id && self.is_shared(it))
     }
 
+    /// The gaps below the `new` ones of the known ids. A periodic round omits those after the
+    /// highest id of each context, because it would repeat them each time.
+    fn find_gaps(
+        &mut self,
+        known: &BTreeSet<Id>,
+        (is_new, is_periodic): (impl Fn(&&Id) -> bool, bool),
+    ) -> Step<Vec<(Id, i32)>, S> {
+        let pairs = known.iter().zip(known.iter().skip(1));
+        let pairs = pairs.filter(|(below, above)| below.0 == above.0 && is_new(above));
+        let mut gaps = Vec::from_iter(pairs.map(|(below, above)| (below.clone(), above.1)));
+        let highest = Vec::from_iter(self.highest_ids.clone().into_iter().filter(|_| !is_periodic));
+        self.each(
+            &highest,
+            |id| format!("{}&fetchMaxId=true", path(id, "")),
+            |_, id, body| {
+                let told = body.ok().and_then(|it| responses::max_id(&it)).unwrap_or(0);
+                gaps.push((id.clone(), told.max(id.1.saturating_add(REACH_IDS)).saturating_add(1)));
+                Ok(())
+            },
+        )?;
+        gaps.retain(|(below, above)| above - below.1 > GAP_IDS + 1);
+        Ok(gaps)
+    }
+
     /// The versions that have unknown ids above the last round's highest. The first search covers
     /// all unknown ids, and also the known ones if a hidden subject may share them.
     fn search_ids(&mut self, state: &State) -> Step<BTreeMap<Name, Id>, S> {
@@ -105,8 +145,10 @@ impl<S: Sides> Round<'_, S> {
         self.highest_ids.extend(known.iter().cloned());
         let mut due =
             BTreeSet::from_iter(starts.flat_map(following).filter(|it| !known.contains(it)));
-        if is_first && self.subjects.is_unproven {
-            due.extend(known.iter().filter(|it| it.1 > 0).cloned());
+        if self.subjects.is_unproven {
+            due.extend(known.iter().filter(|it| is_first && it.1 > 0).cloned());
+            let is_periodic = !is_first && self.options.depth == Depth::News;
+            due.extend(within(&self.find_gaps(&known, (is_new, is_periodic))?));
         }
         let (mut found, mut denied) = (BTreeMap::new(), Vec::new());
         while !due.is_empty() {

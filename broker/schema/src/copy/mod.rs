@@ -92,7 +92,7 @@ pub enum Depth {
     Sample,
     /// The subjects that have changed since they were [`Settled`], and a few of the others.
     News,
-    /// As [`Self::News`], and each subject's config and live versions, because no round may follow.
+    /// As [`Self::News`], and each subject's config and list of versions, because no round may follow.
     Final,
     /// Every version.
     Full,

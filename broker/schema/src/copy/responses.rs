@@ -100,6 +100,16 @@ pub(super) fn uses(body: &[u8]) -> Result<Vec<Use>> {
     list.or(Err(Reason::Invalid("it is not a list of at most 100,000 versions")))
 }
 
+/// The highest id that a registry has issued in a context, if it tells that.
+pub(super) fn max_id(body: &[u8]) -> Option<i32> {
+    #[derive(Deserialize)]
+    #[serde(rename_all = "camelCase")]
+    struct Schema {
+        max_id: i32,
+    }
+    serde_json::from_slice(body).ok().map(|it: Schema| it.max_id)
+}
+
 /// An item of `/schemas`.
 #[derive(Deserialize)]
 pub(super) struct Summary {

@@ -117,19 +117,24 @@ impl<S: Sides> Round<'_, S> {
         if self.options.depth == Depth::Final { self.find_deletions(state) } else { Ok(()) }
     }
 
-    /// No subject stays skipped whose live versions differ from those here.
+    /// No subject stays skipped whose live or soft-deleted versions differ from those here.
     fn find_deletions(&mut self, state: &State) -> Step<(), S> {
-        let skipped = Vec::from_iter(self.skipped.iter().cloned());
+        let mut lists = Vec::new();
+        for name in &self.skipped {
+            lists.push((Arc::clone(name), false));
+            let has_deleted = state.versions(name).any(|it| it.is_deleted);
+            lists.extend(has_deleted.then(|| (Arc::clone(name), true)));
+        }
         self.each(
-            &skipped,
-            |name| format!("/subjects/{}/versions?deleted=false", segment(name)),
-            |round, name, body| {
-                let ours = state.versions(name).filter(|it| !it.is_deleted).map(|it| it.number);
+            &lists,
+            |(name, deleted)| format!("/subjects/{}/versions?deleted={deleted}", segment(name)),
+            |round, (name, deleted), body| {
+                let ours = state.versions(name).filter(|it| *deleted || !it.is_deleted);
                 let theirs = match body.and_then(|it| responses::numbers(&it)) {
                     Err(reason) if is_absent(&reason) => Ok(Vec::new()),
                     other => other,
                 };
-                if !theirs.is_ok_and(|it| it.into_iter().eq(ours)) {
+                if !theirs.is_ok_and(|it| it.into_iter().eq(ours.map(|it| it.number))) {
                     round.skipped.remove(name);
                 }
                 Ok(())

@@ -85,6 +85,37 @@ fn a_subject_that_the_list_omits_is_a_loss_until_it_is_listed() {
 }
 
 #[test]
+fn unused_ids_hide_no_subject_that_a_list_may_omit() {
+    let tells_highest: Quirk =
+        |source, path| path.starts_with("/subjects?").then(|| first_three(source, path));
+    let tells_nothing: Quirk = |source, path| match path.strip_suffix("&fetchMaxId=true") {
+        Some(path) => Some(get(source, path)),
+        None => path.starts_with("/subjects?").then(|| first_three(source, path)),
+    };
+    let import = |pair: &mut Pair, subject: &str, id: i32| {
+        pair.source.call(&format!("PUT /mode/{subject}?force=true"), &json!({"mode": "IMPORT"}));
+        let mut schema = record(subject, 1);
+        schema["id"] = id.into();
+        pair.source.register(subject, &schema);
+    };
+    for (quirk, hidden, later, depth) in [
+        (tells_nothing, 400, None, Depth::Final),
+        (tells_nothing, 800, Some(1_000), Depth::News),
+        (tells_highest, 100_001, None, Depth::Final),
+    ] {
+        let mut pair = with_subjects(3, Some(quirk));
+        pair.assert_copies();
+        import(&mut pair, "z", hidden);
+        later.into_iter().for_each(|id| import(&mut pair, "s0", id));
+        let expected = format!("version 1 of subject z: the source has its id {hidden}, but omits");
+        for depth in [depth, Depth::News] {
+            let losses = String::from_iter(pair.run(&options(depth)).losses.lines());
+            assert!(losses.starts_with(&expected), "{hidden} {depth:?}: {losses}");
+        }
+    }
+}
+
+#[test]
 fn a_list_that_ends_at_the_limit_of_apicurio_is_a_loss() {
     let mut pair = Pair::default();
     pair.forge("/subjects?", 200, &Value::from_iter((0..1_000).map(|it| format!("s{it}"))));
@@ -160,13 +191,18 @@ fn the_unchanged_subjects_take_turns_and_a_verification_reads_all() {
 #[test]
 fn the_final_round_finds_a_config_and_a_deletion_out_of_turn() {
     let mut pair = with_subjects(150, None);
-    pair.source.register("s98", &record("s98", 1));
+    for name in ["s97", "s98"] {
+        pair.source.register(name, &record(name, 1));
+    }
+    pair.source.send("DELETE /subjects/s97/versions/1");
     pair.assert_copies();
+    pair.source.send("DELETE /subjects/s97/versions/1?permanent=true");
     pair.source.call("PUT /config/s99", &json!({"compatibility": "FULL"}));
     pair.source.send("DELETE /subjects/s98/versions/1");
     pair.run(&options(Depth::Final));
     assert_eq!(pair.copy.send("GET /config/s99")["compatibilityLevel"], "FULL");
     assert_eq!(pair.copy.send("GET /subjects/s98/versions"), json!([2]));
+    assert_eq!(pair.copy.send("GET /subjects/s97/versions?deleted=true"), json!([2]));
 }
 
 #[test]
