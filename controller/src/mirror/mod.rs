@@ -19,7 +19,7 @@ use kafka_protocol::messages::incremental_alter_configs_request::{
 };
 use kafka_protocol::messages::{BrokerRegistrationRequest, IncrementalAlterConfigsRequest};
 use kafka_protocol::protocol::StrBytes;
-use protocol_compat::ids::{PartitionIndex, TopicId, Uuid};
+use protocol_compat::ids::{BrokerId, PartitionIndex, TopicId, Uuid};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -32,10 +32,11 @@ pub use self::groups::{
 };
 pub use self::risk::{Risk, Risks, Unaccepted};
 use crate::acl::AccessControlEntry;
-use crate::history;
 use crate::image::MetadataImage;
 use crate::image::configs::ConfigMap;
+use crate::mixed::KELDA_FEATURE;
 use crate::records::MetadataRecord;
+use crate::{history, stated};
 
 /// The resource type with which IncrementalAlterConfigs changes a link. Kafka's types are powers of two.
 pub const RESOURCE_TYPE: i8 = 96;
@@ -150,7 +151,7 @@ impl LinkSettings {
         }
     }
 
-    /// As [`Self::initial`], in a cluster whose brokers do not all [`copy_whole`].
+    /// As [`Self::initial`], in a cluster whose nodes do not all [`copy_whole`].
     pub(crate) fn guarded() -> Self {
         Self { is_guarded: true, ..Self::default() }
     }
@@ -534,17 +535,29 @@ pub fn literal_acl(entry: &AccessControlEntry) -> SourceAcl {
 /// are unavailable.
 #[must_use]
 pub fn is_upgraded(image: &MetadataImage) -> bool {
-    has_level(image, FORMAT_6)
+    broker_below(image, FORMAT_6).is_none()
 }
 
-/// Whether all brokers can copy share groups, group configs and the minimum ISR, and know [`Risk`]s.
+/// Whether all nodes can copy share groups, group configs and the minimum ISR, and know [`Risk`]s.
 #[must_use]
 pub fn copy_whole(image: &MetadataImage) -> bool {
-    has_level(image, WHOLE_COPIES)
+    earlier_node(image).is_none()
 }
 
-fn has_level(image: &MetadataImage, level: i16) -> bool {
-    image.brokers().all(|it| it.features.get(FEATURE).is_some_and(|it| it.max >= level))
+/// A node that keeps [`copy_whole`] false. An earlier controller drops the settings that it does not
+/// know from each link that it changes, whereas Kafka's changes no link.
+pub(crate) fn earlier_node(image: &MetadataImage) -> Option<BrokerId> {
+    // Controllers register no level of `FEATURE`. `stated::FEATURE` came with the same release.
+    let mut dedicated = image.cluster().controllers().filter(|it| image.broker(it.id).is_none());
+    let earlier = dedicated.find(|it| {
+        it.features.contains_key(KELDA_FEATURE) && !it.features.contains_key(stated::FEATURE)
+    });
+    broker_below(image, WHOLE_COPIES).or_else(|| earlier.map(|it| it.id))
+}
+
+fn broker_below(image: &MetadataImage, level: i16) -> Option<BrokerId> {
+    let below = image.brokers().find(|it| it.features.get(FEATURE).is_none_or(|it| it.max < level));
+    below.map(|it| it.id)
 }
 
 /// What differs between two images. The cost follows the difference.

@@ -199,8 +199,12 @@ impl Editor<'_, '_> {
     }
 
     fn configure(&mut self, change: SettingsChange) -> Decided {
-        if change.needs_whole_copies() && !mirror::copy_whole(self.context.image) {
-            let message = "These settings of a mirror need all brokers to be upgraded.";
+        if change.needs_whole_copies()
+            && let Some(id) = mirror::earlier_node(self.context.image)
+        {
+            let message = format!(
+                "These settings of a mirror need node {id} to be upgraded, or unregistered if it is gone."
+            );
             return Err(RequestError::new(ErrorCode::UnsupportedVersion, message));
         }
         // The next wave. After a failover, only a resync makes the source count again.

@@ -8,7 +8,8 @@ use crate::image::configs::ConfigResourceKind;
 use crate::mirror::{self, GroupHome, MirroredTopic, Phase};
 use crate::records::MetadataRecord;
 use crate::records::metadata::register_broker_record::BrokerFeature;
-use crate::records::metadata::{ConfigRecord, RegisterBrokerRecord};
+use crate::records::metadata::register_controller_record::ControllerFeature;
+use crate::records::metadata::{ConfigRecord, RegisterBrokerRecord, RegisterControllerRecord};
 
 fn change(bed: &mut Bed, change: Value) -> Result<(), (ErrorCode, String)> {
     let request = mirror::request("old", &change);
@@ -107,6 +108,25 @@ fn a_link_gets_the_new_parts_only_once_every_broker_knows_them() {
     assert_eq!(settings(&bed), mirror::LinkSettings::guarded());
     let refused = change(&mut bed, json!({"op": "alter", "settings": {"share_groups": true}}));
     assert_eq!(refused.expect_err("refused").0, ErrorCode::UnsupportedVersion);
+}
+
+#[test]
+fn the_new_parts_also_wait_for_a_dedicated_controller() {
+    let mut bed = mirroring();
+    let current = Vec::from_iter(crate::broker_features().map(|it| it.0));
+    let (earlier, kafka) = (vec![crate::mixed::KELDA_FEATURE], vec!["metadata.version"]);
+    for (names, waits) in [(earlier, true), (current, false), (kafka, false)] {
+        let features = Vec::from_iter(names.iter().map(|it| ControllerFeature {
+            name: (*it).to_owned(),
+            max_supported_version: 1,
+            ..Default::default()
+        }));
+        let record = RegisterControllerRecord { controller_id: 9, features, ..Default::default() };
+        bed.commit(&[MetadataRecord::RegisterController(record)]);
+        let altered = change(&mut bed, json!({"op": "alter", "settings": {"min_isr": true}}));
+        assert_eq!(altered.is_err_and(|it| it.1.contains("node 9")), waits, "{names:?}");
+        assert_eq!(mirror::copy_whole(bed.image()), !waits, "{names:?}");
+    }
 }
 
 fn add_earlier_broker(bed: &mut Bed, level: i16) {
