@@ -228,7 +228,8 @@ impl Pass<'_> {
         let (link, selection, view) = (self.link, self.link.selection()?, self.link.source.view());
         let mut groups = BTreeMap::from_iter(self.local.held().map(|id| (id.clone(), None)));
         let named = selection.named_groups().filter(|id| is_full && groups::is_own(self.core, id));
-        groups.extend(named.map(|id| (id.clone(), None)));
+        let released = self.local.released().iter().filter(|id| is_full && selection.has_group(id));
+        groups.extend(named.chain(released).map(|id| (id.clone(), None)));
         let copies_shares = shares::are_copied(self.core, &link.definition().settings);
         for (id, (broker, listed)) in &self.list.groups {
             let is_selected = selection.has_group(id);
@@ -246,7 +247,9 @@ impl Pass<'_> {
         for (id, listed) in groups {
             let kind = match listed {
                 Some((_, kind)) => Some(kind),
-                None if self.local.is_held(&id) => self.local.find(&id).await?.map(|it| it.0),
+                None if self.local.is_held(&id) || self.local.released().contains(&id) => {
+                    self.local.find(&id).await?.map(|it| it.0)
+                }
                 None => Some(GroupKind::Consumer),
             };
             // A share group has no committed offsets, and so would seem to be deleted.
@@ -303,7 +306,7 @@ impl Pass<'_> {
                 .filter_map(|name| Some((Arc::clone(name), self.topics.get(name)?.1.phase)));
             let (mut theirs, home) = (Vec::from_iter(own), self.local.home(&group.id));
             let mut local = match home {
-                None if theirs.is_empty() => continue,
+                None if theirs.is_empty() && !self.local.released().contains(&group.id) => continue,
                 Some(GroupHome::Here) if !is_full => continue,
                 Some(GroupHome::Source) if theirs.is_empty() && !group.is_listed => {
                     self.describe_deleted(group).await?

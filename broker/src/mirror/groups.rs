@@ -1,6 +1,6 @@
 //! The groups of this broker as a mirror sees them: it holds their members, and sets their offsets.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -210,14 +210,16 @@ pub(super) struct LocalGroups<'a> {
     link: &'a LocalLink,
     homes: BTreeMap<String, GroupHome>,
     following: BTreeMap<String, Topics>,
+    /// Those of [`mirror::released_groups`] that a resync has left without a home.
+    released: BTreeSet<String>,
     /// The results of [`list`].
     listed: BTreeMap<(PartitionIndex, bool), BTreeMap<String, bool>>,
 }
 
 impl<'a> LocalGroups<'a> {
     pub(super) fn new(core: &'a Rc<Core>, link: &'a LocalLink) -> Self {
-        let (homes, following, listed) = Default::default();
-        let mut groups = Self { core, link, homes, following, listed };
+        let (homes, following, released, listed) = Default::default();
+        let mut groups = Self { core, link, homes, following, released, listed };
         groups.reload();
         groups
     }
@@ -228,6 +230,8 @@ impl<'a> LocalGroups<'a> {
         (self.homes, self.following) =
             (mirror::groups_of(&image, &self.link.name), BTreeMap::new());
         self.homes.retain(|id, _| is_own(self.core, id));
+        self.released = BTreeSet::from_iter(mirror::released_groups(&image, &self.link.name));
+        self.released.retain(|id| is_own(self.core, id) && !self.homes.contains_key(id));
         for (name, (id, _)) in self.link.topics(self.core).iter() {
             for (group, _) in mirror::followers(&image, *id)
                 .into_iter()
@@ -254,6 +258,11 @@ impl<'a> LocalGroups<'a> {
 
     pub(super) fn held(&self) -> impl Iterator<Item = &String> {
         self.homes.keys().chain(self.following.keys()).filter(|id| self.is_held(id))
+    }
+
+    /// The groups that were held before a failover, and need a home again.
+    pub(super) fn released(&self) -> &BTreeSet<String> {
+        &self.released
     }
 
     /// The changes after which some groups no longer follow the source.
@@ -337,6 +346,7 @@ impl<'a> LocalGroups<'a> {
             has_members,
             topics,
             is_settled,
+            was_held: self.released.contains(id),
         })
     }
 

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use protocol_compat::ids::TopicId;
 use serde::{Deserialize, Serialize};
 
-use super::{AWAITS_ACLS, Configs, FOLLOWER, GROUP, GROUP_CONFIGS, HOME, entries, get};
+use super::{AWAITS_ACLS, Configs, FOLLOWER, GROUP, GROUP_CONFIGS, HOME, RELEASED, entries, get};
 use crate::image::MetadataImage;
 use crate::image::configs::{ConfigResource, ConfigResourceKind};
 
@@ -55,6 +55,17 @@ pub fn awaits_acls(image: &MetadataImage, link: &str, id: &str) -> bool {
 #[must_use]
 pub fn groups_awaiting_acls(image: &MetadataImage, link: &str) -> Vec<String> {
     entries::<bool>(image, &format!("{AWAITS_ACLS}{link}.")).map(|it| it.0.to_owned()).collect()
+}
+
+/// The groups that followed the source until a failover, and have got no home since. After a resync
+/// they follow it again, also if it has deleted them.
+#[must_use]
+pub fn released_groups(image: &MetadataImage, link: &str) -> Vec<String> {
+    entries::<bool>(image, &format!("{RELEASED}{link}.")).map(|it| it.0.to_owned()).collect()
+}
+
+pub(crate) fn is_released(image: &MetadataImage, link: &str, id: &str) -> bool {
+    get::<bool>(image, &format!("{RELEASED}{link}.{id}")).is_some()
 }
 
 /// Whether a group's offsets in a topic follow the source although its home is here.

@@ -26,9 +26,10 @@ use serde::{Deserialize, Serialize};
 pub use self::change::{Change, NoteChange, SettingsChange, SourceAcl, SourceTopic};
 pub use self::configs::{Configs, normalized_config};
 pub use self::difference::{Cause, Difference, Omissions, Severity};
+pub(crate) use self::groups::is_released;
 pub use self::groups::{
     GroupHome, awaits_acls, configured_groups, copied_group_configs, followers, follows, group,
-    group_configs, groups_awaiting_acls, groups_of, home,
+    group_configs, groups_awaiting_acls, groups_of, home, released_groups,
 };
 pub use self::risk::{Risk, Risks, Unaccepted};
 use crate::acl::AccessControlEntry;
@@ -58,6 +59,7 @@ pub(crate) const HOME: &str = "kelda.mirror.home.";
 pub(crate) const FOLLOWER: &str = "kelda.mirror.follower.";
 pub(crate) const AWAITS_ACLS: &str = "kelda.mirror.awaits-acls.";
 pub(crate) const GROUP_CONFIGS: &str = "kelda.mirror.group-configs.";
+pub(crate) const RELEASED: &str = "kelda.mirror.released.";
 pub(crate) const OMISSIONS: &str = "kelda.mirror.omissions.";
 
 /// The most producers that a return uses for one partition: one for each open transaction.

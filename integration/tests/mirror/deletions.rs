@@ -2,6 +2,7 @@
 
 use super::clients::{append_to, commit, first_of, numbered};
 use super::contents::assert_same;
+use super::drills::{set_share_start, share_start};
 use super::life::{offset_of, pair, write};
 use super::returns::{prepare, promoted};
 
@@ -30,6 +31,29 @@ fn a_deleted_group_and_deleted_offsets_are_deleted_here_too() {
     commit(&source.router(), "billing", [(first_of("orders"), 2)]);
     mirror.run("mirror promote old --quiet 0.1s --topics orders");
     assert_eq!(offset_of(&mirror, "archiver"), Some(1));
+}
+
+#[test]
+fn a_group_that_the_source_deletes_during_a_drill_is_deleted_here_unless_it_has_moved() {
+    let (source, mirror) = pair(&["orders"]);
+    write(&source, "orders", &["a", "b"]);
+    for group in ["deleted", "moved"] {
+        commit(&source.router(), group, [(first_of("orders"), 1)]);
+    }
+    set_share_start(&source, 1);
+    mirror.run("mirror create old");
+    mirror.await_copy();
+    commit(&mirror.router(), "moved", [(first_of("orders"), 2)]);
+    mirror.run("mirror failover old --apply");
+    for group in ["deleted", "moved", "shared"] {
+        source.run(&format!("group delete {group}"));
+    }
+    mirror.run("mirror resync old --topics .* --apply");
+    mirror.await_copy();
+    assert_eq!((offset_of(&mirror, "deleted"), share_start(&mirror)), (None, None));
+    assert_eq!(offset_of(&mirror, "moved"), Some(2));
+    mirror.run("group delete moved");
+    mirror.run("mirror promote old --quiet 0.1s");
 }
 
 #[test]

@@ -18,6 +18,8 @@ pub(crate) struct LocalGroup {
     pub(crate) topics: Topics,
     /// It consumes here for another link, or in a topic that is not a copy.
     pub(crate) is_settled: bool,
+    /// It followed the source until a failover.
+    pub(crate) was_held: bool,
 }
 
 impl LocalGroup {
@@ -53,7 +55,7 @@ pub(crate) fn place(
         Some(GroupHome::Source) if theirs.is_empty() && !is_listed && group.topics.is_empty() => {
             Placement::Home(None)
         }
-        None if theirs.is_empty() => Placement::Unchanged,
+        None if theirs.is_empty() && (!group.was_held || group.is_in_use()) => Placement::Unchanged,
         None if !group.is_in_use() => Placement::Home(Some(GroupHome::Source)),
         None | Some(GroupHome::Here) if !new.is_empty() => Placement::Follow(new),
         None if is_followed => Placement::Follow(group.following.clone()),
@@ -111,7 +113,7 @@ mod tests {
         names.split_whitespace().map(Arc::from).collect()
     }
 
-    /// `flags` has `m` for members, and `s` for a settled group.
+    /// `flags` has `m` for members, `s` for a settled group, and `h` for one that was held.
     fn group(home: Option<GroupHome>, own: &str, following: &str, flags: &str) -> LocalGroup {
         let (has_members, is_settled) = (flags.contains('m'), flags.contains('s'));
         LocalGroup {
@@ -120,6 +122,7 @@ mod tests {
             has_members,
             topics: topics(own),
             is_settled,
+            was_held: flags.contains('h'),
         }
     }
 
@@ -128,6 +131,8 @@ mod tests {
         use Placement::{Follow, Home, Unchanged};
         for (local, theirs, expected) in [
             (group(None, "", "", ""), "", Unchanged),
+            (group(None, "", "", "h"), "", Home(Some(Source))),
+            (group(None, "promoted", "", "hs"), "", Unchanged),
             (group(None, "copy", "", ""), "copy", Home(Some(Source))),
             (group(None, "copy", "", "m"), "copy", Home(Some(Here))),
             (group(None, "", "", "m"), "copy", Follow(topics("copy"))),

@@ -40,6 +40,25 @@ impl Editor<'_, '_> {
         }
     }
 
+    fn released_key(&self, group: &str) -> String {
+        format!("{}{}.{group}", mirror::RELEASED, self.name)
+    }
+
+    /// Admits the groups that consume at the source, for a failover.
+    pub(super) fn release_groups(&mut self) {
+        let image = self.context.image;
+        // An earlier controller would leave the key to the next link of this name.
+        let is_recorded = mirror::copy_whole(image);
+        for (group, home) in mirror::groups_of(image, self.name) {
+            if home == GroupHome::Source {
+                self.set_home(&group, Some(GroupHome::Here));
+                if is_recorded {
+                    self.set(&self.released_key(&group), &true);
+                }
+            }
+        }
+    }
+
     /// Sets the source's configs of a group that has not moved here, and removes those that the
     /// link has copied and the source no longer has.
     pub(super) fn follow_group_configs(&mut self, group: &str, theirs: Configs) -> Decided {
@@ -118,6 +137,9 @@ impl Editor<'_, '_> {
             if fits && group.len() <= GROUP_BYTES_MAX {
                 if (self.home(&group), to) == (Some(Source), None) {
                     self.release_acls(&group);
+                }
+                if to.is_some() && mirror::is_released(self.context.image, self.name, &group) {
+                    self.remove(&self.released_key(&group));
                 }
                 self.set_home(&group, to);
                 self.unfollow(&group, &followers);

@@ -260,7 +260,7 @@ impl Editor<'_, '_> {
         for group in mirror::groups_of(image, link).keys() {
             self.set_home(group, None);
         }
-        for kind in [mirror::ACL, mirror::GROUP_CONFIGS] {
+        for kind in [mirror::ACL, mirror::GROUP_CONFIGS, mirror::RELEASED] {
             self.records.extend(removals(image, &format!("{kind}{link}.")));
         }
         if self.is_upgraded {

@@ -143,11 +143,7 @@ impl Editor<'_, '_> {
         }
         self.cancel_return(None)?;
         self.topics_in(|_| true).into_iter().for_each(|(id, _)| self.remove_followers(id, false));
-        for (group, home) in mirror::groups_of(self.context.image, self.name) {
-            if home == GroupHome::Source {
-                self.set_home(&group, Some(GroupHome::Here));
-            }
-        }
+        self.release_groups();
         if self.link.promotion.take().is_some() {
             self.link.promotion_failure = Some("a failover has replaced it".to_owned());
         }
