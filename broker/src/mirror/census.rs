@@ -346,7 +346,14 @@ impl Pass<'_> {
                         .map(|it| Cause::UnfollowedOffsets { topic: it.0.to_string() });
                     self.count.differences.extend(causes.map(|it| it.of_group(&group.id)));
                 }
-                Placement::Home(home) => homes.push((group.id.clone(), home)),
+                Placement::Home(home) => {
+                    let is_resynced =
+                        |name| self.topics.get(name).is_some_and(|it| it.1.has_old_records);
+                    if home == Some(GroupHome::Source) && local.topics.iter().any(is_resynced) {
+                        group_configs::adopt((self.core, self.link), &group.id).await?;
+                    }
+                    homes.push((group.id.clone(), home));
+                }
                 Placement::Follow(topics) => {
                     follows
                         .push((group.id.clone(), topics.iter().map(ToString::to_string).collect()));

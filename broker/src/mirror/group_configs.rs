@@ -1,4 +1,4 @@
-//! Copies the configs of the groups that have not moved here.
+//! Copies the configs of the groups that have not moved here, and returns those that have changed here.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use controller::mirror::{self, Cause, Change, Difference, LinkSettings};
 use protocol_compat::ErrorCode;
 use storage::mutation::Safeguard;
 
-use super::halt::Failure;
+use super::halt::{Failure, Subject};
 use super::link::LocalLink;
 use super::rules::selection::Selection;
 use super::source::{Address, GroupList, SourceClient, SourceView};
@@ -56,7 +56,7 @@ pub(super) async fn follow<'a>(
         let copy = async {
             let (configs, image) = (configs?, core.image());
             let ours = mirror::group_configs(&image, &id);
-            if mirror::copied_group_configs(&image, &link.name, &id).iter().eq(configs.keys())
+            if mirror::copied_group_configs(&image, &link.name, &id) == configs
                 && configs.iter().all(|(name, value)| ours.get(name) == Some(value))
             {
                 return Ok(());
@@ -70,6 +70,47 @@ pub(super) async fn follow<'a>(
         }
     }
     Ok(refused)
+}
+
+/// Treats a group's configs from before a resync as copies, so that [`follow`] removes those that
+/// the source lacks.
+pub(super) async fn adopt((core, link): (&Core, &LocalLink), id: &str) -> Result<(), Failure> {
+    let configs = mirror::group_configs(&core.image(), id);
+    if configs.is_empty() || link.definition().settings.group_configs != Some(true) {
+        return Ok(());
+    }
+    match link.submit(core, &Change::GroupConfigs { group: id.to_owned(), configs }).await {
+        // `follow` reports it.
+        Err(failure) if is_refusal(&failure) => Ok(()),
+        outcome => outcome,
+    }
+}
+
+/// Gives the source those of a group's configs that were set or removed here. The source keeps its
+/// own changes of the others.
+pub(super) async fn write_back((core, link): (&Core, &LocalLink), id: &str) -> Result<(), Failure> {
+    let image = core.image();
+    let (ours, copied) =
+        (mirror::group_configs(&image, id), mirror::copied_group_configs(&image, &link.name, id));
+    if ours == copied || link.definition().settings.group_configs != Some(true) {
+        return Ok(());
+    }
+    let write = async {
+        let via = link.client.group_coordinator(&link.source.view(), id).await?;
+        let mut all = link.client.group_configs(&via, [&id.to_owned()]).await?;
+        // A source without group configs also lacks the kinds of groups that they apply to.
+        let Some(theirs) = all.remove(id).transpose()? else { return Ok(()) };
+        let names = BTreeSet::from_iter(ours.keys().chain(copied.keys()));
+        let changes = names.into_iter().map(|name| (name, ours.get(name)));
+        let changes = Vec::from_iter(
+            changes.filter(|(name, own)| *own != copied.get(*name) && *own != theirs.get(*name)),
+        );
+        if changes.is_empty() {
+            return Ok(());
+        }
+        link.client.alter_group_configs(&via, id, &changes).await
+    };
+    write.await.map_err(|it: Failure| it.of(Subject::GroupConfigs(id.to_owned())))
 }
 
 fn is_refusal(failure: &Failure) -> bool {

@@ -38,6 +38,10 @@ pub(crate) enum Subject {
     Partition(Arc<str>, i32),
     #[error("group {0}")]
     Group(String),
+    #[error(
+        "the source lacks the changed configs of group {0}: set them there, or give them up with `alter --group-configs=false`"
+    )]
+    GroupConfigs(String),
     #[error("group offsets are not current")]
     Offsets,
     #[error("the resync waits for group {0}")]

@@ -1,4 +1,4 @@
-//! Commits the offsets of this broker's groups at the source, once that has the records of a return.
+//! Gives the source the offsets and configs of this broker's groups, once it has the records of a return.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -12,10 +12,10 @@ use storage::mutation::Safeguard;
 use super::groups::{self, Leadership, LocalGroups};
 use super::halt::{Failure, Halt, Subject, Wait};
 use super::link::{LocalLink, Work};
-use super::report;
 use super::rules::homes::{self, Departure, Topics};
 use super::rules::marks::Named;
 use super::source::{GroupKind, GroupOffsets};
+use super::{group_configs, report};
 use crate::core::Core;
 use crate::runtime::{concurrent, lock};
 
@@ -61,6 +61,15 @@ async fn hand_back(
         let image = core.image();
         image.topics().by_name(name).is_some_and(|it| mirror::topic(&image, it.id()).is_some())
     };
+    // A group without offsets follows the source's configs again once any topic has returned.
+    for id in mirror::configured_groups(&core.image(), &link.name) {
+        if groups::is_own(core, &id) && selection.has_group(&id) && local.home(&id).is_none() {
+            let group = local.describe(&id).await?;
+            if group.topics.is_empty() && !group.has_members {
+                group_configs::write_back((core, link), &id).await?;
+            }
+        }
+    }
     let (mut leaving, mut blocked, mut outcome) = (Vec::new(), Topics::new(), Ok(()));
     for id in local.all().await?.into_iter().filter(|id| selection.has_group(id)) {
         match homes::depart(&local.describe(&id).await?, returning, is_mirrored) {
@@ -103,6 +112,7 @@ async fn hand_back(
                 .map_or(Some(*offset), |it| *it)
                 .ok_or(Wait::HandBack)?;
         }
+        group_configs::write_back((core, link), id).await?;
         let commit = async {
             let coordinator = link.client.group_coordinator(&view, id).await?;
             link.client.commit(&coordinator, (id, kind), &offsets).await

@@ -3,7 +3,7 @@
 //! A group has a home in each link that has seen it. One whose home is here may still follow the
 //! source in single topics, such as those of a later wave.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use protocol_compat::ids::TopicId;
 use serde::{Deserialize, Serialize};
@@ -90,9 +90,9 @@ pub fn group_configs(image: &MetadataImage, id: &str) -> Configs {
     all.map(|(name, value)| (name.to_string(), value.to_string())).collect()
 }
 
-/// The names of the configs that a link has given a group. It removes no others.
+/// The configs that a link has given a group. It removes no others, and a return writes back what differs.
 #[must_use]
-pub fn copied_group_configs(image: &MetadataImage, link: &str, id: &str) -> BTreeSet<String> {
+pub fn copied_group_configs(image: &MetadataImage, link: &str, id: &str) -> Configs {
     get(image, &format!("{GROUP_CONFIGS}{link}.{id}")).unwrap_or_default()
 }
 
@@ -100,5 +100,5 @@ pub fn copied_group_configs(image: &MetadataImage, link: &str, id: &str) -> BTre
 #[must_use]
 pub fn configured_groups(image: &MetadataImage, link: &str) -> Vec<String> {
     let prefix = format!("{GROUP_CONFIGS}{link}.");
-    entries::<BTreeSet<String>>(image, &prefix).map(|it| it.0.to_owned()).collect()
+    entries::<Configs>(image, &prefix).map(|it| it.0.to_owned()).collect()
 }

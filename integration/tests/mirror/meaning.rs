@@ -2,9 +2,10 @@
 
 use integration::harness::free_port_pair;
 use integration::wire::create_named;
+use serde_json::json;
 
 use super::Site;
-use super::drills::{set_share_start, share_start};
+use super::drills::{set_share_start, share_start, start};
 use super::life::{commit, pair, write};
 
 const PROMOTE: &str = "mirror promote old --quiet 0.1s";
@@ -38,20 +39,75 @@ fn group_configs_and_the_minimum_isr_follow_the_source() {
     let (source, mirror) = pair(&[]);
     create_named(&mut source.client(), "orders", 1, &[("min.insync.replicas", "1")]);
     commit(&source, "billing", 0);
-    let (timeout, reset) = ("consumer.session.timeout.ms", "share.auto.offset.reset");
-    source.run(&format!("config set --group billing {timeout}=50000"));
+    source.run(&format!("config set --group billing {TIMEOUT}=50000"));
     // This group has never run.
-    source.run(&format!("config set --group later {reset}=earliest"));
+    source.run(&format!("config set --group later {RESET}=earliest"));
     mirror.run("mirror create old");
     mirror.await_copy();
     let has =
         |resource: &str, name: &str| mirror.run(&format!("config list {resource}")).contains(name);
     assert!(has("--topic orders", "min.insync.replicas"));
-    assert!(has("--group billing", timeout) && has("--group later", reset));
+    assert!(has("--group billing", TIMEOUT) && has("--group later", RESET));
 
-    source.run(&format!("config unset --group later {reset}"));
+    source.run(&format!("config unset --group later {RESET}"));
     mirror.run(PROMOTE);
-    assert!(has("--group billing", timeout) && !has("--group later", reset));
+    assert!(has("--group billing", TIMEOUT) && !has("--group later", RESET));
+}
+
+const TIMEOUT: &str = "consumer.session.timeout.ms";
+const INTERVAL: &str = "consumer.heartbeat.interval.ms";
+const RESET: &str = "share.auto.offset.reset";
+
+/// A source whose group `billing` has three configs, and its copy.
+fn with_configured_group(settings: &[(&str, &str)]) -> (Site, Site) {
+    let (source, mirror) = (Site::start(&[]), Site::start(settings));
+    mirror.point_at(&source.address(), "");
+    source.point_at(&mirror.address(), "");
+    create_named(&mut source.client(), "orders", 1, &[]);
+    commit(&source, "billing", 0);
+    source.run(&format!(
+        "config set --group billing {TIMEOUT}=50000 {INTERVAL}=6000 {RESET}=earliest"
+    ));
+    source.run(&format!("config set --group later {TIMEOUT}=50000"));
+    mirror.run("mirror create old");
+    mirror.await_copy();
+    (source, mirror)
+}
+
+#[test]
+fn a_return_takes_back_the_group_configs_that_have_changed_here() {
+    let (source, mirror) =
+        with_configured_group(&[("group.consumer.max.session.timeout.ms", "90000")]);
+    mirror.run(PROMOTE);
+    commit(&mirror, "billing", 0);
+    mirror.run(&format!("config set --group billing {TIMEOUT}=80000"));
+    mirror.run(&format!("config unset --group billing {RESET}"));
+    mirror.run(&format!("config set --group later {TIMEOUT}=52000"));
+    source.run(&format!("config set --group billing {INTERVAL}=7000"));
+    // The source rejects that timeout.
+    start(&mirror, &json!({"op": "return", "is_final": true}));
+    mirror.await_status("the changed configs of group billing");
+    mirror.run(&format!("config set --group billing {TIMEOUT}=51000"));
+    mirror.await_status("mirroring");
+    mirror.await_copy();
+    for site in [&source, &mirror] {
+        let said = site.run("config list --group billing");
+        assert!(said.contains("51000") && said.contains("7000") && !said.contains(RESET), "{said}");
+        assert!(site.run("config list --group later").contains("52000"));
+    }
+}
+
+#[test]
+fn a_failback_gives_the_old_site_the_group_configs_of_the_standby() {
+    let (main, standby) = with_configured_group(&[]);
+    standby.run("mirror failover old --apply");
+    standby.run(&format!("config set --group billing {TIMEOUT}=51000"));
+    standby.run(&format!("config unset --group billing {RESET}"));
+    main.run("mirror create old");
+    main.run("mirror resync old --apply");
+    main.run(PROMOTE);
+    let said = main.run("config list --group billing");
+    assert!(said.contains("51000") && said.contains("6000") && !said.contains(RESET), "{said}");
 }
 
 #[test]

@@ -9,6 +9,9 @@ use controller::mirror::{COPIED_CONFIGS, Configs, Phase, normalized_config};
 use kafka_protocol::messages as m;
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::fetch_response::PartitionData;
+use kafka_protocol::messages::incremental_alter_configs_request::{
+    AlterConfigsResource, AlterableConfig,
+};
 use kelda_client::client::text;
 use kelda_client::mirror::Query;
 use protocol_compat::ErrorCode;
@@ -50,6 +53,9 @@ const LIST_OFFSETS_VERSION: i16 = 6;
 const FETCH_BYTES: usize = 64 << 10;
 /// DYNAMIC_GROUP_CONFIG, the source of a group's own configs in DescribeConfigs.
 const GROUP_SOURCE: i8 = 8;
+/// The operations of IncrementalAlterConfigs.
+const SET: i8 = 0;
+const DELETE: i8 = 1;
 const GROUPS_PER_REQUEST: usize = 200;
 
 pub(super) fn success(code: i16, operation: &'static str) -> Result<(), Failure> {
@@ -225,6 +231,28 @@ impl SourceClient {
             }
         }
         Ok(all)
+    }
+
+    /// Sets some configs of a group, and removes those without a value.
+    pub(crate) async fn alter_group_configs(
+        &self,
+        via: &Address,
+        group: &str,
+        changes: &[(&String, Option<&String>)],
+    ) -> Result<(), Failure> {
+        let configs = changes.iter().map(|(name, value)| {
+            AlterableConfig::default()
+                .with_name(text(name))
+                .with_config_operation(if value.is_some() { SET } else { DELETE })
+                .with_value(value.map(|it| text(it)))
+        });
+        let resource = AlterConfigsResource::default()
+            .with_resource_type(ConfigResourceKind::Group as i8)
+            .with_resource_name(text(group))
+            .with_configs(configs.collect());
+        let request = m::IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
+        let result = self.call(via, 1, |_| request).await?.responses.pop();
+        success(result.ok_or(Failure::Incomplete("group"))?.error_code, "ALTER_CONFIGS")
     }
 
     /// The wanted groups that have configs. Kafka lists them since 4.1.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use protocol_compat::ids::TopicId;
 
-use super::{Decided, Editor, invalid};
+use super::{Decided, Editor, SETTINGS_BYTES_MAX, invalid};
 use crate::decide::configs::replace_of_group;
 use crate::mirror::{self, Configs, GroupHome, Phase};
 
@@ -77,19 +77,19 @@ impl Editor<'_, '_> {
         if let Some((name, _)) = rival {
             return Err(invalid(format!("Mirror {name} copies them from another cluster.")));
         }
-        let (copied, names) = (
-            mirror::copied_group_configs(image, self.name, group),
-            BTreeSet::from_iter(theirs.keys().cloned()),
-        );
+        if serde_json::json!(theirs).to_string().len() > SETTINGS_BYTES_MAX {
+            return Err(invalid(format!("The configs exceed {SETTINGS_BYTES_MAX} bytes.")));
+        }
+        let copied = mirror::copied_group_configs(image, self.name, group);
         let mut all = mirror::group_configs(image, group);
-        all.retain(|name, _| !copied.contains(name));
-        all.extend(theirs);
+        all.retain(|name, _| !copied.contains_key(name));
+        all.extend(theirs.clone());
         self.records.extend(replace_of_group(self.context, group, all)?);
         let key = format!("{}{}.{group}", mirror::GROUP_CONFIGS, self.name);
-        match names.is_empty() {
-            _ if names == copied => {}
+        match theirs.is_empty() {
+            _ if theirs == copied => {}
             true => self.remove(&key),
-            false => self.set(&key, &names),
+            false => self.set(&key, &theirs),
         }
         Ok(())
     }

@@ -81,6 +81,7 @@ fn numbers_of((key, version): Api, body: &Bytes) -> Vec<Range<usize>> {
         EndTxn: EndTxnResponse,
         Fetch: FetchResponse,
         FindCoordinator: FindCoordinatorResponse,
+        IncrementalAlterConfigs: IncrementalAlterConfigsResponse,
         InitProducerId: InitProducerIdResponse,
         ListConfigResources: ListConfigResourcesResponse,
         ListGroups: ListGroupsResponse,
