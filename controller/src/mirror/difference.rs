@@ -68,8 +68,16 @@ pub enum Cause {
     ExtraPartitions,
     #[error("has partitions at the source that were added after the cut")]
     LatePartitions,
-    #[error("lacks {} beyond the cut, which only the source has", records(*count))]
-    LateRecords { count: u64 },
+    #[error(
+        "lacks {}{} beyond the cut, which only the source has",
+        if *is_partial { "at least " } else { "" },
+        records(*count)
+    )]
+    LateRecords {
+        count: u64,
+        #[serde(default, skip_serializing_if = "is_default")]
+        is_partial: bool,
+    },
     #[error("lacks {} that the source deleted before they were copied", records(*count))]
     SkippedRecords { count: u64 },
     #[error("lacks the source's oldest {}, which this cluster has deleted: `resync --topics` copies it anew", records(*count))]

@@ -366,6 +366,9 @@ pub struct PartitionNote {
     /// How the return continues at those offsets.
     #[serde(skip_serializing_if = "is_default")]
     pub translation: Option<Translation>,
+    /// The producer ids of the translations that it has replaced.
+    #[serde(skip_serializing_if = "is_default")]
+    pub earlier_producers: Vec<i64>,
 }
 
 impl PartitionNote {

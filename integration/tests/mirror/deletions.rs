@@ -1,5 +1,7 @@
 //! A mirror follows what its source deletes, and notices what that gets after a promotion.
 
+use integration::wire::transactions::{Generation, Transactional};
+
 use super::clients::{append_to, commit, first_of, numbered};
 use super::contents::assert_same;
 use super::drills::{set_share_start, share_start};
@@ -100,7 +102,15 @@ fn a_write_after_a_cancelled_return_is_late() {
     mirror.run("mirror status old --wait");
 
     append_to(&source.router(), "orders", numbered("late", 0..3));
-    assert!(mirror.fail("mirror status old --wait", 6).contains("3 records"));
+    assert!(mirror.fail("mirror status old --wait", 6).contains("lacks 3 records"));
+    // The source now ends beyond the copy, and its markers are no records.
+    let mut producer = Transactional::new(&mut source.client(), "late", Generation::Second);
+    for _ in 0..4 {
+        producer.write(&mut source.client(), "orders", 0, "late");
+        producer.end(&mut source.client(), true);
+    }
+    let said = mirror.fail("mirror status old --wait", 6);
+    assert!(said.contains("lacks 7 records"), "{said}");
     for line in ["mirror return old --translate", "mirror delete old"] {
         assert!(mirror.fail(line, 1).contains("--accept late-records"), "{line}");
     }

@@ -314,8 +314,12 @@ impl MirrorStatus {
     fn serious_differences(&self) -> Vec<String> {
         // A broker of an earlier release has only these two fields.
         let conflict = |name| Cause::ExistsHere { mirror: self.name.clone() }.of_topic(name);
-        let late = self.topics.iter().filter_map(|it| {
-            Some(Cause::LateRecords { count: it.late_records? }.of_topic(&it.name))
+        let named = self.topics_with(|it| matches!(it, Cause::LateRecords { .. }));
+        let late = self.topics.iter().filter(|it| !named.contains(&*it.name)).filter_map(|it| {
+            Some(
+                Cause::LateRecords { count: it.late_records?, is_partial: false }
+                    .of_topic(&it.name),
+            )
         });
         let older = Vec::from_iter(self.conflicts.iter().map(|it| conflict(it)).chain(late));
         let serious = self.differences.iter().filter(|it| it.cause.severity() >= Severity::Problem);

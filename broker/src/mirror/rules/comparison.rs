@@ -240,19 +240,23 @@ pub(crate) struct CutPartition {
     pub(crate) common_end: i64,
     pub(crate) log_start: i64,
     pub(crate) source_end: i64,
-    /// The source's records beyond the cut that no return has written, if a return has begun.
-    pub(crate) foreign: u64,
+    /// Once a return has begun: how far the source was read, and its records up to there that no
+    /// return has written.
+    pub(crate) scanned: Option<(i64, u64)>,
     pub(crate) needs_translation: bool,
     /// It has transactions, and the source cannot keep their offsets.
     pub(crate) has_unequal_transactions: bool,
 }
 
 pub(crate) fn of_cut(phase: Phase, partitions: &[CutPartition]) -> Vec<Cause> {
-    let late = |it: &CutPartition| {
-        let beyond = it.source_end.saturating_sub(it.common_end);
-        it.foreign.max(u64::try_from(beyond).ok().filter(|_| !it.needs_translation).unwrap_or(0))
+    let late = |it: &CutPartition| match it.scanned {
+        Some((end, count)) if count > 0 || end >= it.source_end => count,
+        _ if it.needs_translation => 0,
+        _ => it.source_end.saturating_sub(it.common_end).try_into().unwrap_or(0),
     };
     let count = partitions.iter().map(late).fold(0, u64::saturating_add);
+    let is_partial =
+        partitions.iter().any(|it| it.scanned.is_some_and(|(end, _)| end < it.source_end));
     let way_back = match phase {
         _ if phase != Phase::Promoted => None,
         _ if partitions.iter().any(|it| it.needs_translation) => Some(Cause::UnequalOffsets),
@@ -264,7 +268,11 @@ pub(crate) fn of_cut(phase: Phase, partitions: &[CutPartition]) -> Vec<Cause> {
             .any(|it| it.source_end < it.log_start)
             .then_some(Cause::ExpiredAfterCut),
     };
-    (count > 0).then_some(Cause::LateRecords { count }).into_iter().chain(way_back).collect()
+    (count > 0)
+        .then_some(Cause::LateRecords { count, is_partial })
+        .into_iter()
+        .chain(way_back)
+        .collect()
 }
 
 /// What a topic at the source is to a link.
@@ -400,7 +408,7 @@ mod tests {
             common_end: 9,
             log_start: 9,
             source_end: 9,
-            foreign: 0,
+            scanned: None,
             needs_translation: false,
             has_unequal_transactions: false,
         };
@@ -409,11 +417,17 @@ mod tests {
             (CutPartition { has_unequal_transactions: true, ..ready }, "UnequalTransactions"),
             (CutPartition { source_end: 8, ..ready }, "ExpiredAfterCut"),
             (CutPartition { source_end: 10, ..ready }, "LateRecords"),
-            (CutPartition { foreign: 1, ..ready }, "LateRecords"),
+            (CutPartition { scanned: Some((9, 1)), ..ready }, "LateRecords"),
+            // Only a marker lies beyond, or the source has sent nothing of it.
+            (CutPartition { scanned: Some((10, 0)), source_end: 10, ..ready }, ""),
+            (CutPartition { scanned: Some((9, 0)), source_end: 10, ..ready }, "LateRecords"),
             (CutPartition { source_end: 10, needs_translation: true, ..ready }, "UnequalOffsets"),
         ] {
             assert_eq!(kinds(&of_cut(Phase::Promoted, &[partition])), expected);
         }
+        let unread = CutPartition { scanned: Some((12, 2)), source_end: 99, ..ready };
+        let late = Cause::LateRecords { count: 2, is_partial: true };
+        assert_eq!(of_cut(Phase::Promoted, &[unread]), [late]);
     }
 
     #[test]

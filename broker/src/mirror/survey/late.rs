@@ -16,7 +16,7 @@ use crate::mirror::source::{SourceClient, SourceView};
 
 /// The offsets before the source's end that are read first, and the factor by which they grow.
 const WINDOW: i64 = 16;
-/// The fetches that count late records. All later offsets count as late without being read.
+/// The fetches that count late records in one survey. The next survey continues after them.
 const COUNTING_FETCHES: usize = 16;
 /// A service may throttle with empty responses.
 const EMPTY_FETCHES: usize = 8;
@@ -25,7 +25,7 @@ const EMPTY_PAUSE: Duration = Duration::from_millis(100);
 /// What a partition of the source has below an offset.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Scan {
-    end: i64,
+    pub(super) end: i64,
     pub(super) late: u64,
     own_batches: usize,
 }
@@ -45,8 +45,7 @@ impl Reader<'_> {
     ) -> Result<Scan, Failure> {
         let from = |end: i64| Scan { end: end.max(range.start), ..Scan::default() };
         match (known.filter(|it| it.end <= range.end), &self.note.translation) {
-            (Some(it), _) if it.late > 0 => Ok(it.assuming_late(range.end)),
-            (Some(it), _) => self.read(from(it.end), range.end).await,
+            (Some(it), _) => self.read(Scan { late: it.late, ..from(it.end) }, range.end).await,
             (None, Some(it)) => self.read(from(it.equal_end), range.end).await,
             // A return stops at its first batch that gets another offset.
             (None, None) => {
@@ -66,15 +65,13 @@ impl Reader<'_> {
     fn is_own(&self, producer: i64) -> bool {
         self.note.producers.iter().any(|it| it.1 == producer)
             || self.note.translation.as_ref().is_some_and(|it| it.producer.0 == producer)
+            || self.note.earlier_producers.contains(&producer)
     }
 
-    /// Ends early where the source sends nothing.
+    /// Ends early where the source sends nothing, and after [`COUNTING_FETCHES`].
     async fn read(&self, mut scan: Scan, end: i64) -> Result<Scan, Failure> {
         let (mut counting, mut empty) = (0, 0);
-        while scan.end < end && empty < EMPTY_FETCHES {
-            if counting == COUNTING_FETCHES {
-                return Ok(scan.assuming_late(end));
-            }
+        while scan.end < end && empty < EMPTY_FETCHES && counting < COUNTING_FETCHES {
             let from = scan.end;
             match self.client.fetch(self.partition, Offset(from), false).await {
                 Ok(data) => self.count(&mut scan, &data.records.unwrap_or_default(), end),
@@ -109,11 +106,5 @@ impl Reader<'_> {
             }
             scan.end = next;
         }
-    }
-}
-
-impl Scan {
-    fn assuming_late(self, end: i64) -> Self {
-        Self { end, late: self.late.saturating_add(end.abs_diff(self.end)), ..self }
     }
 }

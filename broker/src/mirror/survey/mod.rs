@@ -223,7 +223,7 @@ impl Surveyor {
                 common_end: if note.producers.is_empty() { cut } else { report.log_end },
                 log_start: report.log_start,
                 source_end: beyond.end,
-                foreign: self.scans.get(name).map_or(0, |it| it.1.late),
+                scanned: self.scans.get(name).map(|(_, it)| (it.end, it.late)),
                 needs_translation: note.needs_translation,
                 has_unequal_transactions: report.has_transactions && changes_transactions,
             });
@@ -302,7 +302,7 @@ impl Surveyor {
         {
             match cause {
                 Cause::ExistsHere { .. } => conflicts.push(name),
-                Cause::LateRecords { count } => {
+                Cause::LateRecords { count, .. } => {
                     late.insert(name, i64::try_from(*count).unwrap_or(i64::MAX));
                 }
                 _ => {}

@@ -36,6 +36,8 @@ fn changed(mut note: PartitionNote, change: NoteChange, next_id: i64) -> Partiti
         && translation.aborted.len() <= PRODUCERS_MAX
     {
         note.translation = Some(translation);
+        let has_room = note.earlier_producers.len() < PRODUCERS_MAX;
+        note.earlier_producers.extend(replaced.filter(|_| has_room));
     }
     note.needs_translation |= change.needs_translation || note.translation.is_some();
     note.is_closing &= !change.is_closed;
