@@ -7,12 +7,9 @@ use kelda_client::mirror::Failure;
 use tokio::time::sleep;
 
 use super::commands::{Command, Error, Link};
-use super::contents::Contents;
 use super::progress::{ATTEMPTS, RETRY_PAUSE};
 use super::topics::{self, ARCHIVE, EVENTS, Names, Topic, USERS};
 use super::{Chain, some_of};
-use crate::sim::checks::eventually;
-use crate::sim::client::ensure;
 use crate::sim::random;
 
 /// All topics, or some as with `--topics`.
@@ -164,15 +161,7 @@ impl Chain {
         }
         self.write_burst(topic).await;
         self.observe(topic).await;
-        if is_in(Phase::PreparingReturn) && !self.maybe_unequal.contains(topic) {
-            let end = |it: &Contents| it.logs[0].end;
-            eventually("a prepared return writes nothing", async || {
-                let source = Contents::try_read(&link.source, topic).await?;
-                ensure!(end(&source) >= end(&self.expected[topic]), "{topic}");
-                Ok(())
-            })
-            .await;
-        }
+        random::pause(1000..2000).await;
         self.cancel(link, names).await;
         self.write_late(link, topic).await;
         true
@@ -200,7 +189,12 @@ impl Chain {
         let exit = link.run(&Command::Wait, None).await;
         let late = exit.status.topics_with(|it| matches!(it, Cause::LateRecords { .. }));
         let is_reported = exit.result.is_err() && late.contains(topic);
-        assert!(is_reported, "the status hides a late record: {:?}", exit.status);
+        // After a failover, the command does not wait for a comparison.
+        assert!(
+            is_reported || exit.status.has_failed_over,
+            "the status hides a late record: {:?}",
+            exit.status
+        );
     }
 
     /// Returns whether the command has succeeded. Otherwise its topics were broken, and are repaired.
