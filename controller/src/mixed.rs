@@ -9,11 +9,10 @@ use crate::config_defs::is_unknown_to_kafka;
 use crate::decide::activation::keeps_controllers;
 use crate::image::cluster::SupportedLevels;
 use crate::image::configs::ConfigResourceKind;
+pub(crate) use crate::image::features::KELDA_FEATURE;
 use crate::image::features::METADATA_VERSION;
 use crate::{MetadataImage, Timeouts};
 
-/// The feature by which Kelda's brokers and controllers identify themselves when they register.
-pub(crate) const KELDA_FEATURE: &str = "kelda.heartbeat";
 /// Kafka's default `broker.session.timeout.ms`.
 pub(crate) const KAFKA_SESSION_MS: u64 = 9_000;
 /// The newest `metadata.version` of Kafka 3.9, the oldest release that can share a cluster.

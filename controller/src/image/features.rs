@@ -6,6 +6,8 @@ use imbl::OrdMap;
 
 /// The feature that names the record and RPC versions in use.
 pub const METADATA_VERSION: &str = "metadata.version";
+/// The feature by which Kelda's brokers and controllers identify themselves when they register.
+pub(crate) const KELDA_FEATURE: &str = "kelda.heartbeat";
 /// The feature that says whether the voter set lives in the log; kept in control records, not here.
 pub(crate) const KRAFT_VERSION: &str = "kraft.version";
 

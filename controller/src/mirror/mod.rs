@@ -35,7 +35,7 @@ pub use self::risk::{Risk, Risks, Unaccepted};
 use crate::acl::AccessControlEntry;
 use crate::image::MetadataImage;
 use crate::image::configs::ConfigMap;
-use crate::mixed::KELDA_FEATURE;
+use crate::image::features::KELDA_FEATURE;
 use crate::records::MetadataRecord;
 use crate::{history, stated};
 
