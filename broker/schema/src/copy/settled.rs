@@ -121,7 +121,10 @@ impl<S: Sides> Round<'_, S> {
     fn find_deletions(&mut self, state: &State) -> Step<(), S> {
         let mut lists = Vec::new();
         for name in &self.skipped {
-            lists.push((Arc::clone(name), false));
+            // If the latest live version is the first, there is no other.
+            let latest = self.options.settled.subjects.get(name).and_then(|it| it.latest);
+            let has_others = latest.is_none_or(|it| it.number > 1);
+            lists.extend(has_others.then(|| (Arc::clone(name), false)));
             let has_deleted = state.versions(name).any(|it| it.is_deleted);
             lists.extend(has_deleted.then(|| (Arc::clone(name), true)));
         }
