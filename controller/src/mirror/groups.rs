@@ -3,12 +3,12 @@
 //! A group has a home in each link that has seen it. One whose home is here may still follow the
 //! source in single topics, such as those of a later wave.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use protocol_compat::ids::TopicId;
 use serde::{Deserialize, Serialize};
 
-use super::{AWAITS_ACLS, Configs, FOLLOWER, GROUP, GROUP_CONFIGS, HOME, entries, get};
+use super::{AWAITS_ACLS, Configs, FOLLOWER, GROUP, GROUP_CONFIGS, HOME, RELEASED, entries, get};
 use crate::image::MetadataImage;
 use crate::image::configs::{ConfigResource, ConfigResourceKind};
 
@@ -57,6 +57,17 @@ pub fn groups_awaiting_acls(image: &MetadataImage, link: &str) -> Vec<String> {
     entries::<bool>(image, &format!("{AWAITS_ACLS}{link}.")).map(|it| it.0.to_owned()).collect()
 }
 
+/// The groups that followed the source until a failover, and have got no home since. After a resync
+/// they follow it again, also if it has deleted them.
+#[must_use]
+pub fn released_groups(image: &MetadataImage, link: &str) -> Vec<String> {
+    entries::<bool>(image, &format!("{RELEASED}{link}.")).map(|it| it.0.to_owned()).collect()
+}
+
+pub(crate) fn is_released(image: &MetadataImage, link: &str, id: &str) -> bool {
+    get::<bool>(image, &format!("{RELEASED}{link}.{id}")).is_some()
+}
+
 /// Whether a group's offsets in a topic follow the source although its home is here.
 #[must_use]
 pub fn follows(image: &MetadataImage, topic: TopicId, id: &str) -> bool {
@@ -79,9 +90,9 @@ pub fn group_configs(image: &MetadataImage, id: &str) -> Configs {
     all.map(|(name, value)| (name.to_string(), value.to_string())).collect()
 }
 
-/// The names of the configs that a link has given a group. It removes no others.
+/// The configs that a link has given a group. It removes no others, and a return writes back what differs.
 #[must_use]
-pub fn copied_group_configs(image: &MetadataImage, link: &str, id: &str) -> BTreeSet<String> {
+pub fn copied_group_configs(image: &MetadataImage, link: &str, id: &str) -> Configs {
     get(image, &format!("{GROUP_CONFIGS}{link}.{id}")).unwrap_or_default()
 }
 
@@ -89,5 +100,5 @@ pub fn copied_group_configs(image: &MetadataImage, link: &str, id: &str) -> BTre
 #[must_use]
 pub fn configured_groups(image: &MetadataImage, link: &str) -> Vec<String> {
     let prefix = format!("{GROUP_CONFIGS}{link}.");
-    entries::<BTreeSet<String>>(image, &prefix).map(|it| it.0.to_owned()).collect()
+    entries::<Configs>(image, &prefix).map(|it| it.0.to_owned()).collect()
 }

@@ -1,7 +1,10 @@
 //! A mirror follows what its source deletes, and notices what that gets after a promotion.
 
+use integration::wire::transactions::{Generation, Transactional};
+
 use super::clients::{append_to, commit, first_of, numbered};
 use super::contents::assert_same;
+use super::drills::{set_share_start, share_start};
 use super::life::{offset_of, pair, write};
 use super::returns::{prepare, promoted};
 
@@ -30,6 +33,29 @@ fn a_deleted_group_and_deleted_offsets_are_deleted_here_too() {
     commit(&source.router(), "billing", [(first_of("orders"), 2)]);
     mirror.run("mirror promote old --quiet 0.1s --topics orders");
     assert_eq!(offset_of(&mirror, "archiver"), Some(1));
+}
+
+#[test]
+fn a_group_that_the_source_deletes_during_a_drill_is_deleted_here_unless_it_has_moved() {
+    let (source, mirror) = pair(&["orders"]);
+    write(&source, "orders", &["a", "b"]);
+    for group in ["deleted", "moved"] {
+        commit(&source.router(), group, [(first_of("orders"), 1)]);
+    }
+    set_share_start(&source, 1);
+    mirror.run("mirror create old");
+    mirror.await_copy();
+    commit(&mirror.router(), "moved", [(first_of("orders"), 2)]);
+    mirror.run("mirror failover old --apply");
+    for group in ["deleted", "moved", "shared"] {
+        source.run(&format!("group delete {group}"));
+    }
+    mirror.run("mirror resync old --topics .* --apply");
+    mirror.await_copy();
+    assert_eq!((offset_of(&mirror, "deleted"), share_start(&mirror)), (None, None));
+    assert_eq!(offset_of(&mirror, "moved"), Some(2));
+    mirror.run("group delete moved");
+    mirror.run("mirror promote old --quiet 0.1s");
 }
 
 #[test]
@@ -76,7 +102,15 @@ fn a_write_after_a_cancelled_return_is_late() {
     mirror.run("mirror status old --wait");
 
     append_to(&source.router(), "orders", numbered("late", 0..3));
-    assert!(mirror.fail("mirror status old --wait", 6).contains("3 records"));
+    assert!(mirror.fail("mirror status old --wait", 6).contains("lacks 3 records"));
+    // The source now ends beyond the copy, and its markers are no records.
+    let mut producer = Transactional::new(&mut source.client(), "late", Generation::Second);
+    for _ in 0..4 {
+        producer.write(&mut source.client(), "orders", 0, "late");
+        producer.end(&mut source.client(), true);
+    }
+    let said = mirror.fail("mirror status old --wait", 6);
+    assert!(said.contains("lacks 7 records"), "{said}");
     for line in ["mirror return old --translate", "mirror delete old"] {
         assert!(mirror.fail(line, 1).contains("--accept late-records"), "{line}");
     }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use protocol_compat::ids::TopicId;
 
-use super::{Decided, Editor, invalid};
+use super::{Decided, Editor, SETTINGS_BYTES_MAX, invalid};
 use crate::decide::configs::replace_of_group;
 use crate::mirror::{self, Configs, GroupHome, Phase};
 
@@ -40,6 +40,25 @@ impl Editor<'_, '_> {
         }
     }
 
+    fn released_key(&self, group: &str) -> String {
+        format!("{}{}.{group}", mirror::RELEASED, self.name)
+    }
+
+    /// Admits the groups that consume at the source, for a failover.
+    pub(super) fn release_groups(&mut self) {
+        let image = self.context.image;
+        // An earlier controller would leave the key to the next link of this name.
+        let is_recorded = mirror::copy_whole(image);
+        for (group, home) in mirror::groups_of(image, self.name) {
+            if home == GroupHome::Source {
+                self.set_home(&group, Some(GroupHome::Here));
+                if is_recorded {
+                    self.set(&self.released_key(&group), &true);
+                }
+            }
+        }
+    }
+
     /// Sets the source's configs of a group that has not moved here, and removes those that the
     /// link has copied and the source no longer has.
     pub(super) fn follow_group_configs(&mut self, group: &str, theirs: Configs) -> Decided {
@@ -58,19 +77,19 @@ impl Editor<'_, '_> {
         if let Some((name, _)) = rival {
             return Err(invalid(format!("Mirror {name} copies them from another cluster.")));
         }
-        let (copied, names) = (
-            mirror::copied_group_configs(image, self.name, group),
-            BTreeSet::from_iter(theirs.keys().cloned()),
-        );
+        if serde_json::json!(theirs).to_string().len() > SETTINGS_BYTES_MAX {
+            return Err(invalid(format!("The configs exceed {SETTINGS_BYTES_MAX} bytes.")));
+        }
+        let copied = mirror::copied_group_configs(image, self.name, group);
         let mut all = mirror::group_configs(image, group);
-        all.retain(|name, _| !copied.contains(name));
-        all.extend(theirs);
+        all.retain(|name, _| !copied.contains_key(name));
+        all.extend(theirs.clone());
         self.records.extend(replace_of_group(self.context, group, all)?);
         let key = format!("{}{}.{group}", mirror::GROUP_CONFIGS, self.name);
-        match names.is_empty() {
-            _ if names == copied => {}
+        match theirs.is_empty() {
+            _ if theirs == copied => {}
             true => self.remove(&key),
-            false => self.set(&key, &names),
+            false => self.set(&key, &theirs),
         }
         Ok(())
     }
@@ -118,6 +137,9 @@ impl Editor<'_, '_> {
             if fits && group.len() <= GROUP_BYTES_MAX {
                 if (self.home(&group), to) == (Some(Source), None) {
                     self.release_acls(&group);
+                }
+                if to.is_some() && mirror::is_released(self.context.image, self.name, &group) {
+                    self.remove(&self.released_key(&group));
                 }
                 self.set_home(&group, to);
                 self.unfollow(&group, &followers);
