@@ -33,6 +33,8 @@ struct Topic {
     name: Arc<str>,
     /// The sums of [`Partition::counts`]. Clients may commit offsets up to `i64::MAX`.
     sums: [Option<i128>; 2],
+    /// The part of the lag that is in partitions without a commit.
+    uncommitted: i64,
     /// Empty if they did not all fit.
     partitions: Box<[Partition]>,
 }
@@ -82,12 +84,14 @@ impl GroupLags {
         let committed = partitions.iter().filter(|it| it.counts[0] != Lag::UNCOMMITTED);
         let offsets = committed.map(|it| it.count(0)).reduce(|a, b| Some(a? + b?)).flatten();
         let sums = [offsets, partitions.iter().map(|it| it.count(1)).sum()];
+        let uncommitted = lags.iter().filter(|it| it.committed == Lag::UNCOMMITTED);
+        let uncommitted = uncommitted.filter_map(|it| it.records).fold(0, i64::saturating_add);
         match self.room.checked_sub(lags.len()) {
             Some(room) => self.room = room,
             None => self.omitted += std::mem::take(&mut partitions).len(),
         }
         self.size_bytes += size_of::<Topic>() + size_of_val(&*partitions);
-        Topic { name: Arc::clone(&lags[0].topic), sums, partitions }
+        Topic { name: Arc::clone(&lags[0].topic), sums, uncommitted, partitions }
     }
 
     /// The partitions that have no series of their own.
@@ -119,6 +123,15 @@ impl GroupLags {
                     family.sample(&Labels::new(&labels), sum);
                 }
             }
+        }
+        let mut family = text.family(
+            "kelda_group_lag_uncommitted_records",
+            Kind::Gauge,
+            "Lag of the group in partitions without a commit, which is only an upper bound.",
+        );
+        for (group, topic) in self.topics().filter(|(_, topic)| topic.uncommitted > 0) {
+            let labels = [("consumergroup", group), ("topic", &topic.name)];
+            family.sample(&Labels::new(&labels), topic.uncommitted);
         }
         text.gauge(
             "kelda_group_lag_unknown_partitions",

@@ -283,7 +283,7 @@ tests:
           - exp_labels: {group: g, severity: warning}
             exp_annotations:
               summary: "Group g lags by 15m 0s"
-              description: "The consumers are down, stuck, or slower than the producers."
+              description: "The consumers are down, stuck, or slower than the producers. If the group has kelda_group_lag_uncommitted_records, this lag is an upper bound."
   - name: KafkaConsumerLag is quiet
     interval: 1m
     input_series: [{series: 'kafka_consumergroup_group_max_lag_seconds{instance="a",group="g"}', values: 600x11}]

@@ -15,9 +15,19 @@ use kafka_protocol::messages::{
 use serde_json::json;
 
 use super::{kelda, misadvertised};
+use crate::console::{contains_all, page};
 use crate::faults::support::produce;
 
 const HOUR_MS: i64 = 3_600_000;
+
+fn join(group: &str, protocol_type: &str) -> JoinGroupRequest {
+    JoinGroupRequest::default()
+        .with_group_id(GroupId(text(group)))
+        .with_session_timeout_ms(600_000)
+        .with_rebalance_timeout_ms(600_000)
+        .with_protocol_type(text(protocol_type))
+        .with_protocols(vec![JoinGroupRequestProtocol::default().with_name(text("p"))])
+}
 
 #[test]
 fn lag_in_seconds_is_the_age_of_the_first_unconsumed_record() -> Result<()> {
@@ -88,7 +98,14 @@ fn lag_counts_partitions_without_a_commit_or_says_that_it_is_partial() -> Result
     let all = run(1, "group lag --json")?;
     let totals = |at: usize| all.json().map(|it| json!([it[at]["lag"], it[at]["is_complete"]]));
     assert_eq!((all.code, totals(0)?, totals(1)?), (0, json!([7, true]), json!([24, true])));
-    assert!(run(1, "topic describe t --long")?.out.contains("group stuck  lag 24"));
+    assert_eq!([&all.json()?[0]["lag_min"], &all.json()?[1]["lag_min"]], [7, 0]);
+    let rows = run(1, "group lag --no-seconds")?.out;
+    assert_eq!((rows.matches("<=").count(), rows.matches(" <=8 ").count()), (3, 3), "{rows}");
+    let described = run(1, "topic describe t --long")?.out;
+    assert!(described.contains("manual  lag 7\n") && described.contains("stuck  lag 0 to 24\n"));
+    for (path, part) in [("/groups", ">0 to 24<"), ("/groups/detail?id=stuck", "≤ 8")] {
+        eventually(|| contains_all(&page(cluster.pages(1), "", path, 200)?, &[part]))?;
+    }
     let trim = run(1, "topic trim t --all")?;
     assert!(trim.error.contains("stuck has not consumed 24 records"), "{trim:?}");
     let coordinator = eventually(|| {
@@ -98,6 +115,16 @@ fn lag_counts_partitions_without_a_commit_or_says_that_it_is_partial() -> Result
     })?;
     let seconds = r#"kafka_consumergroup_group_max_lag_seconds{group="stuck"}"#;
     assert!(cluster.scrape(coordinator).value(seconds) >= Some(3_600.0));
+    let bound = r#"kelda_group_lag_uncommitted_records{consumergroup="stuck",topic="t"}"#;
+    assert_eq!(cluster.scrape(coordinator).value(bound), Some(24.0));
+
+    // A classic group shows no assignment until its leader has sent SyncGroup.
+    eventually(|| {
+        let joined = router.coordinator(0, "manual")?.try_call(3, &join("manual", "consumer"))?;
+        success("JoinGroup", joined.error_code)
+    })?;
+    let rebalancing = run(1, "group lag manual")?;
+    assert!(rebalancing.code == 4 && rebalancing.error.contains("rebalance"), "{rebalancing:?}");
 
     cluster.node(coordinator % 3 + 1).stop();
     let node = usize::try_from(coordinator)?;
@@ -112,17 +139,11 @@ fn lag_counts_partitions_without_a_commit_or_says_that_it_is_partial() -> Result
 #[test]
 fn the_timeline_is_found_through_every_broker() -> Result<()> {
     let mut cluster = Cluster::start(&[("group.initial.rebalance.delay.ms", "0")]);
-    let join = JoinGroupRequest::default()
-        .with_group_id(GroupId(text("g")))
-        .with_session_timeout_ms(60_000)
-        .with_rebalance_timeout_ms(60_000)
-        .with_protocol_type(text("other"))
-        .with_protocols(vec![JoinGroupRequestProtocol::default().with_name(text("p"))]);
     let member = eventually(|| {
         let find = FindCoordinatorRequest::default().with_key(text("g"));
         let found = cluster.connect().call(3, &find);
         ensure!(found.error_code == 0, "{found:?}");
-        let joined = cluster.node(found.node_id.0).connect().call(3, &join);
+        let joined = cluster.node(found.node_id.0).connect().call(3, &join("g", "other"));
         ensure!(joined.error_code == 0, "{joined:?}");
         Ok(joined.member_id)
     })?;

@@ -43,10 +43,23 @@ pub struct Lag {
 }
 
 impl Lag {
-    /// Records that are there to be read.
+    /// Records that are there to be read. See [`Self::is_upper_bound`].
     #[must_use]
     pub fn records(&self) -> Option<i64> {
         self.told.or_else(|| Some((self.end? - self.next()?).max(0)))
+    }
+
+    /// Whether the group may not read some of [`Self::records`]. Without a commit, its consumers
+    /// start where their `auto.offset.reset` says, and no broker knows that setting.
+    #[must_use]
+    pub fn is_upper_bound(&self) -> bool {
+        self.told.is_none() && self.committed.is_none() && self.records() > Some(0)
+    }
+
+    /// The least that the lag can be.
+    #[must_use]
+    pub fn records_min(&self) -> Option<i64> {
+        if self.is_upper_bound() { Some(0) } else { self.records() }
     }
 
     /// Records that were removed before the group had committed them.
@@ -95,6 +108,12 @@ impl Lags {
     #[must_use]
     pub fn records(&self) -> i64 {
         self.values().filter_map(Lag::records).fold(0, i64::saturating_add)
+    }
+
+    /// As [`Self::records`], without the lags that are only upper bounds.
+    #[must_use]
+    pub fn records_min(&self) -> i64 {
+        self.values().filter_map(Lag::records_min).fold(0, i64::saturating_add)
     }
 
     /// Whether [`Self::records`] counts every partition.
@@ -281,6 +300,8 @@ mod tests {
         assert_eq!((overtaken.records(), overtaken.lost()), (Some(2), 2));
         let uncommitted = lag(None, Some(2), Some(9));
         assert_eq!((uncommitted.records(), uncommitted.lost()), (Some(7), 0));
+        assert_eq!((uncommitted.records_min(), overtaken.records_min()), (Some(0), Some(2)));
+        assert!(!lag(None, Some(9), Some(9)).is_upper_bound(), "an empty log leaves no doubt");
         assert_eq!(lag(None, None, Some(9)).records(), None);
         assert_eq!(lag(Some(12), Some(0), Some(9)).records(), Some(0));
     }

@@ -37,9 +37,15 @@ pub(super) fn state(name: &str) -> Markup {
 }
 
 pub(super) fn total(lags: &Lags) -> String {
-    match lags.values().any(|lag| lag.records().is_some()) {
-        true => format!("{}{}", if lags.is_whole() { "" } else { "≥ " }, count(lags.records())),
-        false => UNKNOWN.to_owned(),
+    let (min, max) = (lags.records_min(), lags.records());
+    if lags.values().all(|lag| lag.records().is_none()) {
+        UNKNOWN.to_owned()
+    } else if !lags.is_whole() {
+        format!("≥ {}", count(min))
+    } else if min < max {
+        format!("{} to {}", count(min), count(max))
+    } else {
+        count(max)
     }
 }
 
@@ -203,6 +209,7 @@ pub(super) fn detail(visit: &mut Visit, query: &Query) -> Rendered {
     let longest = ranked.first().and_then(|(_, lag)| lag.records()).unwrap_or(0).max(1);
     let rows = html! {
         @for (place, lag) in shown {
+            @let at_most = if lag.is_upper_bound() { "≤ " } else { "" };
             tr {
                 td.wrap { (html::topic_link(&place.0)) }
                 td.number { (place.1) }
@@ -215,10 +222,10 @@ pub(super) fn detail(visit: &mut Visit, query: &Query) -> Rendered {
                 td.number { (count(lag.end.unwrap_or(-1))) }
                 td.nowrap {
                     progress.warn aria-hidden="true" max=(longest) value=(lag.records().unwrap_or(0)) {}
-                    (count(lag.records().unwrap_or(-1)))
+                    (at_most) (count(lag.records().unwrap_or(-1)))
                     @if lag.lost() > 0 { " " (badge("bad", &format!("{} lost", count(lag.lost())))) }
                 }
-                td.number { (age(aged.get(*place).and_then(|it| it.seconds))) }
+                td.number { (at_most) (age(aged.get(*place).and_then(|it| it.seconds))) }
             }
         }
     };
@@ -251,6 +258,9 @@ pub(super) fn detail(visit: &mut Visit, query: &Query) -> Rendered {
                 (stat("Coordinator", &coordinator, ""))
             }
             h2 { "Lag" }
+            @if lags.values().any(Lag::is_upper_bound) {
+                p.notice { "In a partition without a commit, the table and the plot count from the log start offset. A consumer with " code { "auto.offset.reset=latest" } " lags less." }
+            }
             (plot)
             @if shown.is_empty() {
                 (html::empty("No offsets", "The group has committed no offset in a topic that you may describe."))

@@ -56,6 +56,7 @@ fn lag_object(((topic, partition), lag): (&Place, &Lag)) -> Value {
         "start": lag.start,
         "end": lag.end,
         "lag": lag.records(),
+        "lag_min": lag.records_min(),
         "lost": lag.lost(),
     })
 }
@@ -114,13 +115,17 @@ pub(super) fn describe(groups: &[(Group, Lags)], json: bool) {
     }
 }
 
+fn at_most(lag: &Lag) -> &'static str {
+    if lag.is_upper_bound() { "<=" } else { "" }
+}
+
 fn row((topic, partition): &Place, lag: &Lag) -> Vec<String> {
     vec![
         topic.clone(),
         partition.to_string(),
         or_dash(lag.committed),
         or_dash(lag.end),
-        or_dash(lag.records()),
+        format!("{}{}", at_most(lag), or_dash(lag.records())),
         lag.lost().to_string(),
     ]
 }
@@ -136,6 +141,7 @@ pub(super) fn lag(groups: &[(String, Lags)], json: bool) {
             json!({
                 "group": id,
                 "lag": lags.records(),
+                "lag_min": lags.records_min(),
                 "is_complete": lags.is_whole(),
                 "lag_seconds": lags.values().map(|lag| lag.seconds).reduce(|a, b| Some(a?.max(b?))).flatten(),
                 "lost": lags.values().map(Lag::lost).sum::<i64>(),
@@ -149,7 +155,8 @@ pub(super) fn lag(groups: &[(String, Lags)], json: bool) {
     let mut rows: Vec<_> = rows.collect();
     rows.sort_by_key(|(_, (_, lag))| std::cmp::Reverse((lag.lost(), lag.records())));
     let rows = rows.into_iter().map(|(id, (place, lag))| {
-        let seconds = lag.seconds.map_or_else(|| "-".to_owned(), |seconds| format!("{seconds:.1}"));
+        let seconds = lag.seconds.map(|seconds| format!("{}{seconds:.1}", at_most(lag)));
+        let seconds = seconds.unwrap_or_else(|| "-".to_owned());
         [vec![id.clone()], row(place, lag), vec![seconds]].concat()
     });
     let head = ["GROUP", "TOPIC", "PARTITION", "COMMITTED", "END", "LAG", "LOST", "SECONDS"];

@@ -6,7 +6,7 @@ use indicatif::HumanBytes;
 use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
 use kelda_client::CliError;
 use kelda_client::admin::{
-    Cluster, Lag, Place, Reader, Sizes, examples, partition_name, partitions_of,
+    Cluster, Lag, Lags, Place, Reader, Sizes, examples, partition_name, partitions_of,
 };
 use kelda_client::connect::{Connect, name};
 use kelda_client::consumer::{EARLIEST, EARLIEST_LOCAL, LATEST};
@@ -26,8 +26,8 @@ pub(super) struct Usage {
     /// Only of tiered partitions.
     local_starts: Offsets,
     ends: Offsets,
-    /// For each topic, its groups and their lag, unless an offset is unknown.
-    groups: BTreeMap<String, BTreeMap<String, Option<i64>>>,
+    /// For each topic, its groups and their lags in it.
+    groups: BTreeMap<String, BTreeMap<String, Lags>>,
 }
 
 /// The positions of each group in the wanted topics.
@@ -76,7 +76,7 @@ impl Usage {
         }
         leaders.retain(|place, _| sizes.get(place).is_some_and(|it| it.remote.is_some()));
         let local_starts = gaps.or_default("offsets", cluster.offsets_at(&leaders, EARLIEST_LOCAL));
-        let (mut groups, known) = (BTreeMap::<_, BTreeMap<_, _>>::new(), partitions_of(topics));
+        let (mut groups, known) = (BTreeMap::<_, BTreeMap<_, Lags>>::new(), partitions_of(topics));
         for (group, Reader { positions, topics }) in readers(&mut cluster, &names, gaps) {
             let whole =
                 topics.into_iter().flat_map(|it| known.range((it.clone(), 0)..=(it, i32::MAX)));
@@ -84,13 +84,9 @@ impl Usage {
             for place in BTreeSet::from_iter(whole.map(|(place, _)| place).chain(committed)) {
                 let [committed, start, end] =
                     [&positions, &starts, &ends].map(|it| it.get(place).copied());
-                let lag = Lag { committed, start, end, ..Lag::default() }.records();
-                let sum = groups
-                    .entry(place.0.clone())
-                    .or_default()
-                    .entry(group.clone())
-                    .or_insert(Some(0_i64));
-                *sum = sum.zip(lag).map(|(sum, lag)| sum.saturating_add(lag));
+                let lags = groups.entry(place.0.clone()).or_default().entry(group.clone());
+                let lag = Lag { committed, start, end, ..Lag::default() };
+                lags.or_default().partitions.insert(place.clone(), lag);
             }
         }
         Ok(Self { sizes, starts, local_starts, ends, groups })
@@ -105,17 +101,28 @@ impl Usage {
         )
     }
 
-    fn groups_of(&self, topic: &str) -> impl Iterator<Item = (&String, &Option<i64>)> {
-        self.groups.get(topic).into_iter().flatten()
+    /// Each group with the least and the most that its lag can be, unless an offset is unknown.
+    fn groups_of(&self, topic: &str) -> impl Iterator<Item = (&String, Option<(i64, i64)>)> {
+        self.groups.get(topic).into_iter().flatten().map(|(group, lags)| {
+            (group, lags.is_whole().then(|| (lags.records_min(), lags.records())))
+        })
     }
 
     pub(super) fn groups_json(&self, topic: &str) -> Value {
-        self.groups_of(topic).map(|(group, lag)| json!({"group": group, "lag": lag})).collect()
+        let objects = self.groups_of(topic).map(|(group, lag)| {
+            let (min, max) = lag.unzip();
+            json!({"group": group, "lag": max, "lag_min": min})
+        });
+        objects.collect()
     }
 
     pub(super) fn print_groups(&self, topic: &str) {
-        self.groups_of(topic)
-            .for_each(|(group, lag)| say!("  group {group}  lag {}", or_dash(*lag)));
+        for (group, lag) in self.groups_of(topic) {
+            match lag {
+                Some((min, max)) if min < max => say!("  group {group}  lag {min} to {max}"),
+                _ => say!("  group {group}  lag {}", or_dash(lag.map(|(_, max)| max))),
+            }
+        }
     }
 
     /// The end of a partition's line in `describe`.

@@ -184,7 +184,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Group {{ $labels.group }} lags by {{ $value | humanizeDuration }}"
-          description: "The consumers are down, stuck, or slower than the producers."
+          description: "The consumers are down, stuck, or slower than the producers. If the group has kelda_group_lag_uncommitted_records, this lag is an upper bound."
       - alert: KeldaConsumerLagUnknown
         expr: kelda_group_lag_unknown_partitions > 0
         for: 10m
