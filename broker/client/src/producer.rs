@@ -80,6 +80,19 @@ pub struct Options {
     pub refused: fn(CliError) -> Result<(), CliError>,
 }
 
+/// What became of the records that a [`Sender`] has sent. The rest of `sent` was rejected.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Tally {
+    /// The records that it has tried to write, which are the first ones that it took.
+    pub sent: u64,
+    /// Those that the broker has.
+    pub written: u64,
+    /// Those that the broker may have, because their requests failed.
+    pub unconfirmed: u64,
+    /// This many of the first records were all written.
+    pub leading: u64,
+}
+
 /// Sends records to one topic.
 pub struct Sender {
     options: Options,
@@ -90,8 +103,8 @@ pub struct Sender {
     bytes: usize,
     /// Where the next record without a key goes.
     next: i32,
-    /// Records that the broker has.
-    pub sent: u64,
+    /// The counts of the records so far.
+    pub tally: Tally,
     /// Whether a batch was rejected, or its request failed.
     pub has_failed: bool,
     /// Whether the next batch needs a new producer.
@@ -140,7 +153,7 @@ impl Sender {
             waiting: Vec::new(),
             bytes: 0,
             next: 0,
-            sent: 0,
+            tally: Tally::default(),
             has_failed: false,
             is_unnamed: options.acks == ALL,
             producer: None,
@@ -226,6 +239,10 @@ impl Sender {
             let sent = self.send_all(partitions);
             result = result.and(sent);
         }
+        self.tally.sent += waiting.iter().map(|it| it.len() as u64).sum::<u64>();
+        if !self.has_failed {
+            self.tally.leading = self.tally.sent;
+        }
         result
     }
 
@@ -239,7 +256,7 @@ impl Sender {
             let Some(lines) = partitions.get(&partition) else { continue };
             let settled = match outcome {
                 Outcome::Written => {
-                    self.sent += lines.len() as u64;
+                    self.tally.written += lines.len() as u64;
                     Ok(())
                 }
                 Outcome::TooLarge => {
@@ -303,6 +320,8 @@ impl Sender {
             if matches!(outcomes.get(&partition), Some(Outcome::Written)) {
                 // After the largest sequence comes 0.
                 self.sequences.insert(partition, sequence.wrapping_add(count) & i32::MAX);
+            } else if !outcomes.contains_key(&partition) {
+                self.tally.unconfirmed += u64::from(count.unsigned_abs());
             }
         }
         result

@@ -68,7 +68,7 @@ fn what_is_produced_is_consumed_with_every_codec() {
 #[test]
 fn a_delimiter_that_matches_no_line_is_reported() {
     let output = kelda(&["produce", &topic("cli-delimiter", 1), "-K", ";", "-q"], "a,1\nb,2\n");
-    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    assert_eq!(output.status.code(), Some(4), "{output:?}");
     assert!(String::from_utf8_lossy(&output.stderr).contains("no line contains the -K delimiter"));
 }
 
@@ -280,6 +280,19 @@ fn a_refusal_has_its_reason_and_what_was_written_before() {
     assert_eq!(refused.status.code(), Some(1), "{said}");
     assert!(said.starts_with(&format!("produced 0 records to {topic}\n")), "{said}");
     assert!(said.contains("INVALID_RECORD: Compacted topic cannot accept message without key"));
+
+    let integers = ["produce", &topic, "-q", "-K", ":", "--value-format", "int32"];
+    let partial = kelda(&integers, "a:1\n\nb:2\nc:x\nd:4\n");
+    let said = String::from_utf8_lossy(&partial.stderr);
+    assert!(partial.status.code() == Some(4) && said.contains("line 4"), "{said}");
+    assert!(said.ends_with("first 2 records; no later record was written\n"), "{said}");
+    assert_eq!(printed(&["consume", &topic, "-e", "-f", "%k"], ""), "ab");
+
+    let topic = create_topic_with(&mut client, "cli-small", 2, &[("max.message.bytes", "200")]);
+    let partial = kelda(&["produce", &topic, "-K", ":"], &format!("a:{:300}\nd:1\n", ""));
+    let said = String::from_utf8_lossy(&partial.stderr);
+    assert_eq!(partial.status.code(), Some(4), "{said}");
+    assert!(said.contains("first 0 records; of the next 2, it has 1 and may have 0"), "{said}");
 }
 
 #[test]

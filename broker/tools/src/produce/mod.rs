@@ -4,6 +4,7 @@ mod encode;
 mod export;
 mod input;
 pub(crate) mod limits;
+mod quotes;
 mod replay;
 mod retention;
 
@@ -15,7 +16,7 @@ use kelda_client::admin::Cluster;
 use kelda_client::connect::{Connect, ConnectArgs};
 use kelda_client::error::CliError;
 use kelda_client::lines::{Lines, read_file};
-use kelda_client::producer::{ALL, Header, Line, Options, Sender};
+use kelda_client::producer::{ALL, Header, Line, Options, Sender, Tally};
 use protocol_compat::compression::Codec;
 use serde::de::IgnoredAny;
 
@@ -30,6 +31,8 @@ use crate::progress::Progress;
 
 /// Brokers accept requests of 100 MiB by default.
 const FILE_MEBIBYTES_MAX: u32 = 256;
+/// The extensions of files that have one record on each line.
+const LINE_FORMATS: [&str; 4] = ["jsonl", "ndjson", "csv", "tsv"];
 
 #[derive(Debug, Args)]
 pub(super) struct Produce {
@@ -52,7 +55,8 @@ pub(super) struct Produce {
     /// Send each file as one record, also if its name ends with .csv, .tsv, .jsonl or .ndjson.
     #[arg(long, requires = "files", conflicts_with_all = ["lines", "json_lines", "key_delimiter"])]
     whole_files: bool,
-    /// Split lines at LF only, and keep CR, a byte order mark and UTF-16 unchanged.
+    /// Split lines at LF only, and keep CR, a byte order mark and UTF-16 unchanged. Also split
+    /// inside the quotes of CSV.
     #[arg(long)]
     raw: bool,
     /// Add a header to every record. Repeatable.
@@ -156,11 +160,11 @@ impl Produce {
         } else {
             self.send_files(self.input(&connect).limits, &headers, &encoders, &mut sender, open)
         };
+        let tally = sender.map(|it| it.tally).unwrap_or_default();
         if !self.quiet && !is_unopened.get() {
-            let sent = sender.map_or(0, |it| it.sent);
-            errln!("produced {} to {}", counted(sent, "record"), self.topic);
+            errln!("produced {} to {}", counted(tally.written, "record"), self.topic);
         }
-        result
+        result.map_err(|error| with_tally(error, tally))
     }
 
     fn input(&self, connect: &Connect) -> Input<'_> {
@@ -184,13 +188,24 @@ impl Produce {
         // Blank text is neither JSON nor a number, but with -Z it is a tombstone.
         let needs_text = encoders[1].encoding.is_json() && !self.null;
         let has_key = Cell::new(false);
+        let is_csv = self.files.iter().any(|it| has_extension(it, &["csv"]))
+            || self.key_delimiter.as_ref().is_some_and(|it| matches!(*it.0, [b',' | b';']));
         let mut parse = |line: &[u8]| {
             if (line.is_empty() && !keeps_blank_lines)
                 || (needs_text && line.trim_ascii().is_empty())
             {
                 return Ok(None);
             }
-            let record = encoded(self.line(line, headers), encoders)?;
+            let record = self.line(line, headers);
+            if !self.raw {
+                if let (Some(_), Some(key)) = (&self.key_delimiter, &record.key) {
+                    quotes::check_key(key, record.value.as_deref().unwrap_or_default())?;
+                }
+                if is_csv {
+                    quotes::check_row(line)?;
+                }
+            }
+            let record = encoded(record, encoders)?;
             has_key.set(has_key.get() || record.key.is_some());
             Ok(Some(record.at(None, None)))
         };
@@ -205,7 +220,7 @@ impl Produce {
         total.map(check_keys).transpose()?;
         let sender = sender.insert(open()?);
         input.send(sender, total, &mut parse)?;
-        check_keys(sender.sent)
+        check_keys(sender.tally.written)
     }
 
     fn send_files(
@@ -230,7 +245,7 @@ impl Produce {
         };
         if self.key_delimiter.is_some() {
             return Err(CliError::Usage(format!("-K does not apply to whole files; {ADVICE}")));
-        } else if !self.whole_files && self.files.iter().any(|it| is_named_for_lines(it)) {
+        } else if !self.whole_files && self.files.iter().any(|it| has_extension(it, &LINE_FORMATS)) {
             return Err(CliError::Usage(format!(
                 "each file would be one record, which --whole-files confirms; {ADVICE}"
             )));
@@ -303,14 +318,34 @@ impl Produce {
     }
 }
 
+/// Adds to an error what the topic has of the input, unless it has nothing.
+fn with_tally(error: CliError, tally: Tally) -> CliError {
+    let Tally { sent, written, unconfirmed, leading } = tally;
+    if written + unconfirmed == 0 {
+        return error;
+    }
+    let mut text = format!("{error}; the topic has the input's first {}", counted(leading, "record"));
+    if written + unconfirmed > leading {
+        text += &format!(
+            "; of the next {}, it has {} and may have {unconfirmed} more",
+            sent - leading,
+            written - leading
+        );
+    }
+    text += "; no later record was written";
+    match error {
+        CliError::TimedOut(_) => CliError::TimedOut(text),
+        _ => CliError::Incomplete(text),
+    }
+}
+
 fn encoded(line: Line, [key, value]: &[Encoder; 2]) -> Result<Line, String> {
     Ok(Line { key: key.encode(line.key)?, value: value.encode(line.value)?, ..line })
 }
 
-/// Whether a file's name says that it has one record on each line.
-fn is_named_for_lines(path: &Path) -> bool {
+fn has_extension(path: &Path, extensions: &[&str]) -> bool {
     let extension = path.extension().unwrap_or_default();
-    ["jsonl", "ndjson", "csv", "tsv"].iter().any(|it| extension.eq_ignore_ascii_case(it))
+    extensions.iter().any(|it| extension.eq_ignore_ascii_case(it))
 }
 
 /// Whether a file starts with one JSON value that has more text after it.
@@ -347,6 +382,14 @@ mod tests {
         let string =
             |bytes: Option<Vec<u8>>| bytes.map(|bytes| String::from_utf8(bytes).expect("text"));
         (string(line.key), string(line.value))
+    }
+
+    #[test]
+    fn a_timeout_keeps_its_exit_code_and_counts_the_unconfirmed_records() {
+        let tally = Tally { sent: 9, written: 5, unconfirmed: 4, leading: 3 };
+        let error = with_tally(CliError::TimedOut("late".to_owned()), tally);
+        let counts = "first 3 records; of the next 6, it has 2 and may have 4 more";
+        assert!(error.code() == 5 && error.to_string().contains(counts), "{error}");
     }
 
     #[test]
