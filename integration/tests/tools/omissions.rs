@@ -88,6 +88,7 @@ fn an_export_names_the_offsets_behind_an_open_transaction() -> Result<()> {
     topic.reads("-e --uncommitted", "axbc", None);
     topic.reads("--until 5000", "a", None);
     topic.reads("-e -c 1", "a", None);
+    topic.reads("-e --since 9999-01-01", "", None);
     producer.end(&mut client, false);
     eventually(|| {
         ensure!(topic.kelda("consume t -e -f %s", "")? == "abc", "the marker is not written yet");
@@ -124,6 +125,12 @@ fn a_start_or_an_end_outside_the_log_is_reported() -> Result<()> {
     }
     let output = topic.command("-e -J -c 2").output()?;
     assert!(output.status.success() && output.stderr.is_empty(), "{output:?}");
+
+    topic.kelda("produce t", "new")?;
+    assert_eq!(topic.0.connect().delete_records("t", 0, 5), (0, 5));
+    topic.kelda("topic alter t -c retention.ms=1d", "")?;
+    topic.reads("-e --since 2h", "new", None);
+    topic.reads("-e --since 2d", "new", Some("its offsets below 5 were deleted"));
     Ok(())
 }
 

@@ -178,7 +178,7 @@ impl Consume {
             .map(|it| (it.topic().to_owned(), it.partition_count()))
             .collect();
         let searches = !self.exit && (self.regex || member.is_some());
-        let mut omissions = Omissions::default();
+        let mut omissions = Omissions::new(&connect);
         let is_until_future = self.until.is_some_and(|until| until > wall_clock().0);
         // A pipe may lead to the same terminal.
         let is_export =
@@ -320,8 +320,11 @@ impl Consume {
                 last.saturating_sub(count).max(at(EARLIEST)?)
             }
             Start::Time(time) => {
+                // The records behind an open transaction may be older than the time too.
+                let mut at = |time| uncommitted_offset(reader, partition, time);
                 let next = at(time)?;
-                if next > 0 && next == at(EARLIEST)? && next < at(LATEST)? {
+                let follows_deleted = next > 0 && next == at(EARLIEST)? && next < at(LATEST)?;
+                if follows_deleted && !omissions.expired_before(reader.topic(), time) {
                     gaps.report(&format!(
                         "{name} has no record before the start time, and its offsets below {next} \
                          were deleted: some of those may have been in the requested time"
