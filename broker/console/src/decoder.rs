@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use kelda_client::encoding::Encoding;
+use kelda_client::filter::Reading;
 pub(crate) use kelda_client::registry::Side;
 use kelda_client::registry::{RecordType, Registry};
 use kelda_serdes::{Datum, SchemaId, split_id, split_prefix};
@@ -51,7 +52,7 @@ pub(crate) struct Decoder {
     /// The first reason why some content was not decoded.
     pub(crate) first_error: Option<String>,
     /// The type of the content that was decoded last, if it had a schema.
-    pub(crate) last_type: Option<RecordType>,
+    last_type: Option<RecordType>,
 }
 
 impl Decoder {
@@ -127,6 +128,23 @@ impl Decoder {
         Some(Decoded { id, is_plain: false, json, dropped })
     }
 
+    /// What a filter sees of the content that was decoded last, whose text is `json`.
+    pub(crate) fn reading(&mut self, side: Side, json: String) -> Reading<'static> {
+        let (mut record_type, began) = (self.last_type.take(), Instant::now());
+        let Some((registry, found)) = self.registry.as_mut().zip(record_type.as_mut()) else {
+            return Reading::Text(json.into(), record_type);
+        };
+        if self.failure.is_none() {
+            let added = registry.add_reader(found, &self.subjects[side as usize]);
+            self.failure = added.err().map(|it| format!("{:.300}", it.to_string()));
+            self.loading += began.elapsed();
+        }
+        if let Some(failure) = &self.failure {
+            self.first_error.get_or_insert_with(|| failure.clone());
+        }
+        Reading::Text(json.into(), record_type)
+    }
+
     fn read(
         &mut self,
         side: Side,
@@ -164,7 +182,8 @@ impl Decoder {
         let json = schema.decode_within(payload, DECODED_BYTES_MAX);
         self.decoding += loaded.elapsed();
         let json = json.map_err(|error| format!("the data does not match the schema: {error}"))?;
-        self.last_type = Some(RecordType { schema: schema.clone(), root: json.root.clone() });
+        let root = json.root.clone();
+        self.last_type = Some(RecordType { schema: schema.clone(), root, reader: None });
         Ok((schema.format().name().to_owned(), json))
     }
 }

@@ -288,7 +288,7 @@ impl Search<'_> {
             match decoded.map(|it| it.json) {
                 Some(Ok((_, json))) => {
                     self.budget.examined += json.len();
-                    Reading::Text(json.into(), self.decoder.last_type.take())
+                    self.decoder.reading(side, json)
                 }
                 Some(Err(_)) => Reading::Failed,
                 None => Reading::Raw,

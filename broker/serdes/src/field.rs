@@ -47,7 +47,20 @@ pub struct Field {
     pub wrappers: Vec<(usize, String)>,
     /// Whether a time outside the range of its text form appears as a number.
     pub overflows_to_number: bool,
+    /// The fields on the path that only the reader's schema has.
+    pub added: Vec<AddedField>,
     pub(crate) well_known: Option<WellKnown>,
+}
+
+/// A field that a reader's schema adds to one of the writer's Avro records.
+#[derive(Clone, Debug)]
+pub struct AddedField {
+    /// The fields that the writer's record has, in order.
+    pub siblings: Vec<String>,
+    /// The number of the path's names from this field on.
+    pub names_left: usize,
+    /// The default as JSON, in the form of decoded records.
+    pub default: String,
 }
 
 impl Field {

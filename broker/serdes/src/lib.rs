@@ -14,7 +14,7 @@ mod protobuf;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-pub use self::field::{Field, FieldType};
+pub use self::field::{AddedField, Field, FieldType};
 pub use self::framing::{Guid, ID_HEADERS, SchemaId, prefix, split_id, split_prefix};
 
 /// The maximum size of a new schema's text.
@@ -120,9 +120,13 @@ pub struct Datum {
     pub dropped: BTreeSet<String>,
 }
 
-/// Which message of a Protobuf schema a record is. Other schemas have only one root.
+/// Which of a schema's types a record has.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Root(Option<prost_reflect::MessageDescriptor>);
+pub struct Root {
+    message: Option<prost_reflect::MessageDescriptor>,
+    /// Whether it fits only the Avro schema of [`Schema::or_else`].
+    is_fallback: bool,
+}
 
 /// A parsed schema with its references resolved.
 #[derive(Debug)]
@@ -339,19 +343,25 @@ impl Schema {
         if payload.len() > bytes_max {
             return Err(too_large());
         }
-        let whole = |json| Datum { json, ..Datum::default() };
         let datum = match &self.parsed {
-            Parsed::Avro(avro) => whole(avro.decode_within(payload, bytes_max)?),
+            Parsed::Avro(avro) => avro.decode_within(payload, bytes_max)?,
             Parsed::Protobuf(it) => it.decode_within(payload, bytes_max)?,
-            Parsed::Json(json) => whole(json.decode(payload)?),
+            Parsed::Json(json) => Datum { json: json.decode(payload)?, ..Datum::default() },
         };
         Ok(Datum { json: escape_controls(datum.json), ..datum })
     }
 
-    /// The field at a path of names, in the JSON of the records that have this root.
-    pub fn field(&self, root: &Root, path: &[&str]) -> Field {
-        match (&self.parsed, &root.0) {
-            (Parsed::Avro(avro), _) => avro.field(path),
+    /// The field at a path of names, in the JSON of the records that have this root. An Avro
+    /// `reader` supplies the defaults of the fields that this schema lacks.
+    pub fn field(&self, root: &Root, path: &[&str], reader: Option<&Self>) -> Field {
+        match (&self.parsed, &root.message) {
+            (Parsed::Avro(avro), _) => {
+                let writer = avro.fallback.as_ref().filter(|_| root.is_fallback).unwrap_or(avro);
+                match reader.map(|it| &it.parsed) {
+                    Some(Parsed::Avro(reader)) => writer.field_for(reader, path),
+                    _ => writer.field(path),
+                }
+            }
             (Parsed::Json(json), _) => json.field(path),
             (Parsed::Protobuf(it), Some(message)) => it.field(message, path),
             (Parsed::Protobuf(_), None) => Field::default(),

@@ -52,13 +52,14 @@ fn start_registry() -> Result<(Node, String)> {
     };
     let field = |name: &str, kind: &str| json!({"name": name, "type": kind});
     let note = json!({"name": "note", "type": ["null", "string"], "default": null, "doc": MARKUP});
+    let unit = json!({"name": "unit", "type": "string", "default": "EUR"});
     let proto = r#"syntax = "proto3"; message Refund { int64 total = 1; string reason = 2; }"#;
     let schemas = [
         ("customer", json!({"schema": record("Customer", json!([field("id", "int")]))})),
         ("orders-value", order(json!([field("customer", "Customer"), field("total", "int")]))),
         (
             "orders-value",
-            order(json!([field("customer", "Customer"), field("total", "long"), note])),
+            order(json!([field("customer", "Customer"), field("total", "long"), note, unit])),
         ),
         ("orders-key", json!({"schema": "\"string\""})),
         ("refund", json!({"schemaType": "PROTOBUF", "schema": proto})),
@@ -81,8 +82,8 @@ fn fill_orders(node: &Node) -> Result<()> {
     let length = [0x80 | u8::try_from(MARKUP.len() * 2 % 128)?, u8::try_from(MARKUP.len() / 64)?];
     let values = [
         prefixed(2, &[84, 20]),
-        prefixed(3, &[&[14, 60, 2], &length[..], MARKUP.as_bytes()].concat()),
-        prefixed(5, b"\0\x08\x19\x12\x04late"),
+        prefixed(3, &[&[14, 60, 2], &length[..], MARKUP.as_bytes(), b"\x06EUR"].concat()),
+        prefixed(5, b"\0\x08\x19\x12\x04late\x48\x01"),
         prefixed(6, br#"{"customer":{"id":42},"total":5}"#),
         prefixed(7, &[2]),
         prefixed(2, &[0xff]),
@@ -191,11 +192,16 @@ fn a_super_user_sees_everything(node: &Node) -> Result<()> {
         ("where=value.total%3E20+and+key=eu", &[1, 2, 7]),
         ("where=value.note+contains+onerror", &[1]),
         ("where=key!=eu", &[]),
+        ("where=value.unit=EUR", &[0, 1]),
         ("q=salary", &[4]),
     ] {
         assert_eq!(offsets(&admin, &cookie, "orders", query)?, expected, "{query}");
     }
-    for (filter, text) in [("value.total%3Emany", "is a number"), ("key.id=1", "has the field")] {
+    for (filter, text) in [
+        ("value.total%3Emany", "is a number"),
+        ("key.id=1", "has the field"),
+        ("value.reason=late", "This lacks field 9 of Refund, which the schema does not declare"),
+    ] {
         let path = format!("/topics/orders/records?from=oldest&where={filter}");
         contains_all(&page(&admin, &cookie, &path, 200)?, &[text])?;
     }

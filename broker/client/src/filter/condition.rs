@@ -91,6 +91,10 @@ fn word(rest: &mut &str, ends: &str) -> Option<String> {
     Some(word)
 }
 
+fn names_in(path: &[Step]) -> usize {
+    path.iter().filter(|it| matches!(it, Step::Field(_))).count()
+}
+
 fn is_keyword(text: &str) -> bool {
     matches!(text, "true" | "false" | "null")
 }
@@ -218,7 +222,7 @@ impl Condition {
         if is_text || serde_json::from_str::<&RawValue>(text).is_err() {
             return is_whole && self.accepts(text, true, None);
         }
-        self.search(text, None)
+        self.search(text, &self.path, None)
     }
 
     /// Whether the JSON of a decoded key or value meets the condition.
@@ -235,15 +239,15 @@ impl Condition {
             typings.push(self.typing(record_type));
             typings.len() - 1
         });
-        self.search(json, Some(&typings[at]))
+        self.search(json, &self.path, Some(&typings[at]))
     }
 
-    fn typing(&self, RecordType { schema, root }: &RecordType) -> Typing {
+    fn typing(&self, RecordType { schema, root, reader }: &RecordType) -> Typing {
         let names = self.path.iter().filter_map(|step| match step {
             Step::Field(name) => Some(name.as_str()),
             Step::Index(_) => None,
         });
-        let field = schema.field(root, &Vec::from_iter(names));
+        let field = schema.field(root, &Vec::from_iter(names), reader.as_deref());
         let read = |kind: &FieldType| match self.operator {
             _ if self.is_null() => Ok(Limit::Untyped),
             Operator::Contains if *kind != FieldType::Object => Ok(Limit::Untyped),
@@ -264,10 +268,10 @@ impl Condition {
         Typing { schema: Arc::downgrade(schema), root: root.clone(), field, limits }
     }
 
-    fn search(&self, text: &str, typing: Option<&Typing>) -> bool {
+    fn search(&self, text: &str, path: &[Step], typing: Option<&Typing>) -> bool {
         let mut tokens = json_tokens(text).filter(|token| !matches!(*token, "," | ":")).peekable();
         let Some(first) = tokens.next() else { return false };
-        Search { condition: self, typing, text, tokens }.find(first, Some(&self.path), 0)
+        Search { condition: self, typing, text, tokens }.find(first, Some(path), 0)
     }
 
     fn accepts(&self, text: &str, is_string: bool, typing: Option<&Typing>) -> bool {
@@ -370,7 +374,13 @@ impl<'a, I: Iterator<Item = &'a str>> Search<'a, I> {
 
     fn members(&mut self, path: &[Step], depth: usize) -> bool {
         let (mut is_wrapper, mut is_absent) = (self.is_wrapper(path), true);
+        let added = self.typing.into_iter().flat_map(|it| &it.field.added);
+        let mut added = Vec::from_iter(added.filter(|it| it.names_left == names_in(path)));
+        let mut count = 0;
         while let Some(name) = self.tokens.next().filter(|it| *it != "}") {
+            // The names tell the records of a union apart.
+            added.retain(|it| it.siblings.get(count).map(String::as_str) == string(name).as_deref());
+            count += 1;
             let path = match path {
                 [Step::Field(wanted), path @ ..]
                     if string(name).is_some_and(|it| it == **wanted) =>
@@ -384,7 +394,12 @@ impl<'a, I: Iterator<Item = &'a str>> Search<'a, I> {
                 return true;
             }
         }
-        is_absent && self.accepts_absence()
+        match (added.iter().find(|it| it.siblings.len() == count), path) {
+            (Some(added), [Step::Field(_), rest @ ..]) => {
+                self.condition.search(&added.default, rest, self.typing)
+            }
+            _ => is_absent && self.accepts_absence(),
+        }
     }
 
     /// Whether the object that has just begun only names the branch of a union.
@@ -393,8 +408,7 @@ impl<'a, I: Iterator<Item = &'a str>> Search<'a, I> {
             return false;
         };
         let Some(name) = self.tokens.peek().and_then(|it| string(it)) else { return false };
-        let names = path.iter().filter(|it| matches!(it, Step::Field(_))).count();
-        typing.field.wrappers.iter().any(|it| it.0 == names && it.1 == name)
+        typing.field.wrappers.iter().any(|it| it.0 == names_in(path) && it.1 == name)
     }
 
     /// Consumes the value that starts with `first`, and returns its text.

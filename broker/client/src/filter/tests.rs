@@ -37,6 +37,14 @@ fn parse(format: Format, text: &str) -> Arc<Schema> {
 
 /// The indexes of the matching records, followed by the doubt; or the refusal.
 fn select(records: &[(&Arc<Schema>, Vec<u8>)], conditions: &str) -> String {
+    select_for(None, records, conditions)
+}
+
+fn select_for(
+    reader: Option<&Arc<Schema>>,
+    records: &[(&Arc<Schema>, Vec<u8>)],
+    conditions: &str,
+) -> String {
     let filter = match Filter::new("", conditions) {
         Ok(filter) => filter,
         Err(refusal) => return refusal,
@@ -48,7 +56,8 @@ fn select(records: &[(&Arc<Schema>, Vec<u8>)], conditions: &str) -> String {
     for (index, (schema, payload)) in records.iter().enumerate() {
         let read = |_| {
             let datum = schema.decode_within(payload, usize::MAX).unwrap();
-            let record_type = RecordType { schema: Arc::clone(schema), root: datum.root };
+            let (schema, reader) = (Arc::clone(schema), reader.cloned());
+            let record_type = RecordType { schema, root: datum.root, reader };
             Reading::Text(datum.json.into(), Some(record_type))
         };
         found.extend(filter.matches(&record, read).then(|| index.to_string()));
@@ -189,6 +198,47 @@ fn each_record_is_read_with_its_own_type() {
     let records = records.map(|(name, json)| (&schema, schema.encode(json, Some(name)).unwrap()));
     assert_eq!(select(&records, "value.n = 7"), "12");
     assert_eq!(select(&records, "value.m = null"), "02");
+}
+
+#[test]
+fn a_field_that_the_reader_adds_has_its_default() {
+    let old = r#"{"type":"record","name":"R","fields":[{"name":"u","type":{"type":"array","items":[
+        {"type":"record","name":"A","fields":[{"name":"a","type":"int"}IN_A]},
+        {"type":"record","name":"B","fields":[{"name":"b","type":"int"}]}]}}IN_R]}"#;
+    let in_root = r#",{"name":"unit","type":"string","default":"EUR"},
+        {"name":"day","type":{"type":"int","logicalType":"date"},"default":1},
+        {"name":"first","type":"A","default":{"a":8}}"#;
+    let new = old.replace("IN_A", r#",{"name":"n","type":"int","default":3}"#);
+    let [old, new] = [old.replace("IN_A", "").replace("IN_R", ""), new.replace("IN_R", in_root)]
+        .map(|it| parse(Format::Avro, &it));
+    let records = [
+        (&old, r#"{"u":[{"A":{"a":1}}]}"#),
+        (&old, r#"{"u":[{"B":{"b":1}}]}"#),
+        (&new, r#"{"u":[{"A":{"a":1,"n":4}}],"unit":"USD","day":"2027-01-08"}"#),
+    ];
+    let records = records.map(|(schema, json)| (schema, schema.encode(json, None).unwrap()));
+    for (conditions, expected) in [
+        ("value.unit = EUR", "01"),
+        ("value.unit != EUR", "2"),
+        ("value.unit = null", ""),
+        ("value.day < 2000-01-01", "01"),
+        ("value.first.a = 8 and value.first.n = 3", "012"),
+        ("value.u.n = 3", "0"),
+        ("value.u[0].n = null", "1"),
+    ] {
+        assert_eq!(select_for(Some(&new), &records, conditions), expected, "{conditions}");
+    }
+}
+
+#[test]
+fn a_record_of_the_fallback_schema_has_that_schemas_types() {
+    let text = r#"{"type":"record","name":"R","fields":[{"name":"n","type":"T"}]}"#;
+    let [own, other] = ["double", "string"]
+        .map(|it| Schema::parse(Format::Avro, &text.replace('T', it), &[]).unwrap());
+    let payload = other.encode(r#"{"n":"07"}"#, None).unwrap();
+    let schema = Arc::new(own.or_else(other));
+    let records = [(&schema, payload)];
+    assert_eq!(["value.n = 07", "value.n = 7"].map(|it| select(&records, it)), ["0", ""]);
 }
 
 #[test]

@@ -32,6 +32,8 @@ pub(super) struct Cache {
     guids: HashMap<(Guid, String), Result<(i32, String), Error>>,
     /// Whether each subject exists.
     subjects: HashMap<String, bool>,
+    /// The schema id of each subject's latest version.
+    latest: HashMap<String, Option<i32>>,
     has_contexts: Option<bool>,
 }
 
@@ -71,6 +73,8 @@ pub struct RecordType {
     pub schema: Arc<Schema>,
     /// Its place in that schema.
     pub root: Root,
+    /// See [`Registry::add_reader`].
+    pub reader: Option<Arc<Schema>>,
 }
 
 /// A key or value as JSON.
@@ -301,8 +305,27 @@ impl Registry<'_> {
             json,
             dropped,
             is_ambiguous: schema.is_ambiguous(payload),
-            record_type: RecordType { schema, root },
+            record_type: RecordType { schema, root, reader: None },
         })
+    }
+
+    /// Gives an Avro type the latest schema of `subject`, if there is one. Its consumers see its
+    /// defaults in the records of earlier versions.
+    pub fn add_reader(&mut self, record_type: &mut RecordType, subject: &str) -> Result<(), Error> {
+        fn if_usable<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
+            result.map(Some).or_else(|it| if it.is_about_data() { Ok(None) } else { Err(it) })
+        }
+        if record_type.schema.format() != Format::Avro {
+            return Ok(());
+        }
+        if !self.cache.latest.contains_key(subject) {
+            let id = if_usable(self.version(subject, None, false))?.map(|it| it.id);
+            self.cache.latest.insert(subject.to_owned(), id);
+        }
+        if let Some(id) = self.cache.latest[subject] {
+            record_type.reader = if_usable(self.schema(id, Some(subject)))?;
+        }
+        Ok(())
     }
 
     /// An encoder for the schema with this id. `message` names a Protobuf message.

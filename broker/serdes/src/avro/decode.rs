@@ -5,7 +5,7 @@ use serde::Serialize;
 
 use super::logical::format_uuid;
 use super::{Fault, Id, Kind, Logical, Node, OUTPUT_BYTES_MAX, Schema, Shape, Union, deeper};
-use crate::Error;
+use crate::{Datum, Error, Root};
 
 /// Nulls and records take no bytes, so a short payload can stand for any amount of JSON. Every
 /// value adds to the output, so these limits also bound the time.
@@ -15,16 +15,19 @@ const EXPANSION_MAX: usize = 256;
 impl Schema {
     #[cfg(test)]
     pub(crate) fn decode(&self, payload: &[u8]) -> Result<String, Error> {
-        self.decode_within(payload, usize::MAX)
+        self.decode_within(payload, usize::MAX).map(|it| it.json)
     }
 
-    pub(crate) fn decode_within(&self, payload: &[u8], bytes_max: usize) -> Result<String, Error> {
-        self.decode_own(payload, bytes_max).or_else(|error| {
+    pub(crate) fn decode_within(&self, payload: &[u8], bytes_max: usize) -> Result<Datum, Error> {
+        let own = self.decode_own(payload, bytes_max);
+        let root = Root { is_fallback: own.is_err(), ..Root::default() };
+        let json = own.or_else(|error| {
             self.fallback
                 .as_ref()
                 .and_then(|it| it.decode_own(payload, bytes_max).ok())
                 .ok_or(error)
-        })
+        })?;
+        Ok(Datum { json, root, ..Datum::default() })
     }
 
     fn decode_own(&self, payload: &[u8], bytes_max: usize) -> Result<String, Error> {
@@ -36,6 +39,15 @@ impl Schema {
             framed.extend_from_slice(payload);
             payload = &framed;
         }
+        self.decode_node(self.root, payload, bytes_max)
+    }
+
+    pub(super) fn decode_node(
+        &self,
+        id: Id,
+        payload: &[u8],
+        bytes_max: usize,
+    ) -> Result<String, Error> {
         let limit = payload
             .len()
             .saturating_mul(EXPANSION_MAX)
@@ -43,7 +55,7 @@ impl Schema {
             .min(bytes_max);
         let mut decoder =
             Decoder { schema: self, input: Input(payload), output: Vec::new(), limit };
-        decoder.value(self.root, 0)?;
+        decoder.value(id, 0)?;
         if !decoder.input.0.is_empty() {
             let (size, used) = (payload.len(), payload.len() - decoder.input.0.len());
             return Err(Error::new(format!("the value ends after {used} of {size} bytes")));

@@ -3,14 +3,14 @@
 
 use super::logical::parse_uuid;
 use super::{
-    Budget, Fault, Fields, Id, Kind, Logical, Node, OUTPUT_BYTES_MAX, Schema, Shape, Union, deeper,
+    Budget, Fault, Field, Fields, Id, Kind, Logical, Node, OUTPUT_BYTES_MAX, Schema, Shape, Union, deeper,
     list,
 };
 use crate::Error;
 use crate::json::{Json, Object};
 
 /// Trying union branches and expanding defaults can both take exponential time.
-const STEPS_BASE: usize = 500_000;
+pub(super) const STEPS_BASE: usize = 500_000;
 const STEPS_PER_BYTE: usize = 32;
 /// The charge for building the error of a branch that does not match.
 const MISMATCH_COST: usize = 256;
@@ -26,6 +26,15 @@ impl Schema {
             encoder.output.drain(..length.map_or(0, |last| last + 1));
         }
         Ok(encoder.output)
+    }
+
+    /// The default of a field as the JSON of decoded records, if it is valid and within the budget.
+    pub(super) fn default_json(&self, field: &Field, budget: &mut Budget) -> Option<String> {
+        let mut encoder =
+            Encoder { schema: self, output: Vec::new(), budget: Budget(budget.0), in_default: true };
+        let written = encoder.value(field.node, field.default.as_ref()?, 0);
+        *budget = encoder.budget;
+        written.ok().and_then(|()| self.decode_node(field.node, &encoder.output, usize::MAX).ok())
     }
 }
 

@@ -1,14 +1,64 @@
 //! Finds the types of a field.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
-use super::{Kind, Logical, Node, Schema};
-use crate::{Field, FieldType};
+use super::encode::STEPS_BASE;
+use super::{Budget, Fields, Id, Kind, Logical, Node, Schema, split_name};
+use crate::{AddedField, Field, FieldType};
+
+/// A record that lacks the first name of the rest of a path.
+type Lacking<'a> = (&'a str, &'a Fields, &'a [&'a str]);
 
 impl Schema {
     pub(crate) fn field(&self, path: &[&str]) -> Field {
-        let (mut field, mut seen) = (Field::default(), HashSet::new());
-        let mut pending = vec![(self.root, path)];
+        let mut field = Field::default();
+        self.walk(vec![(self.root, path)], &mut field);
+        field
+    }
+
+    /// As [`Self::field`], with the fields that Avro's schema resolution fills for `reader`.
+    pub(crate) fn field_for(&self, reader: &Self, path: &[&str]) -> Field {
+        let (mut field, mut budget) = (Field::default(), Budget(STEPS_BASE));
+        let (records, mut pending) = (reader.records_by_name(), Vec::new());
+        for (name, own, path) in self.walk(vec![(self.root, path)], &mut field) {
+            let record = records.get(name).or_else(|| records.get(split_name(name).1));
+            let Some(added) = record.and_then(|it| it.get(path[0])) else { continue };
+            // A renamed field has the writer's value.
+            if added.aliases.iter().any(|alias| own.contains_key(alias)) {
+                continue;
+            }
+            if let Some(default) = reader.default_json(added, &mut budget) {
+                let siblings = own.keys().cloned().collect();
+                field.added.push(AddedField { siblings, names_left: path.len(), default });
+                pending.push((added.node, &path[1..]));
+            }
+        }
+        reader.walk(pending, &mut field);
+        field
+    }
+
+    /// The fields of each record, by its full name, its aliases and its simple name.
+    fn records_by_name(&self) -> HashMap<&str, &Fields> {
+        let mut records = HashMap::new();
+        for node in &self.nodes {
+            if let (Kind::Record { fields, .. }, Some(named)) = (&node.kind, &node.named) {
+                records.insert(named.name.as_str(), &**fields);
+                let aliases = named.aliases.iter().map(String::as_str);
+                for name in aliases.chain([split_name(&named.name).1]) {
+                    records.entry(name).or_insert(&**fields);
+                }
+            }
+        }
+        records
+    }
+
+    /// Adds the types at the ends of these paths to `field`.
+    fn walk<'a>(
+        &'a self,
+        mut pending: Vec<(Id, &'a [&'a str])>,
+        field: &mut Field,
+    ) -> Vec<Lacking<'a>> {
+        let (mut lacking, mut seen) = (Vec::new(), HashSet::new());
         while let Some((id, path)) = pending.pop() {
             if !seen.insert((id, path.len())) {
                 continue;
@@ -24,15 +74,16 @@ impl Schema {
                         }
                     }
                 }
-                (Kind::Record { fields, .. }, [name, rest @ ..]) => {
-                    pending.extend(fields.get(*name).map(|it| (it.node, rest)));
-                }
+                (Kind::Record { fields, .. }, [name, rest @ ..]) => match fields.get(*name) {
+                    Some(it) => pending.push((it.node, rest)),
+                    None => lacking.push((self[id].label(), &**fields, path)),
+                },
                 (Kind::Map(values), [_, rest @ ..]) => pending.push((*values, rest)),
-                (_, []) => add(&mut field, &self[id]),
+                (_, []) => add(field, &self[id]),
                 _ => {}
             }
         }
-        field
+        lacking
     }
 }
 

@@ -33,7 +33,8 @@ pub(super) fn to_json(
     let mut writer = Writer { types, limit, budget, out: String::new(), dropped };
     let content = writer.budget.decode(message, bytes, DEPTH_MAX)?;
     writer.message(&content, DEPTH_MAX)?;
-    Ok(Datum { json: writer.out, root: Root(Some(message.clone())), dropped: writer.dropped })
+    let root = Root { message: Some(message.clone()), ..Root::default() };
+    Ok(Datum { json: writer.out, root, dropped: writer.dropped })
 }
 
 pub(super) fn has_only_known_fields(message: &MessageDescriptor, bytes: &[u8]) -> bool {

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use kelda_client::connect::{ConnectArgs, Failure, retry};
 use kelda_client::consumer::Found;
-use kelda_client::registry::{Decoded, Registry, RegistryArgs, Side};
+use kelda_client::registry::{self, Decoded, Registry, RegistryArgs, Side};
 use kelda_client::{CliError, escape};
 use kelda_serdes::split_prefix;
 
@@ -43,6 +43,8 @@ pub(super) struct Decoder<'a> {
     gaps: &'a Gaps,
     /// The subjects of the reports that were printed.
     reported: BTreeSet<String>,
+    /// For keys and for values, whether a filter compares their fields.
+    pub(super) is_compared: [bool; 2],
     /// The records with a key or value that could not be decoded.
     pub(super) failures: u64,
 }
@@ -74,6 +76,7 @@ impl DecodeArgs {
             refreshed: Instant::now(),
             gaps,
             reported: BTreeSet::new(),
+            is_compared: [false; 2],
             failures: 0,
         })
     }
@@ -193,7 +196,14 @@ impl Decoder<'_> {
                 }
                 let subject = side.subject(topic);
                 lacks_context = split_prefix(data).is_some() && registry.lacks_context(&subject);
-                retry(self.patience, || match registry.decode(data, Some(&subject)) {
+                let mut decode = || {
+                    let mut decoded = registry.decode(data, Some(&subject))?;
+                    if self.is_compared[side as usize] {
+                        registry.add_reader(&mut decoded.record_type, &subject)?;
+                    }
+                    Ok::<_, registry::Error>(decoded)
+                };
+                retry(self.patience, || match decode() {
                     Ok(decoded) => {
                         ambiguous_id = decoded.is_ambiguous.then_some(decoded.id);
                         let Decoded { id, record_type, json, dropped, .. } = decoded;

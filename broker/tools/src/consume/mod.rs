@@ -170,6 +170,7 @@ impl Consume {
         let mut reading = self.subscribe(&connect)?;
         let needed = Side::BOTH.map(|side| format.prints(side) || selector.reads(side));
         let mut decoder = self.decoding.open(&self.connect, connect.patience(), needed, gaps)?;
+        decoder.is_compared = Side::BOTH.map(|side| selector.compares(side));
         let connect = Connect { timeout: connect.timeout.max(JOIN_TIMEOUT_SECONDS), ..connect };
         let member = self.group.as_ref().map(|it| Membership::new(&connect, it)).transpose()?;
         let initial: BTreeMap<_, _> = reading

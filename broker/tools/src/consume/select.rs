@@ -36,6 +36,10 @@ impl<'a> Selector<'a> {
         self.filter.reads(side)
     }
 
+    pub(super) fn compares(&self, side: Side) -> bool {
+        self.filter.compares(side)
+    }
+
     /// Reports a doubt about the filter, or tells a terminal why the output is empty.
     pub(super) fn finish(&self) {
         if let Some(doubt) = self.filter.doubt() {

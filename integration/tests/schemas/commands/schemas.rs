@@ -193,6 +193,7 @@ fn a_schemas_own_reference_wins_over_an_indirect_one() -> Result<()> {
     // Java's serializers write with the first reference that has the name.
     shell.run("produce t --value-format hex", "0000000004026104", 0);
     assert!(shell.ok("consume t -e -d").ends_with(&format!("{{\"o\":{{\"o\":{RECORD}}}}}\n")));
+    assert_eq!(shell.ok("consume t -e -d -f %o -w value.o.o.price=3"), "01", "its default");
 
     // A reference is in the context of its schema, although the topic's subject names none.
     shell.run("schema register :.qa:orders-value -", &ORDER.replace("count", "total"), 0);
