@@ -308,6 +308,11 @@ pub(crate) async fn newest_epoch(store: &Store) -> Result<Option<i32>, Error> {
     Ok(list(store).await?.last().and_then(|it| Some(format::numbers(&it.key)?.0)))
 }
 
+/// The earliest time for which [`newest_at`] finds a backup, if there is any.
+pub(crate) async fn first_time(store: &Store) -> Result<Option<Timestamp>, Error> {
+    Ok(list(store).await?.iter().map(|it| time_of(&it.key)).min())
+}
+
 /// The newest intact backup, with its Raft epoch and offset.
 pub(crate) async fn newest(
     store: &Store,

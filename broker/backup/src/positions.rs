@@ -193,13 +193,17 @@ impl Positions {
 
 /// The positions of all brokers, each with the time of its broker's last backup.
 #[derive(Debug, Default)]
-pub(crate) struct Known(BTreeMap<Key, (Position, Timestamp)>);
+pub(crate) struct Known {
+    partitions: BTreeMap<Key, (Position, Timestamp)>,
+    /// Whether any broker's object was read. Those of a cluster without topics have no entries.
+    pub(crate) has_state: bool,
+}
 
 impl Known {
     /// A partition's position, and until when it is known to have held. `epoch` is the leader epoch
     /// in the metadata: a broker's later backups say nothing about a partition that it has left.
     pub(crate) fn get(&self, key: Key, epoch: LeaderEpoch) -> Option<(&Position, Timestamp)> {
-        let (position, saved) = self.0.get(&key)?;
+        let (position, saved) = self.partitions.get(&key)?;
         Some((
             position,
             if position.leader_epoch < epoch { position.time } else { position.time.max(*saved) },
@@ -207,11 +211,7 @@ impl Known {
     }
 
     pub(crate) fn epochs(&self) -> impl Iterator<Item = LeaderEpoch> {
-        self.0.values().map(|it| it.0.leader_epoch)
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.partitions.values().map(|it| it.0.leader_epoch)
     }
 }
 
@@ -236,16 +236,16 @@ pub(crate) async fn read_all(
         for key in keys.iter().rev() {
             let stored = intact(format::get::<Stored>(store, key).await, damage)?;
             let Some(stored) = stored else { continue };
-            time = time.max(stored.time);
+            (time, all.has_state) = (time.max(stored.time), true);
             own = stored.partitions.into_iter().chain(own).collect();
         }
         for (key, position) in own {
             if all
-                .0
+                .partitions
                 .get(&key)
                 .is_none_or(|it| (it.0.leader_epoch, it.1) <= (position.leader_epoch, time))
             {
-                all.0.insert(key, (position, time));
+                all.partitions.insert(key, (position, time));
             }
         }
     }

@@ -197,14 +197,16 @@ pub async fn history(
     now: Timestamp,
 ) -> Result<History, Error> {
     let restore = Restore::open(config, options, now, &|_| ())?;
-    if metadata::newest_epoch(&restore.store).await?.is_none() {
+    let Some(first) = metadata::first_time(&restore.store).await? else {
         return Err(Error::Failed(restore.explain_no_backup(&[]).await?));
-    }
+    };
     let Restore { store, .. } = restore;
     let mut times = states::times(&store).await?;
     // The newest state stays for as long as no broker runs.
     let (last, retention) = (times.last().map_or(0, |it| it.0), Retention::read(&store).await?);
     times.retain(|it| it.0 >= last.saturating_sub(retention.ms()));
+    // Another broker may have dated the first metadata after this one's first positions.
+    times.iter_mut().for_each(|time| *time = first.max(*time));
     let deleted = deleted::read_all(&store).await?.into_iter();
     let mut deleted = Vec::from_iter(deleted.map(|(name, _, time)| (name, time)));
     deleted.retain(|(name, time)| {

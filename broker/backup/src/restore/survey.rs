@@ -102,7 +102,7 @@ impl Restore<'_> {
         let (store, at, mut findings) = (&self.store, self.options.at, Findings::default());
         let Source { backup, image, mut state, offset } =
             self.read_source(at, &mut findings).await?;
-        if at.is_some() && state.positions.is_empty() {
+        if at.is_some() && !state.positions.has_state {
             return Err(no_state());
         }
         let brokers = self.choose_brokers(&backup, &mut findings.notes)?;

@@ -125,7 +125,7 @@ pub async fn plan(
         }
     }
     if state.at.is_some()
-        && state.positions.is_empty()
+        && !state.positions.has_state
         && !all.iter().any(|it| it.draft.has_lost_records)
     {
         return Err(no_state());

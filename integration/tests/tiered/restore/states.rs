@@ -14,9 +14,10 @@ use kelda_objects::PutMode;
 
 use super::{
     ACCEPT, COMPACTED, FREQUENT, Single, assert_has, await_backup, await_uploads, destroy, kelda,
-    one_node, put, refusal, restore, router, values,
+    one_node, put, refusal, restore, restore_command, router, values,
 };
 use crate::tiered::tiers::{Bucket, EARLIEST, NO_STATES, TIERED, expect, fill, offset};
+use crate::tools::monitoring::join_classic;
 
 /// Longer than the default.
 const RETENTION: (&str, &str) = ("kelda.backup.retention.ms", "900000000");
@@ -231,6 +232,8 @@ fn records_that_an_earlier_state_brings_back_stay_in_the_backup() -> Result<()> 
 #[test]
 fn a_deleted_topic_gets_its_offsets_although_their_tombstones_were_backed_up_first() -> Result<()> {
     let mut it = Single::start(&[]);
+    // The first state has no topic.
+    await_backup(&it.cluster)?;
     fill(&mut it.create("plain", &[("retention.ms", "-1")])?, "plain", 10)?;
     retry_write(|| it.router.commit("group", "plain", 7))?;
     let groups = vec![GroupId(text("group"))];
@@ -247,6 +250,15 @@ fn a_deleted_topic_gets_its_offsets_although_their_tombstones_were_backed_up_fir
     assert_has(&restore(it.node(), &["--topic", "plain", "--at", time.trim()])?, "groups 1");
     restore(it.node(), &["--topic", "plain", "--apply", "-b", &address])?;
     assert_eq!(eventually(|| it.router.committed("group"))?, Some(7));
+
+    let first = list.split_once(" from ").and_then(|it| it.1.split_once(" to "));
+    assert_has(&restore(it.node(), &["--at", first.context(list.clone())?.0])?, "Contents");
+
+    join_classic(&mut it.node().connect(), "group")?;
+    let flags = ["--topic", "plain", "--at", time.trim(), "--as", "copy", "--apply", "-b", &address];
+    let output = restore_command(it.node(), &flags).output()?;
+    assert_has(&String::from_utf8_lossy(&output.stderr), "group group did not get its offsets");
+    assert_eq!(output.status.code(), Some(4));
     Ok(())
 }
 
