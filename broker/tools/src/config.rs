@@ -12,6 +12,7 @@ use kelda_client::{CliError, escape, properties, units};
 use protocol_compat::ErrorCode;
 use serde_json::{Value, json};
 
+use crate::gaps::Gaps;
 use crate::consent::{Acts, Consent};
 use crate::group::table;
 use crate::say;
@@ -128,13 +129,6 @@ pub(crate) fn pairs(given: &[String]) -> Result<Vec<(String, String)>, CliError>
         Ok((name.to_owned(), units::deliberate(name, value)?.into_owned()))
     };
     given.iter().map(pair).collect::<Result<_, String>>().map_err(CliError::Usage)
-}
-
-/// Prints what a broker has said about a change that has succeeded.
-pub(crate) fn print_warning(warning: Option<String>) {
-    if let Some(warning) = warning {
-        errln!("kelda: {}", escape::line(&warning));
-    }
 }
 
 /// A value, followed by its readable form.
@@ -255,10 +249,10 @@ fn change(
         owner.check_name(name, &before).map_err(unknown)?;
     }
     let borrowed = Vec::from_iter(changes.iter().map(|(name, it)| (&**name, it.as_deref())));
-    let consent = mode.acts.consent();
+    let (consent, gaps) = (mode.acts.consent(), Gaps::default());
     let send = |cluster: &mut Cluster, validate_only| {
         let result = cluster.change_configs(owner, &borrowed, validate_only);
-        result.map(print_warning).map_err(|error| failed(cluster, owner, error))
+        result.map(|it| gaps.report_of_broker(it)).map_err(|error| failed(cluster, owner, error))
     };
     if consent != Consent::Given {
         send(cluster, true)?;
@@ -288,5 +282,5 @@ fn change(
             errln!("kelda: {} has no effect. {}", escape::line(name), escape::line(reason));
         }
     }
-    Ok(())
+    gaps.check()
 }

@@ -19,6 +19,11 @@ impl Gaps {
         without_line(|| errln!("warning: {}", escape::line(text)));
     }
 
+    /// Reports what a broker has said about a change that it has made: that its last backup failed.
+    pub(crate) fn report_of_broker(&self, warning: Option<String>) {
+        warning.iter().for_each(|it| self.report(it));
+    }
+
     /// The value, or else the default and a report that some of `what` are missing.
     pub(crate) fn or_default<T: Default>(&self, what: &str, result: Result<T, CliError>) -> T {
         result.unwrap_or_else(|error| {

@@ -106,6 +106,10 @@ fn lag_counts_partitions_without_a_commit_or_says_that_it_is_partial() -> Result
     for (path, part) in [("/groups", ">0 to 24<"), ("/groups/detail?id=stuck", "≤ 8")] {
         eventually(|| contains_all(&page(cluster.pages(1), "", path, 200)?, &[part]))?;
     }
+    let current = run(1, "group reset manual -t t --to-current --json")?.json()?;
+    let only = json!([{"topic": "t", "partition": 0, "committed": 3, "new": 3}]);
+    assert_eq!(current["partitions"], only, "no partition gets its first commit");
+    assert_eq!(run(1, "group list --state Stabel")?.code, 2);
     let trim = run(1, "topic trim t --all")?;
     assert!(trim.error.contains("stuck has not consumed 24 records"), "{trim:?}");
     let coordinator = eventually(|| {

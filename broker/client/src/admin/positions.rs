@@ -105,7 +105,7 @@ impl Cluster {
     }
 
     /// What the coordinator has recorded of a group's positions.
-    pub(super) fn recorded(&mut self, id: &str, is_share: bool) -> Result<Lags, CliError> {
+    pub fn recorded(&mut self, id: &str, is_share: bool) -> Result<Lags, CliError> {
         if is_share { self.share_lags(id) } else { self.committed(id) }
     }
 

@@ -21,6 +21,18 @@ pub(super) use member::Membership;
 pub(super) use print::table;
 pub(super) use reset::ago;
 
+const STATES: [&str; 9] = [
+    "Empty",
+    "Stable",
+    "PreparingRebalance",
+    "CompletingRebalance",
+    "Assigning",
+    "Reconciling",
+    "NotReady",
+    "Dead",
+    "Unknown",
+];
+
 #[derive(Debug, Args)]
 pub(super) struct Command {
     #[command(subcommand)]
@@ -34,10 +46,11 @@ enum Action {
     /// List groups with their states.
     List {
         /// Filter by state, such as Stable or Empty. Repeatable.
-        #[arg(long)]
+        #[arg(long, value_parser = STATES, ignore_case = true, hide_possible_values = true)]
         state: Vec<String>,
         /// Filter by type: classic, consumer, share or streams. Repeatable.
-        #[arg(long = "type", value_name = "TYPE")]
+        #[arg(long = "type", value_name = "TYPE", ignore_case = true, hide_possible_values = true)]
+        #[arg(value_parser = ["classic", "consumer", "share", "streams"])]
         kind: Vec<String>,
         /// Print a JSON array.
         #[arg(long)]

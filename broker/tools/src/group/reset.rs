@@ -64,8 +64,16 @@ impl Reset {
         // A group that is not there yet may be given its first offsets.
         let group = cluster.describe(&self.group)?;
         let is_share = group.as_ref().is_some_and(|group| group.kind == SHARE);
-        let committed = cluster.positions(&self.group, is_share)?;
-        let needs_group = self.all_topics || (self.shift_by.is_some() && committed.is_empty());
+        let recorded = cluster.recorded(&self.group, is_share)?;
+        if self.all_topics && recorded.lacks_topics {
+            return Err(CliError::Failed(
+                "the group has offsets in topics that you may not describe; name the others with --topic"
+                    .to_owned(),
+            ));
+        }
+        let committed = recorded.positions();
+        let is_relative = self.shift_by.is_some() || self.to_current;
+        let needs_group = self.all_topics || (is_relative && committed.is_empty());
         let is_new = group.is_none();
         if is_new && needs_group {
             return Err(cluster.not_found(&self.group));
@@ -73,7 +81,9 @@ impl Reset {
         if let Some(group) = group.filter(|group| group.is_live()) {
             return Err(is_live(&group, "resetting offsets"));
         }
-        let places = self.scope(cluster, &committed)?;
+        let mut places = self.scope(cluster, &committed)?;
+        // Any first commit could make the group skip or repeat records.
+        places.retain(|place| !self.to_current || committed.contains_key(place));
         let moves = cluster.plan_moves(&places, &committed, self.way())?;
         let lost = moves.iter().find(|(_, step)| self.shift_by.is_some() && !step.is_found);
         if let Some(((topic, index), _)) = lost {

@@ -14,6 +14,7 @@ use kelda_config::nearest::nearest;
 
 use super::{describe_configs, done};
 use crate::consent::{Acts, Consent};
+use crate::gaps::Gaps;
 use crate::{config, counted, say};
 
 #[derive(Debug, Args)]
@@ -51,8 +52,9 @@ impl Alter {
             self.widen(cluster, timeout_ms, true)?;
         }
         let acts = consent.obtain(|| self.preview(cluster, &changes))?;
+        let gaps = Gaps::default();
         if acts {
-            self.change_configs(cluster, &changes, false)?;
+            gaps.report_of_broker(self.change_configs(cluster, &changes, false)?);
         }
         let would = consent.verb("", "would ");
         for (config, value) in &changes {
@@ -74,7 +76,7 @@ impl Alter {
             Some(count) => say!("topic {name} would have {count}"),
             None => {}
         }
-        Ok(())
+        gaps.check()
     }
 
     fn preview(&self, cluster: &mut Cluster, changes: &Changes<'_>) -> Result<Preview, CliError> {
@@ -110,12 +112,12 @@ impl Alter {
         cluster: &mut Cluster,
         changes: &Changes<'_>,
         validate_only: bool,
-    ) -> Result<(), CliError> {
+    ) -> Result<Option<String>, CliError> {
         if changes.is_empty() {
-            return Ok(());
+            return Ok(None);
         }
         let result = cluster.change_configs(ConfigOwner::Topic(&self.name), changes, validate_only);
-        self.explain(cluster, result.map(config::print_warning))
+        self.explain(cluster, result)
     }
 
     fn widen(

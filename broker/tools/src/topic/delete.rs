@@ -4,11 +4,12 @@ use clap::Args;
 use kelda_client::admin::Cluster;
 use kelda_client::admin::topics::delete_topics;
 use kelda_client::connect::topics;
-use kelda_client::{CliError, escape};
+use kelda_client::CliError;
 use protocol_compat::ErrorCode;
 
 use super::done;
 use crate::consent::Acts;
+use crate::gaps::Gaps;
 use crate::{internal_topics, say};
 
 #[derive(Debug, Args)]
@@ -46,7 +47,7 @@ impl Delete {
             let found = topics(cluster.bootstrap()?, &self.names)?.into_iter();
             Vec::from_iter(found.map(|it| (it.name, it.error_code, None)))
         };
-        let mut outcome = Ok(());
+        let (mut outcome, gaps) = (Ok(()), Gaps::default());
         for (name, code, reason) in results {
             let name = name.as_ref().map_or("", |name| name.as_str());
             if self.if_exists && code == ErrorCode::UnknownTopicOrPartition.code() {
@@ -56,12 +57,12 @@ impl Delete {
                 Ok(()) => {
                     say!("{} topic {name}", consent.verb("deleted", "would delete"));
                     if let Some(warning) = reason.filter(|it| !it.is_empty()) {
-                        errln!("kelda: topic {name}: {}", escape::line(&warning));
+                        gaps.report(&format!("topic {name}: {}", warning.as_str()));
                     }
                 }
                 failed => outcome = failed,
             }
         }
-        outcome
+        outcome.and_then(|()| gaps.check())
     }
 }

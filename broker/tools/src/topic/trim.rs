@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use super::selected;
 use crate::consent::{Consent, Plans};
+use crate::gaps::Gaps;
 use crate::group::table;
 use crate::{counted, say};
 
@@ -58,12 +59,13 @@ impl Trim {
             table(&["PARTITION", "START", "NEW START", "END", "DELETED"], &Vec::from_iter(rows));
         }
         let acts = consent.obtain_with_warnings(|| cluster.preview_trim(&self.name, &offsets))?;
+        let gaps = Gaps::default();
         if acts {
             if topic_ids(cluster.bootstrap()?, [&*self.name])? != id {
                 let text = format!("topic {} was recreated; nothing was deleted", self.name);
                 return Err(CliError::Failed(text));
             }
-            crate::config::print_warning(cluster.trim(&offsets)?);
+            gaps.report_of_broker(cluster.trim(&offsets)?);
             if self.all {
                 warn_of_rest(cluster, &places);
             }
@@ -79,7 +81,7 @@ impl Trim {
         } else {
             say!("dry run: add --execute to delete {}", counted(deleted, "record"));
         }
-        Ok(())
+        gaps.check()
     }
 }
 

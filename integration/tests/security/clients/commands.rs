@@ -51,6 +51,7 @@ fn totals_and_previews_say_what_acls_hide() {
     rig.add_user("alice", &["-o all --topic open --group g"]);
     let run = |line: &str| rig.run(&rig.scram("alice"), &format!("kelda {line}"), "");
     run("group lag g --json").fails(4, &[r#""is_complete":false"#, "you may not describe"]);
+    run("group reset g --all-topics --to-latest --execute").fails(1, &["may not describe"]);
     run("group delete g --dry-run").fails(0, &["1 offset", "loses them too"]);
     run("topic delete open --dry-run").fails(0, &["only the groups that you may describe"]);
     assert!(rig.admin("group lag g --json", "").ok().contains(r#""is_complete":true"#));

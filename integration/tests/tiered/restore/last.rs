@@ -97,7 +97,7 @@ fn a_config_change_reports_its_failed_last_backup() -> Result<()> {
     it.router.delete("other")?;
     let _unblock = block_states(&it)?;
     let line = "topic alter orders --config retention.ms=1d";
-    Operator::of(&it.node().address()).says(0, line, "the last backup failed").map(drop)
+    Operator::of(&it.node().address()).says(4, line, "the last backup failed").map(drop)
 }
 
 #[test]
@@ -178,7 +178,7 @@ fn a_failed_last_backup_is_reported_to_the_client_and_in_the_plan() -> Result<()
     ["deleted", "trimmed"].iter().try_for_each(|topic| fill(&mut client, topic, 20))?;
     let (unblock, operator) = (block_states(&it)?, Operator::of(&it.node().address()));
     for line in ["topic trim trimmed --all --execute", "topic delete deleted"] {
-        operator.says(0, &format!("{line} --timeout 3"), "the last backup failed")?;
+        operator.says(4, &format!("{line} --timeout 3"), "the last backup failed")?;
     }
     assert!(it.node().has_logged("deleting records without a last backup"));
     unblock()?;
