@@ -18,6 +18,8 @@ use kafka_protocol::messages::ApiVersionsResponse;
 use kafka_protocol::messages::api_versions_response::ApiVersion;
 use kafka_protocol::protocol::Encodable;
 
+use crate::tools::operator::Operator;
+
 const LIMIT: Duration = Duration::from_secs(120);
 
 fn kelda(address: &str, arguments: &[&str]) -> Result<String> {
@@ -104,6 +106,11 @@ fn the_check_lists_what_blocks_a_node() -> Result<()> {
     let check = || kelda(&broker.address(), &["migrate", "check", &file, "--json"]);
     let report: serde_json::Value = serde_json::from_str(&check()?)?;
     assert_eq!((&report["blockers"], &report["steps"]), (&[0; 0].into(), &[0; 0].into()));
+
+    let data = broker.data().display().to_string();
+    broker.set("log.dirs", &format!("{data}/absent"));
+    Operator::of(&broker.address()).says(4, &format!("migrate check {file}"), "was not checked")?;
+    broker.set("log.dirs", &data);
 
     broker.set("authorizer.class.name", "com.example.RangerAuthorizer");
     let error = check().expect_err("a plug-in").to_string();

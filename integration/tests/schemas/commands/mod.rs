@@ -2,6 +2,7 @@
 
 mod connections;
 mod framing;
+mod ignored;
 mod records;
 mod released;
 mod replication;

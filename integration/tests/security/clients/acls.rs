@@ -145,6 +145,7 @@ fn explanations_agree_with_the_broker() {
     let implied = json(&rig, "explain ann -o describe -t app-1");
     assert_eq!(implied[0]["acl"]["operation"], "WRITE");
     rig.admin("acl explain ann -o write -t near", "").fails(1, &["denied", "--host"]);
+    rig.admin("acl explain ann -o write -t app-1", "").fails(4, &["allowed", "--host"]);
     rig.admin("acl explain ann -o write -t open", "").fails(1, &["unknown", "--server-config"]);
     let root = rig.admin(&format!("acl explain ANONYMOUS -o write -t other {settings}"), "").ok();
     assert!(root.contains("super.users"), "{root}");

@@ -51,6 +51,16 @@ fn rows(run: &Run, list: &str, fields: &[&str]) -> Result<Vec<String>> {
 }
 
 #[test]
+fn an_unreadable_metadata_record_leaves_the_result_incomplete() -> Result<()> {
+    let (_bucket, node, mut client) = filled()?;
+    let batch = Batch::of(vec![Record::value("unreadable")]).bytes();
+    success("Produce", client.produce(METADATA, 0, batch).error_code)?;
+    let run = node.verify("")?;
+    assert!(run.code == 4 && run.error.contains("skipped offset"), "{run:?}");
+    Ok(())
+}
+
+#[test]
 fn missing_objects_wrong_sizes_damage_and_gaps_are_named() -> Result<()> {
     let (bucket, node, mut client) = filled()?;
     let run = node.verify("--checksums")?;
