@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use protocol_compat::ids::{Offset, PartitionIndex};
-
 use crate::group::GroupKind;
 use crate::group::timeline::Past;
 
@@ -20,6 +18,4 @@ pub struct GroupView {
     pub members: usize,
     /// What has happened in it since this broker began to coordinate it.
     pub past: Past,
-    /// What it has committed.
-    pub offsets: Vec<(Arc<str>, PartitionIndex, Offset)>,
 }

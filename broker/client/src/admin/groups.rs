@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use controller::acl::AclOperation;
-use kafka_protocol::messages::consumer_group_describe_response::Assignment;
+use kafka_protocol::messages::consumer_group_describe_response::{Assignment, DescribedGroup as DescribedConsumerGroup};
+use kafka_protocol::messages::describe_groups_response::DescribedGroup;
 use kafka_protocol::messages::list_groups_response::ListedGroup;
 use kafka_protocol::messages::metadata_response::MetadataResponseBroker;
 use kafka_protocol::messages::offset_commit_request::{
@@ -21,7 +22,7 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::{Request, StrBytes};
 use protocol_compat::ErrorCode;
 use protocol_compat::private_tags::HIDDEN_TOPICS;
-use protocol_compat::system_topics::OFFSETS;
+use protocol_compat::system_topics::{OFFSETS, TopicRules};
 
 use super::{Cluster, Lag, Lags, Place};
 use crate::client::{name_of, refusal, text};
@@ -122,6 +123,60 @@ impl Default for Committer {
     }
 }
 
+impl From<DescribedGroup> for Group {
+    fn from(found: DescribedGroup) -> Self {
+        let members = found.members.into_iter().map(|member| Member {
+            id: member.member_id.to_string(),
+            instance: member.group_instance_id.map(|instance| instance.to_string()),
+            client: member.client_id.to_string(),
+            host: member.client_host.trim_start_matches('/').to_owned(),
+            partitions: assigned(&member.member_assignment),
+            target: None,
+        });
+        Self {
+            id: found.group_id.to_string(),
+            kind: "classic",
+            protocol_type: found.protocol_type.to_string(),
+            state: found.group_state.to_string(),
+            protocol: found.protocol_data.to_string(),
+            members: members.collect(),
+            ..Self::default()
+        }
+    }
+}
+
+impl From<DescribedConsumerGroup> for Group {
+    fn from(found: DescribedConsumerGroup) -> Self {
+        let part = |assignment: Assignment| {
+            let topics = assignment.topic_partitions.into_iter();
+            topics
+                .flat_map(|topic| {
+                    let name = topic.topic_name.to_string();
+                    topic.partitions.into_iter().map(move |index| (name.clone(), index))
+                })
+                .collect()
+        };
+        let members = found.members.into_iter().map(|member| Member {
+            id: member.member_id.to_string(),
+            instance: member.instance_id.map(|instance| instance.to_string()),
+            client: member.client_id.to_string(),
+            host: member.client_host.trim_start_matches('/').to_owned(),
+            partitions: part(member.assignment),
+            target: Some((member.member_epoch, part(member.target_assignment))),
+        });
+        Self {
+            id: found.group_id.to_string(),
+            kind: "consumer",
+            protocol_type: "consumer".to_owned(),
+            state: found.group_state.to_string(),
+            protocol: found.assignor_name.to_string(),
+            members: members.collect(),
+            epochs: Some((found.group_epoch, found.assignment_epoch)),
+            ..Self::default()
+        }
+    }
+}
+
 impl Group {
     /// Whether members are there.
     pub fn is_live(&self) -> bool {
@@ -181,13 +236,8 @@ impl Cluster {
     /// Why no broker lists some groups, if that is so.
     pub fn unlisted(&mut self) -> Option<String> {
         // A request for the topic by its name would log a denial for most users.
-        let offsets =
-            self.may_describe_cluster().then(|| self.partitions(&[OFFSETS.name.to_owned()]));
-        let offline = match offsets {
-            Some(Ok(partitions)) => partitions.values().any(|it| it.leader.is_none()),
-            _ => false,
-        };
-        offline.then(|| {
+        let offline = self.may_describe_cluster().then(|| self.leaderless(&OFFSETS, |_| true))??;
+        (offline > 0).then(|| {
             format!(
                 "some groups are missing, because a partition of {} has no leader",
                 OFFSETS.name
@@ -195,12 +245,22 @@ impl Cluster {
         })
     }
 
+    /// How many partitions of a coordinators' topic have no live leader, so that no broker lists
+    /// their state. `None` if the request fails.
+    pub fn leaderless(&mut self, topic: &TopicRules, is_live: impl Fn(i32) -> bool) -> Option<usize> {
+        let partitions = self.partitions(&[topic.name.to_owned()]).ok()?;
+        Some(partitions.values().filter(|it| !it.leader.is_some_and(&is_live)).count())
+    }
+
     /// Whether the brokers list every group for this user, whatever the ACLs of the groups say.
     pub(super) fn may_describe_cluster(&mut self) -> bool {
-        let request =
-            DescribeClusterRequest::default().with_include_cluster_authorized_operations(true);
-        let operations = self.call_any(&request).map_or(0, |it| it.cluster_authorized_operations);
-        operations & (1 << AclOperation::Describe.code()) != 0
+        if self.cluster_operations.is_none() {
+            let request =
+                DescribeClusterRequest::default().with_include_cluster_authorized_operations(true);
+            self.cluster_operations =
+                self.call_any(&request).ok().map(|it| it.cluster_authorized_operations);
+        }
+        self.cluster_operations.is_some_and(|it| it & (1 << AclOperation::Describe.code()) != 0)
     }
 
     fn list_once(&mut self) -> Result<Vec<Listed>, CliError> {
@@ -272,25 +332,7 @@ impl Cluster {
         };
         let answer = self.ask(id, &request, 6, code)?;
         let found = is_there(id, code(&answer), answer.groups)?;
-        let Some(found) = found.filter(|found| found.group_state.as_str() != "Dead") else {
-            return Ok(None);
-        };
-        let members = found.members.into_iter().map(|member| Member {
-            id: member.member_id.to_string(),
-            instance: member.group_instance_id.map(|instance| instance.to_string()),
-            client: member.client_id.to_string(),
-            host: member.client_host.trim_start_matches('/').to_owned(),
-            partitions: assigned(&member.member_assignment),
-            target: None,
-        });
-        Ok(Some(Group {
-            kind: "classic",
-            protocol_type: found.protocol_type.to_string(),
-            state: found.group_state.to_string(),
-            protocol: found.protocol_data.to_string(),
-            members: members.collect(),
-            ..Group::default()
-        }))
+        Ok(found.filter(|found| found.group_state.as_str() != "Dead").map(Group::from))
     }
 
     /// A group of the newer protocol (KIP-848).
@@ -301,33 +343,7 @@ impl Cluster {
             answer.groups.first().map_or(0, |group| group.error_code)
         };
         let Some(answer) = self.ask_if_served(id, &request, code)? else { return Ok(None) };
-        let Some(found) = is_there(id, code(&answer), answer.groups)? else { return Ok(None) };
-        let part = |assignment: Assignment| {
-            let topics = assignment.topic_partitions.into_iter();
-            topics
-                .flat_map(|topic| {
-                    let name = topic.topic_name.to_string();
-                    topic.partitions.into_iter().map(move |index| (name.clone(), index))
-                })
-                .collect()
-        };
-        let members = found.members.into_iter().map(|member| Member {
-            id: member.member_id.to_string(),
-            instance: member.instance_id.map(|instance| instance.to_string()),
-            client: member.client_id.to_string(),
-            host: member.client_host.trim_start_matches('/').to_owned(),
-            partitions: part(member.assignment),
-            target: Some((member.member_epoch, part(member.target_assignment))),
-        });
-        Ok(Some(Group {
-            kind: "consumer",
-            protocol_type: "consumer".to_owned(),
-            state: found.group_state.to_string(),
-            protocol: found.assignor_name.to_string(),
-            members: members.collect(),
-            epochs: Some((found.group_epoch, found.assignment_epoch)),
-            ..Group::default()
-        }))
+        Ok(is_there(id, code(&answer), answer.groups)?.map(Group::from))
     }
 
     /// What a group has committed.

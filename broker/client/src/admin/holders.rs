@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kafka_protocol::messages::{ConsumerGroupDescribeRequest, DescribeGroupsRequest};
 
-use super::{Cluster, Group, Listed, Place, SHARE, assigned};
+use super::{Cluster, Group, Listed, Place, SHARE};
 use crate::client::ClientError;
 use crate::error::CliError;
 
@@ -50,7 +50,9 @@ impl Group {
     pub(super) fn held_topics(&self) -> Option<BTreeSet<String>> {
         let is_hidden =
             self.listed().consumes_whole_topics() && REBALANCING.contains(&self.state.as_str());
-        let places = self.members.iter().flat_map(|member| &member.partitions);
+        let places = self.members.iter().flat_map(|member| {
+            member.partitions.iter().chain(member.target.iter().flat_map(|(_, places)| places))
+        });
         (!is_hidden).then(|| places.map(|(topic, _)| topic.clone()).collect())
     }
 }
@@ -87,29 +89,16 @@ impl Cluster {
                 continue;
             }
             for (address, ids) in self.coordinators_of(&ids)? {
-                if kind == "classic" {
+                let found: Vec<Group> = if kind == "classic" {
                     let request = DescribeGroupsRequest::default().with_groups(ids);
                     let found = self.call(&address, &request)?.groups.into_iter();
-                    let found = found.filter(|it| !REBALANCING.contains(&it.group_state.as_str()));
-                    held.extend(found.filter(|it| it.error_code == 0).map(|group| {
-                        let places =
-                            group.members.iter().flat_map(|it| assigned(&it.member_assignment));
-                        (group.group_id.to_string(), places.map(|(topic, _)| topic).collect())
-                    }));
+                    found.filter(|it| it.error_code == 0).map(Group::from).collect()
                 } else {
                     let request = ConsumerGroupDescribeRequest::default().with_group_ids(ids);
                     let found = self.call(&address, &request)?.groups.into_iter();
-                    held.extend(found.filter(|it| it.error_code == 0).map(|group| {
-                        let topics = group
-                            .members
-                            .iter()
-                            .flat_map(|it| &it.target_assignment.topic_partitions);
-                        (
-                            group.group_id.to_string(),
-                            topics.map(|it| it.topic_name.to_string()).collect(),
-                        )
-                    }));
-                }
+                    found.filter(|it| it.error_code == 0).map(Group::from).collect()
+                };
+                held.extend(found.iter().filter_map(|it| Some((it.id.clone(), it.held_topics()?))));
             }
         }
         Ok(())

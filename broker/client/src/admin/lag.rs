@@ -170,17 +170,19 @@ impl Cluster {
             lags.lacks_topics |= held.is_none();
             group.consumed_topics(held.take().unwrap_or_default(), lags.keys())
         }));
-        let all = self.places(&consumed.iter().flatten().cloned().collect())?;
+        let committed = groups.iter().flat_map(|(.., lags)| lags.keys()).map(|(topic, _)| topic);
+        let topics = BTreeSet::from_iter(consumed.iter().flatten().chain(committed).cloned());
+        let all = self.persist(|cluster| Ok(cluster.optional_leaders(&topics)?))?;
         for ((.., lags), topics) in groups.iter_mut().zip(consumed) {
             for topic in topics {
                 let mut places = all.range((topic.clone(), 0)..=(topic, i32::MAX)).peekable();
                 lags.lacks_topics |= places.peek().is_none();
-                places.for_each(|it| _ = lags.partitions.entry(it.clone()).or_default());
+                places.for_each(|(it, _)| _ = lags.partitions.entry(it.clone()).or_default());
             }
         }
         let places = BTreeSet::from_iter(groups.iter().flat_map(|(.., lags)| lags.keys()));
-        let mut leaders = self.leaders(&places.iter().map(|(topic, _)| topic.clone()).collect())?;
-        leaders.retain(|place, _| places.contains(place));
+        let wanted = all.into_iter().filter(|(place, _)| places.contains(place));
+        let leaders = wanted.filter_map(|(place, leader)| Some((place, leader?))).collect();
         let starts = self.offsets_at(&leaders, EARLIEST)?;
         let ends = self.offsets_at(&leaders, LATEST)?;
         for (place, lag) in groups.iter_mut().flat_map(|(.., lags)| &mut lags.partitions) {

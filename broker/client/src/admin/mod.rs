@@ -63,6 +63,8 @@ pub type Place = (String, i32);
 pub struct Cluster {
     connect: Connect,
     connections: Connections,
+    /// The operations on the cluster that the ACLs allow, once a broker has reported them.
+    cluster_operations: Option<i32>,
 }
 
 impl Cluster {
@@ -74,7 +76,7 @@ impl Cluster {
     }
 
     fn unconnected(connect: Connect) -> Self {
-        Self { connect, connections: Connections::reconnecting() }
+        Self { connect, connections: Connections::reconnecting(), cluster_operations: None }
     }
 
     /// The connection to a bootstrap server.

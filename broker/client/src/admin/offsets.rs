@@ -7,7 +7,7 @@ use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::{BrokerId, ListOffsetsRequest, MetadataRequest, TopicName};
 
 use super::{Cluster, Place};
-use crate::client::text;
+use crate::client::{ClientError, text};
 use crate::connect::{name, topics};
 use crate::error::CliError;
 
@@ -17,6 +17,15 @@ impl Cluster {
         &mut self,
         topics: &BTreeSet<String>,
     ) -> Result<BTreeMap<Place, String>, CliError> {
+        let all = self.optional_leaders(topics)?.into_iter();
+        Ok(all.filter_map(|(place, leader)| Some((place, leader?))).collect())
+    }
+
+    /// As [`Cluster::leaders`], with the partitions that have no leader.
+    pub(super) fn optional_leaders(
+        &mut self,
+        topics: &BTreeSet<String>,
+    ) -> Result<BTreeMap<Place, Option<String>>, ClientError> {
         if topics.is_empty() {
             return Ok(BTreeMap::new());
         }
@@ -33,10 +42,8 @@ impl Cluster {
             for partition in &topic.partitions {
                 let leader = partition.leader_id;
                 let broker = answer.brokers.iter().find(|broker| broker.node_id == leader);
-                if let Some(broker) = broker {
-                    let address = format!("{}:{}", broker.host.as_str(), broker.port);
-                    leaders.insert((name.clone(), partition.partition_index), address);
-                }
+                let address = broker.map(|it| format!("{}:{}", it.host.as_str(), it.port));
+                leaders.insert((name.clone(), partition.partition_index), address);
             }
         }
         Ok(leaders)

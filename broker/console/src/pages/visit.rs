@@ -115,11 +115,10 @@ impl Visit {
     pub(super) fn coordinators(&mut self, topic: &TopicRules, what: &str) -> Vec<i32> {
         let (live, name) = (self.live_brokers(), topic.name);
         // Each page of a restricted user could log a denial.
-        let asked =
-            (!self.rights.is_restricted).then(|| self.cluster.partitions(&[name.to_owned()]));
-        if let Some(Ok(partitions)) = asked {
-            let is_offline = |it: &&Partition| it.leader.is_none_or(|id| !live.contains(&id));
-            if let offline @ 1.. = partitions.values().filter(is_offline).count() {
+        let is_live = |id| live.contains(&id);
+        let asked = (!self.rights.is_restricted).then(|| self.cluster.leaderless(topic, is_live));
+        if let Some(offline) = asked.flatten() {
+            if offline > 0 {
                 let offline = plural(offline, "partition");
                 self.note(format!(
                     "The {what} in {offline} of `{name}` are missing, because they have no leader."

@@ -415,7 +415,7 @@ fn a_recreated_topic_does_not_inherit_offsets_that_no_coordinator_deleted() {
     story.log = log;
     story = story.reload();
     assert_eq!(story.committed(), None);
-    assert!(story.shard().views().all(|group| group.offsets.is_empty()));
+    assert!(story.shard().summaries(None).all(|(_, positions)| positions == 0));
     story.commit(-1, "", 1, "");
     assert_eq!(story.committed(), Some(1));
 }

@@ -11,12 +11,7 @@ use super::kind::Readers;
 use crate::view::GroupView;
 
 impl GroupShard {
-    /// What metrics tell of each group.
-    pub fn views(&self) -> impl Iterator<Item = GroupView> {
-        self.summaries(None).map(|(view, _)| GroupView { offsets: self.offsets(&view.id), ..view })
-    }
-
-    /// The groups whose ids follow `after`, each without its offsets but with about the number of its
+    /// The groups whose ids follow `after`, each with about the number of its
     /// [`Self::positions`].
     pub fn summaries(&self, after: Option<&str>) -> impl Iterator<Item = (GroupView, usize)> {
         self.summaries_if(after, |_| true)
@@ -37,19 +32,11 @@ impl GroupShard {
                 state: group.state(),
                 members: group.member_count(),
                 past: self.timelines.past(id),
-                offsets: Vec::new(),
             };
             let consumed =
                 self.consumed_topics(id).into_iter().map(|it| self.partitions_of(&it).count());
             (view, self.current_offsets(id).count().max(consumed.sum()))
         })
-    }
-
-    /// The committed offsets of a group, sorted by topic and partition.
-    #[must_use]
-    pub fn offsets(&self, group: &str) -> Vec<(Arc<str>, PartitionIndex, Offset)> {
-        let all = self.current_offsets(group);
-        all.map(|(topic, index, offset)| (Arc::clone(topic), index, offset)).collect()
     }
 
     /// The partitions in which a group can lag, in order, each with its committed offset.
