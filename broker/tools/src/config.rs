@@ -12,8 +12,8 @@ use kelda_client::{CliError, escape, properties, units};
 use protocol_compat::ErrorCode;
 use serde_json::{Value, json};
 
-use crate::gaps::Gaps;
 use crate::consent::{Acts, Consent};
+use crate::gaps::Gaps;
 use crate::group::table;
 use crate::say;
 

@@ -1,7 +1,7 @@
 //! `kelda group lag`, `timeline` and `list`.
 
 use anyhow::{Context, Result, ensure};
-use integration::harness::{Broker, Cluster, eventually, retry_write};
+use integration::harness::{Broker, Cluster, eventually, http, retry_write};
 use integration::load::commit;
 use integration::wire::batch::{Batch, Record, now_ms};
 use integration::wire::create_named;
@@ -15,7 +15,6 @@ use kafka_protocol::messages::{
 use serde_json::json;
 
 use super::{kelda, misadvertised};
-use crate::console::{contains_all, page};
 use crate::faults::support::produce;
 
 const HOUR_MS: i64 = 3_600_000;
@@ -104,7 +103,11 @@ fn lag_counts_partitions_without_a_commit_or_says_that_it_is_partial() -> Result
     let described = run(1, "topic describe t --long")?.out;
     assert!(described.contains("manual  lag 7\n") && described.contains("stuck  lag 0 to 24\n"));
     for (path, part) in [("/groups", ">0 to 24<"), ("/groups/detail?id=stuck", "≤ 8")] {
-        eventually(|| contains_all(&page(cluster.pages(1), "", path, 200)?, &[part]))?;
+        eventually(|| {
+            let body = http::get(cluster.pages(1), &format!("/console{path}"))?.body;
+            ensure!(body.contains(part), "{body}");
+            Ok(())
+        })?;
     }
     let current = run(1, "group reset manual -t t --to-current --json")?.json()?;
     let only = json!([{"topic": "t", "partition": 0, "committed": 3, "new": 3}]);
@@ -123,7 +126,7 @@ fn lag_counts_partitions_without_a_commit_or_says_that_it_is_partial() -> Result
     assert_eq!(cluster.scrape(coordinator).value(bound), Some(24.0));
 
     // A classic group shows no assignment until its leader has sent SyncGroup.
-    eventually(|| {
+    retry_write(|| {
         let joined = router.coordinator(0, "manual")?.try_call(3, &join("manual", "consumer"))?;
         success("JoinGroup", joined.error_code)
     })?;

@@ -174,7 +174,8 @@ fn a_trim_shows_its_effect_first_and_listings_show_the_rest() -> Result<()> {
     assert_eq!(shell.run(&format!("consume {topic} -e"), "")?, "new\nnewer\n");
 
     let described = &shell.json(&format!("topic describe {topic} --long"))?[0];
-    let (first, groups) = (&described["partitions"][0], json!([{"group": group, "lag": 2, "lag_min": 2}]));
+    let (first, groups) =
+        (&described["partitions"][0], json!([{"group": group, "lag": 2, "lag_min": 2}]));
     assert_eq!(
         (&first["start_offset"], &first["end_offset"], &described["groups"]),
         (&json!(3), &json!(5), &groups)

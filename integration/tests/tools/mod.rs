@@ -12,7 +12,7 @@ pub(crate) mod input;
 #[cfg(feature = "kafka")]
 mod kafka_tools;
 mod metrics;
-mod monitoring;
+pub(crate) mod monitoring;
 mod omissions;
 pub(crate) mod operator;
 mod pod;

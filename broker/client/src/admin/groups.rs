@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use controller::acl::AclOperation;
-use kafka_protocol::messages::consumer_group_describe_response::{Assignment, DescribedGroup as DescribedConsumerGroup};
+use kafka_protocol::messages::consumer_group_describe_response::{
+    Assignment, DescribedGroup as DescribedConsumerGroup,
+};
 use kafka_protocol::messages::describe_groups_response::DescribedGroup;
 use kafka_protocol::messages::list_groups_response::ListedGroup;
 use kafka_protocol::messages::metadata_response::MetadataResponseBroker;
@@ -236,7 +238,8 @@ impl Cluster {
     /// Why no broker lists some groups, if that is so.
     pub fn unlisted(&mut self) -> Option<String> {
         // A request for the topic by its name would log a denial for most users.
-        let offline = self.may_describe_cluster().then(|| self.leaderless(&OFFSETS, |_| true))??;
+        let offline =
+            self.may_describe_cluster().then(|| self.leaderless(&OFFSETS, |_| true))??;
         (offline > 0).then(|| {
             format!(
                 "some groups are missing, because a partition of {} has no leader",
@@ -247,7 +250,11 @@ impl Cluster {
 
     /// How many partitions of a coordinators' topic have no live leader, so that no broker lists
     /// their state. `None` if the request fails.
-    pub fn leaderless(&mut self, topic: &TopicRules, is_live: impl Fn(i32) -> bool) -> Option<usize> {
+    pub fn leaderless(
+        &mut self,
+        topic: &TopicRules,
+        is_live: impl Fn(i32) -> bool,
+    ) -> Option<usize> {
         let partitions = self.partitions(&[topic.name.to_owned()]).ok()?;
         Some(partitions.values().filter(|it| !it.leader.is_some_and(&is_live)).count())
     }

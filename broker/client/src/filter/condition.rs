@@ -379,7 +379,8 @@ impl<'a, I: Iterator<Item = &'a str>> Search<'a, I> {
         let mut count = 0;
         while let Some(name) = self.tokens.next().filter(|it| *it != "}") {
             // The names tell the records of a union apart.
-            added.retain(|it| it.siblings.get(count).map(String::as_str) == string(name).as_deref());
+            added
+                .retain(|it| it.siblings.get(count).map(String::as_str) == string(name).as_deref());
             count += 1;
             let path = match path {
                 [Step::Field(wanted), path @ ..]

@@ -3,8 +3,8 @@
 
 use super::logical::parse_uuid;
 use super::{
-    Budget, Fault, Field, Fields, Id, Kind, Logical, Node, OUTPUT_BYTES_MAX, Schema, Shape, Union, deeper,
-    list,
+    Budget, Fault, Field, Fields, Id, Kind, Logical, Node, OUTPUT_BYTES_MAX, Schema, Shape, Union,
+    deeper, list,
 };
 use crate::Error;
 use crate::json::{Json, Object};
@@ -30,8 +30,12 @@ impl Schema {
 
     /// The default of a field as the JSON of decoded records, if it is valid and within the budget.
     pub(super) fn default_json(&self, field: &Field, budget: &mut Budget) -> Option<String> {
-        let mut encoder =
-            Encoder { schema: self, output: Vec::new(), budget: Budget(budget.0), in_default: true };
+        let mut encoder = Encoder {
+            schema: self,
+            output: Vec::new(),
+            budget: Budget(budget.0),
+            in_default: true,
+        };
         let written = encoder.value(field.node, field.default.as_ref()?, 0);
         *budget = encoder.budget;
         written.ok().and_then(|()| self.decode_node(field.node, &encoder.output, usize::MAX).ok())

@@ -245,7 +245,8 @@ impl Produce {
         };
         if self.key_delimiter.is_some() {
             return Err(CliError::Usage(format!("-K does not apply to whole files; {ADVICE}")));
-        } else if !self.whole_files && self.files.iter().any(|it| has_extension(it, &LINE_FORMATS)) {
+        } else if !self.whole_files && self.files.iter().any(|it| has_extension(it, &LINE_FORMATS))
+        {
             return Err(CliError::Usage(format!(
                 "each file would be one record, which --whole-files confirms; {ADVICE}"
             )));
@@ -324,7 +325,8 @@ fn with_tally(error: CliError, tally: Tally) -> CliError {
     if written + unconfirmed == 0 {
         return error;
     }
-    let mut text = format!("{error}; the topic has the input's first {}", counted(leading, "record"));
+    let mut text =
+        format!("{error}; the topic has the input's first {}", counted(leading, "record"));
     if written + unconfirmed > leading {
         text += &format!(
             "; of the next {}, it has {} and may have {unconfirmed} more",

@@ -117,7 +117,7 @@ impl Alter {
             return Ok(None);
         }
         let result = cluster.change_configs(ConfigOwner::Topic(&self.name), changes, validate_only);
-        self.explain(cluster, result)
+        result.or_else(|refusal| self.explain(cluster, Err(refusal)).map(|()| None))
     }
 
     fn widen(

@@ -25,7 +25,8 @@ fn respond(mut stream: &TcpStream) -> Result<()> {
         [_, path] if path.starts_with("/subjects/s/versions") => (200, VERSION),
         _ => (404, r#"{"error_code":40401}"#),
     };
-    let head = format!("HTTP/1.1 {status} -\r\nConnection: close\r\nContent-Length: {}", body.len());
+    let head =
+        format!("HTTP/1.1 {status} -\r\nConnection: close\r\nContent-Length: {}", body.len());
     Ok(stream.write_all(format!("{head}\r\n\r\n{body}").as_bytes())?)
 }
 

@@ -255,7 +255,8 @@ fn a_deleted_topic_gets_its_offsets_although_their_tombstones_were_backed_up_fir
     assert_has(&restore(it.node(), &["--at", first.context(list.clone())?.0])?, "Contents");
 
     join_classic(&mut it.node().connect(), "group")?;
-    let flags = ["--topic", "plain", "--at", time.trim(), "--as", "copy", "--apply", "-b", &address];
+    let flags =
+        ["--topic", "plain", "--at", time.trim(), "--as", "copy", "--apply", "-b", &address];
     let output = restore_command(it.node(), &flags).output()?;
     assert_has(&String::from_utf8_lossy(&output.stderr), "group group did not get its offsets");
     assert_eq!(output.status.code(), Some(4));
