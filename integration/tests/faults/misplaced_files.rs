@@ -127,8 +127,9 @@ fn the_journal_follows_a_partition_that_is_moved_linked_or_late() -> Result<()> 
             for (command, path) in
                 [("verify", &*home), ("set-aside", home.parent().expect("a log directory"))]
             {
-                let (_, report) = kelda_log(&[command], path)?;
+                let (is_ok, report) = kelda_log(&[command], path)?;
                 assert!(report.contains("They are not lost"), "{report}");
+                assert_eq!(is_ok, command == "set-aside", "{report}");
             }
         } else if slip.ends_with("linked") {
             symlink(&to, &home)?;

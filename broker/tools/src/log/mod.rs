@@ -297,7 +297,13 @@ fn verify(target: &Target) -> Result<(), CliError> {
         say!("{METADATA_DIR} is not here: it must be in another log directory of the node");
     }
     if damaged == 0 {
-        return if target.needed_replay { Err(failed(REPLAY_ADVICE)) } else { Ok(()) };
+        return if target.needed_replay {
+            Err(failed(REPLAY_ADVICE))
+        } else if set_aside::unreplayed(&target.root).is_empty() {
+            Ok(())
+        } else {
+            Err(CliError::Incomplete("the records that were not replayed are unchecked".to_owned()))
+        };
     }
     let all = counted(target.partitions.len(), "log");
     Err(failed(format!("found damage in {damaged} of {all}: see `kelda log repair`")))
