@@ -277,7 +277,10 @@ pub async fn prune_departed(
         let Positions { base, recent, .. } = Positions::load(store, broker).await?;
         let is_replaced = |(key, own): (&Key, &Position)| {
             !topics.contains_key(&key.0)
-                || known.0.get(key).is_some_and(|(it, _)| it.leader_epoch > own.leader_epoch)
+                || known
+                    .partitions
+                    .get(key)
+                    .is_some_and(|(it, _)| it.leader_epoch > own.leader_epoch)
         };
         let is_old = since.is_none_or(|it| base.time.max(recent.time) <= it);
         if is_old && base.partitions.iter().chain(&recent.partitions).all(is_replaced) {

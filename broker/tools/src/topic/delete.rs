@@ -1,10 +1,10 @@
 //! `kelda topic delete`.
 
 use clap::Args;
-use kelda_client::CliError;
 use kelda_client::admin::Cluster;
 use kelda_client::admin::topics::delete_topics;
 use kelda_client::connect::topics;
+use kelda_client::{CliError, escape};
 use protocol_compat::ErrorCode;
 
 use super::done;
