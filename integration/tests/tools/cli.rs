@@ -285,14 +285,8 @@ fn a_refusal_has_its_reason_and_what_was_written_before() {
     let partial = kelda(&integers, "a:1\n\nb:2\nc:x\nd:4\n");
     let said = String::from_utf8_lossy(&partial.stderr);
     assert!(partial.status.code() == Some(4) && said.contains("line 4"), "{said}");
-    assert!(said.ends_with("first 2 records; no later record was written\n"), "{said}");
+    assert!(said.ends_with("wrote the input's first 2 records; sent no later record\n"), "{said}");
     assert_eq!(printed(&["consume", &topic, "-e", "-f", "%k"], ""), "ab");
-
-    let topic = create_topic_with(&mut client, "cli-small", 2, &[("max.message.bytes", "200")]);
-    let partial = kelda(&["produce", &topic, "-K", ":"], &format!("a:{:300}\nd:1\n", ""));
-    let said = String::from_utf8_lossy(&partial.stderr);
-    assert_eq!(partial.status.code(), Some(4), "{said}");
-    assert!(said.contains("first 0 records; of the next 2, it has 1 and may have 0"), "{said}");
 }
 
 #[test]
@@ -576,7 +570,8 @@ fn a_refusal_keeps_no_other_partition_from_its_records() {
     let topic = create_topic_with(&mut client, "cli-rest", 5, &[("max.message.bytes", "2000")]);
     let large = "x".repeat(3000);
     let output = kelda(&["produce", &topic, "-K", "="], &format!("a=1\na={large}\nb=2\na=3\n"));
-    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    assert_eq!(output.status.code(), Some(4), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("wrote 3 of the input's first 4"));
     let mut read: Vec<_> =
         printed(&["consume", &topic, "-e"], "").lines().map(str::to_owned).collect();
     read.sort();

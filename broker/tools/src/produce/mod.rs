@@ -325,16 +325,15 @@ fn with_tally(error: CliError, tally: Tally) -> CliError {
     if written + unconfirmed == 0 {
         return error;
     }
-    let mut text =
-        format!("{error}; the topic has the input's first {}", counted(leading, "record"));
-    if written + unconfirmed > leading {
-        text += &format!(
-            "; of the next {}, it has {} and may have {unconfirmed} more",
-            sent - leading,
-            written - leading
-        );
+    let part = if written < sent { format!("{written} of ") } else { String::new() };
+    let mut text = format!("{error}\nwrote {part}the input's first {}", counted(sent, "record"));
+    if (1..sent).contains(&leading) {
+        text += &format!(", including all of the first {leading}");
     }
-    text += "; no later record was written";
+    if unconfirmed > 0 {
+        text += &format!(", and possibly {unconfirmed} more of them");
+    }
+    text += "; sent no later record";
     match error {
         CliError::TimedOut(_) => CliError::TimedOut(text),
         _ => CliError::Incomplete(text),
@@ -390,7 +389,8 @@ mod tests {
     fn a_timeout_keeps_its_exit_code_and_counts_the_unconfirmed_records() {
         let tally = Tally { sent: 9, written: 5, unconfirmed: 4, leading: 3 };
         let error = with_tally(CliError::TimedOut("late".to_owned()), tally);
-        let counts = "first 3 records; of the next 6, it has 2 and may have 4 more";
+        let counts =
+            "5 of the input's first 9 records, including all of the first 3, and possibly 4";
         assert!(error.code() == 5 && error.to_string().contains(counts), "{error}");
     }
 

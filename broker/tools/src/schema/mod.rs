@@ -381,6 +381,10 @@ impl Delete {
                 false => schema_deletion(registry, subject, *version, *permanent),
             }
         })?;
+        if consent == Consent::Given {
+            // A script gets no preview. The deletion itself reports what is wrong.
+            versions = self.planned(registry).unwrap_or_default();
+        }
         if acts {
             let deleted = registry.delete(subject, *version, *permanent).or_else(|error| {
                 self.refused(error.code(), || explain(registry, subject, error))
