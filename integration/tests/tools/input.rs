@@ -94,14 +94,15 @@ fn key_delimiters_have_the_escapes_of_kcat() -> Result<()> {
 #[test]
 fn a_quoted_field_is_not_torn_apart() -> Result<()> {
     for (input, reason) in [
-        ("a,1\n\"Smith, J\",2\n", "line 2: the -K delimiter is inside the quotes"),
+        ("a,1\n\"Smith, J\",2\n", "line 2: the -K delimiter is inside a quoted field"),
+        ("1;\"tea, green\"\n", "line 1: the -K delimiter is inside a quoted field"),
         ("a,1,\"two\nlines\"\n", "line 1: a quoted field has a line break"),
     ] {
         let error = produce("-K ,", &[input]).expect_err(reason).to_string();
         assert!(error.contains(reason) && error.contains("produced 0"), "{error}");
     }
     assert_eq!(produce("-K , --raw", &[r#""a,b",2"#])?, br#""a=b",2(4)"#);
-    let intact = [r#""a","b,c""#, r#"b,5" nail"#, r#"c,["\"","d"]"#].join("\n");
+    let intact = [r#""a","b,c""#, r#"b,5" nail"#, "  ", r#"c,["\"","d"]"#].join("\n");
     assert_eq!(produce("-K ,", &[intact])?, br#""a"="b,c"(5)b=5" nail(7)c=["\"","d"](10)"#);
     Ok(())
 }

@@ -191,12 +191,10 @@ impl Produce {
         let is_csv = self.files.iter().any(|it| has_extension(it, &["csv"]))
             || self.key_delimiter.as_ref().is_some_and(|it| matches!(*it.0, [b',' | b';']));
         let mut parse = |line: &[u8]| {
-            if (line.is_empty() && !keeps_blank_lines)
-                || (needs_text && line.trim_ascii().is_empty())
-            {
+            let (is_blank, record) = (line.trim_ascii().is_empty(), self.line(line, headers));
+            if is_blank && (needs_text || (!keeps_blank_lines && record.key.is_none())) {
                 return Ok(None);
             }
-            let record = self.line(line, headers);
             if !self.raw {
                 if let (Some(_), Some(key)) = (&self.key_delimiter, &record.key) {
                     quotes::check_key(key, record.value.as_deref().unwrap_or_default())?;

@@ -4,17 +4,19 @@
 
 const ADVICE: &str = "pass --raw to split there anyway";
 
-/// Whether the text ends inside double quotes. JSON's `\"` makes the count meaningless.
-fn is_open(text: &[u8]) -> bool {
+/// Whether the text ends inside a quoted field. JSON's `\"` makes a count of quotes meaningless.
+fn ends_in_quotes(text: &[u8]) -> bool {
+    let mut fields = text.split(|byte| b",;\t".contains(byte));
     text.split(|byte| *byte == b'"').count().is_multiple_of(2)
+        && fields.any(|field| field.trim_ascii_start().starts_with(b"\""))
         && !text.windows(2).any(|it| it == b"\\\"")
 }
 
-/// Fails if the delimiter between the key and the value is inside a quoted first field.
+/// Fails if the delimiter between the key and the value is inside a quoted field.
 pub(super) fn check_key(key: &[u8], value: &[u8]) -> Result<(), String> {
-    if key.trim_ascii_start().starts_with(b"\"") && is_open(key) && value.contains(&b'"') {
+    if ends_in_quotes(key) && value.contains(&b'"') {
         return Err(format!(
-            "the -K delimiter is inside the quotes of the key; use another delimiter, or {ADVICE}"
+            "the -K delimiter is inside a quoted field; use another delimiter, or {ADVICE}"
         ));
     }
     Ok(())
@@ -22,9 +24,7 @@ pub(super) fn check_key(key: &[u8], value: &[u8]) -> Result<(), String> {
 
 /// Fails if a quoted field of a CSV row continues on the next line.
 pub(super) fn check_row(line: &[u8]) -> Result<(), String> {
-    let has_quoted_field =
-        line.split(|byte| b",;\t".contains(byte)).any(|field| field.starts_with(b"\""));
-    if has_quoted_field && is_open(line) {
+    if ends_in_quotes(line) {
         return Err(format!("a quoted field has a line break, which ends a record; {ADVICE}"));
     }
     Ok(())
