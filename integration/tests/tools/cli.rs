@@ -68,7 +68,7 @@ fn what_is_produced_is_consumed_with_every_codec() {
 #[test]
 fn a_delimiter_that_matches_no_line_is_reported() {
     let output = kelda(&["produce", &topic("cli-delimiter", 1), "-K", ";", "-q"], "a,1\nb,2\n");
-    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    assert_eq!(output.status.code(), Some(4), "{output:?}");
     assert!(String::from_utf8_lossy(&output.stderr).contains("no line contains the -K delimiter"));
 }
 
@@ -280,6 +280,13 @@ fn a_refusal_has_its_reason_and_what_was_written_before() {
     assert_eq!(refused.status.code(), Some(1), "{said}");
     assert!(said.starts_with(&format!("produced 0 records to {topic}\n")), "{said}");
     assert!(said.contains("INVALID_RECORD: Compacted topic cannot accept message without key"));
+
+    let integers = ["produce", &topic, "-q", "-K", ":", "--value-format", "int32"];
+    let partial = kelda(&integers, "a:1\n\nb:2\nc:x\nd:4\n");
+    let said = String::from_utf8_lossy(&partial.stderr);
+    assert!(partial.status.code() == Some(4) && said.contains("line 4"), "{said}");
+    assert!(said.ends_with("wrote the input's first 2 records; sent no later record\n"), "{said}");
+    assert_eq!(printed(&["consume", &topic, "-e", "-f", "%k"], ""), "ab");
 }
 
 #[test]
@@ -563,7 +570,8 @@ fn a_refusal_keeps_no_other_partition_from_its_records() {
     let topic = create_topic_with(&mut client, "cli-rest", 5, &[("max.message.bytes", "2000")]);
     let large = "x".repeat(3000);
     let output = kelda(&["produce", &topic, "-K", "="], &format!("a=1\na={large}\nb=2\na=3\n"));
-    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    assert_eq!(output.status.code(), Some(4), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("wrote 3 of the input's first 4"));
     let mut read: Vec<_> =
         printed(&["consume", &topic, "-e"], "").lines().map(str::to_owned).collect();
     read.sort();

@@ -43,10 +43,23 @@ pub struct Lag {
 }
 
 impl Lag {
-    /// Records that are there to be read.
+    /// Records that are there to be read. See [`Self::is_upper_bound`].
     #[must_use]
     pub fn records(&self) -> Option<i64> {
         self.told.or_else(|| Some((self.end? - self.next()?).max(0)))
+    }
+
+    /// Whether the group may not read some of [`Self::records`]. Without a commit, its consumers
+    /// start where their `auto.offset.reset` says, and no broker knows that setting.
+    #[must_use]
+    pub fn is_upper_bound(&self) -> bool {
+        self.told.is_none() && self.committed.is_none() && self.records() > Some(0)
+    }
+
+    /// The least that the lag can be.
+    #[must_use]
+    pub fn records_min(&self) -> Option<i64> {
+        if self.is_upper_bound() { Some(0) } else { self.records() }
     }
 
     /// Records that were removed before the group had committed them.
@@ -95,6 +108,12 @@ impl Lags {
     #[must_use]
     pub fn records(&self) -> i64 {
         self.values().filter_map(Lag::records).fold(0, i64::saturating_add)
+    }
+
+    /// As [`Self::records`], without the lags that are only upper bounds.
+    #[must_use]
+    pub fn records_min(&self) -> i64 {
+        self.values().filter_map(Lag::records_min).fold(0, i64::saturating_add)
     }
 
     /// Whether [`Self::records`] counts every partition.
@@ -151,17 +170,19 @@ impl Cluster {
             lags.lacks_topics |= held.is_none();
             group.consumed_topics(held.take().unwrap_or_default(), lags.keys())
         }));
-        let all = self.places(&consumed.iter().flatten().cloned().collect())?;
+        let committed = groups.iter().flat_map(|(.., lags)| lags.keys()).map(|(topic, _)| topic);
+        let topics = BTreeSet::from_iter(consumed.iter().flatten().chain(committed).cloned());
+        let all = self.persist(|cluster| Ok(cluster.optional_leaders(&topics)?))?;
         for ((.., lags), topics) in groups.iter_mut().zip(consumed) {
             for topic in topics {
                 let mut places = all.range((topic.clone(), 0)..=(topic, i32::MAX)).peekable();
                 lags.lacks_topics |= places.peek().is_none();
-                places.for_each(|it| _ = lags.partitions.entry(it.clone()).or_default());
+                places.for_each(|(it, _)| _ = lags.partitions.entry(it.clone()).or_default());
             }
         }
         let places = BTreeSet::from_iter(groups.iter().flat_map(|(.., lags)| lags.keys()));
-        let mut leaders = self.leaders(&places.iter().map(|(topic, _)| topic.clone()).collect())?;
-        leaders.retain(|place, _| places.contains(place));
+        let wanted = all.into_iter().filter(|(place, _)| places.contains(place));
+        let leaders = wanted.filter_map(|(place, leader)| Some((place, leader?))).collect();
         let starts = self.offsets_at(&leaders, EARLIEST)?;
         let ends = self.offsets_at(&leaders, LATEST)?;
         for (place, lag) in groups.iter_mut().flat_map(|(.., lags)| &mut lags.partitions) {
@@ -281,6 +302,8 @@ mod tests {
         assert_eq!((overtaken.records(), overtaken.lost()), (Some(2), 2));
         let uncommitted = lag(None, Some(2), Some(9));
         assert_eq!((uncommitted.records(), uncommitted.lost()), (Some(7), 0));
+        assert_eq!((uncommitted.records_min(), overtaken.records_min()), (Some(0), Some(2)));
+        assert!(!lag(None, Some(9), Some(9)).is_upper_bound(), "an empty log leaves no doubt");
         assert_eq!(lag(None, None, Some(9)).records(), None);
         assert_eq!(lag(Some(12), Some(0), Some(9)).records(), Some(0));
     }
