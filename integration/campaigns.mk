@@ -137,7 +137,7 @@ sim-space: ## Simulate three nodes whose small disks fill and stay full [SEEDS]
 	KELDA_SEEDS=$(SEEDS) $(SIM_TESTS) full_disks_heal --nocapture
 
 sim-links: ## Simulate lasting faults of links, ports and single disks, and evictions [SEEDS]
-	KELDA_SEEDS=$(SEEDS) $(SIM_TESTS) partitions_make_progress_during acknowledged_records_span internal_topics_grow evictions_stop_no_write --nocapture
+	KELDA_SEEDS=$(SEEDS) $(SIM_TESTS) partitions_make_progress_during acknowledged_records_span internal_topics_grow two_faults_heal evictions_stop_no_write --nocapture
 
 sim-elections: ## Simulate clients of every kind while leaders and coordinators move [SEEDS]
 	KELDA_SEEDS=$(SEEDS) $(SIM_TESTS) stock_clients_survive --nocapture

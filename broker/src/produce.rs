@@ -123,7 +123,9 @@ fn append_part(
         expect_retry(core, partition, &records, code);
         return reject(core, partition, target, code.into());
     }
-    if acks == Acks::All && alter_partition::is_doubtful(core, partition) {
+    if alter_partition::is_doubtful(core, partition)
+        && (acks == Acks::All || core.shared.may_be_replaced())
+    {
         // It could not be committed now, and would be here a second time once the producer has tried again.
         expect_retry(core, partition, &records, ErrorCode::NotLeaderOrFollower);
         refuse(core, topic, target, ErrorCode::NotLeaderOrFollower.into());

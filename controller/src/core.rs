@@ -102,6 +102,8 @@ pub(crate) struct Core {
     /// The due snapshot waits for an image that reaches this offset.
     snapshot_target: Option<Offset>,
     last_balance_ms: u64,
+    /// When this node last gave up the role because of a fault.
+    resigned_ms: Option<u64>,
     /// Who has led, and may be cut off.
     last_leader: Option<BrokerId>,
     leaderless_since: Option<Instant>,
@@ -150,6 +152,7 @@ impl Core {
             snapshot_after_ms: 0,
             snapshot_target: None,
             last_balance_ms: 0,
+            resigned_ms: None,
             last_leader: None,
             leaderless_since: None,
             unclean_is_due: false,
@@ -507,7 +510,10 @@ impl Core {
     }
 
     /// What decisions read, the sessions, and the monotonic time.
-    fn with_context<T>(&mut self, f: impl FnOnce(&mut Context<'_>, &mut Sessions, u64) -> T) -> T {
+    pub(crate) fn with_context<T>(
+        &mut self,
+        f: impl FnOnce(&mut Context<'_>, &mut Sessions, u64) -> T,
+    ) -> T {
         let mut new_id: fn() -> Uuid = crate::bootstrap::random_id;
         let mut context = Context {
             image: self.replay.image(),
@@ -515,10 +521,8 @@ impl Core {
             next_offset: self.node.end().0,
             new_id: &mut new_id,
             quota: None,
-            just_back: self.sessions.just_back(self.clock.now_ms()),
-            unreached: self.sessions.unreached(self.replay.image()),
-            full_disks: self.sessions.full_disks.clone(),
-            dead_links: self.sessions.demotions.dead_links(self.replay.image()),
+            reported: self.sessions.facts(self.replay.image(), self.clock.now_ms()),
+            facts: std::cell::OnceCell::new(),
         };
         f(&mut context, &mut self.sessions, self.clock.now_ms())
     }
@@ -562,7 +566,10 @@ impl Core {
         let beat = |context: &mut Context<'_>, sessions: &mut Sessions, now| {
             brokers::heartbeat(context, sessions, now, request)
         };
-        let response = self.decide(beat)?;
+        let mut response = self.decide(beat)?;
+        self.with_context(|context, _, _| {
+            context.reported.attach(&mut response.unknown_tagged_fields)
+        });
         let id = BrokerId(request.broker_id.0);
         for step in brokers::AFTER_HEARTBEAT {
             let records =
@@ -670,7 +677,7 @@ impl Core {
     /// Keeps the log moving when nothing happens, as Kafka's observers expect. Where there are none nobody waits for it, and nothing
     /// is synced.
     pub(crate) fn idle_record(&mut self) -> Result<(), ControllerError> {
-        let interval = self.sessions.full_disks.idle_interval_ms(self.config.max_idle_interval_ms);
+        let interval = self.sessions.idle_interval_ms(self.config.max_idle_interval_ms);
         if interval == 0
             || !self.leads()
             || self.clock.now_ms() < self.last_append_ms.saturating_add(interval)
@@ -699,8 +706,7 @@ impl Core {
             return quorum;
         }
         let session = self.with_context(|context, sessions, _| sessions.next_deadline_ms(context));
-        let idle = match self.sessions.full_disks.idle_interval_ms(self.config.max_idle_interval_ms)
-        {
+        let idle = match self.sessions.idle_interval_ms(self.config.max_idle_interval_ms) {
             0 => u64::MAX,
             interval => self.last_append_ms.saturating_add(interval),
         };

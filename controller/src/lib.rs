@@ -12,7 +12,6 @@
 //! Answers leave only after their records are durable, replayed and published.
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests start their own tasks"))]
 
-pub mod accusations;
 pub mod acl;
 pub mod bootstrap;
 mod clock;
@@ -24,6 +23,7 @@ pub mod dead_letters;
 pub mod decide;
 mod driver;
 pub mod error;
+pub mod facts;
 pub mod history;
 mod identity;
 pub mod image;
@@ -35,6 +35,7 @@ mod observer;
 pub mod peers;
 pub mod racks;
 pub mod raft;
+pub mod ranking;
 pub mod records;
 pub mod repair;
 mod requests;

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::{Buf, BufMut, BytesMut};
 use kafka_protocol::messages::broker_registration_request::Feature;
 use kafka_protocol::messages::{BrokerHeartbeatRequest, BrokerRegistrationRequest};
-use protocol_compat::ids::{DirectoryId, LeaderEpoch, Offset, PartitionIndex, TopicId, Uuid};
+use protocol_compat::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId, Uuid};
 use protocol_compat::private_tags;
 
 use crate::decide::text;
@@ -21,7 +21,6 @@ const TAG: i32 = private_tags::LOG_REPORTS.number;
 const REPORT_BYTES: usize = 45;
 const EPOCHS_TAG: i32 = private_tags::LOG_EPOCHS.number;
 const EPOCH_BYTES: usize = 24;
-const FULL_TAG: i32 = private_tags::FULL_DIRECTORIES.number;
 
 /// How far the controller can rely on a reported log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -133,18 +132,4 @@ pub(crate) fn read_epochs(request: &BrokerHeartbeatRequest) -> LogEpochs {
         (key, LeaderEpoch(bytes.get_i32()))
     };
     field.into_iter().flat_map(|field| field.chunks_exact(EPOCH_BYTES)).map(read).collect()
-}
-
-/// Asks the controller to move the leadership of the partitions in these full log directories.
-pub fn attach_full_directories(request: &mut BrokerHeartbeatRequest, full: &[DirectoryId]) {
-    if !full.is_empty() {
-        let ids = full.iter().flat_map(|id| id.0.into_bytes());
-        request.unknown_tagged_fields.insert(FULL_TAG, ids.collect());
-    }
-}
-
-pub(crate) fn read_full_directories(request: &BrokerHeartbeatRequest) -> BTreeSet<DirectoryId> {
-    let field = request.unknown_tagged_fields.get(&FULL_TAG);
-    let ids = field.into_iter().flat_map(|field| field.as_chunks::<16>().0);
-    ids.map(|id| DirectoryId(Uuid::from_bytes(*id))).collect()
 }

@@ -117,7 +117,10 @@ requests! {
     };
     55 DescribeQuorumRequest = |core, asked, r| {
         let view = core.quorum_view();
-        let response = quorum::describe(&view, r, asked.version.unwrap_or(NEWEST));
+        let mut response = quorum::describe(&view, r, asked.version.unwrap_or(NEWEST));
+        if r.unknown_tagged_fields.contains_key(&crate::facts::TAG) {
+            core.with_context(|context, _, _| context.facts().attach(&mut response.unknown_tagged_fields));
+        }
         let Some((claim, id)) = Claim::read(r) else { return Ok(response) };
         core.decide(|context, sessions, now| {
             let holder = sessions.stop_turn.claim(claim, id, now);

@@ -109,6 +109,9 @@ rows! {
         "A node's claim to be the next that stops; the holder of that turn, and the brokers that \
          clients may not reach yet",
         NODE;
+    FACTS = 19_274, [DescribeQuorum, BrokerHeartbeat], [Request, Response], UNRELEASED,
+        "Empty or absent, and the controller's table of facts about brokers",
+        "That of the API";
     LINEAGE = 19_269, [Vote, BeginQuorumEpoch, EndQuorumEpoch, Fetch, FetchSnapshot],
         [Request, Response], "0.3.0",
         "The sender's quorum id and checksums of its latest epochs, on controller listeners",
@@ -155,7 +158,7 @@ rows! {
         "The ids of the broker's full log directories",
         CLUSTER_ACTION;
     ACCUSATIONS = 19_272, [BrokerHeartbeat], [Request], "0.5.0",
-        "The brokers that the sender finds unreachable or slow",
+        "What the sender observes of brokers, such as that one is unreachable or slow",
         CLUSTER_ACTION;
     RETURN = 19_273, [BrokerHeartbeat], [Request], "0.5.0",
         "The time that clients may still need to reconnect to the restarted sender, or that its \

@@ -84,6 +84,10 @@ pub enum Safeguard {
     SlowFollowers,
     /// A broker that its peers accuse gives up leadership.
     Demotion,
+    /// An excluded follower rejoins the ISR once another member is full or about to stop.
+    NeededFollowers,
+    /// Elections avoid a leader that needed replicas cannot connect to.
+    LinkedLeaders,
     /// The high watermark stands still while the ISR spans too few racks.
     MinRacks,
     /// A restore ends the partitions of transactions at a recorded cut.

@@ -39,6 +39,8 @@ pub struct Broker {
 pub enum State {
     /// In normal service.
     Active,
+    /// Demoted by the controller: the broker gets a replica only if a repair needs it.
+    Demoted,
     /// In maintenance mode: the broker keeps its replicas and avoids leadership.
     Maintenance {
         /// Whether all of its log directories are cordoned as well.
@@ -135,6 +137,7 @@ impl State {
         match self {
             Self::Active => "active",
             Self::Maintenance { .. } => "maintenance",
+            Self::Demoted => "demoted",
             Self::Cordoned => "cordoned",
             Self::Down => "down",
             Self::Leaving => "leaving",

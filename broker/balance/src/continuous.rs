@@ -240,11 +240,11 @@ impl Balancer {
         self.execution.take_if(|(_, assumed)| !moves_replicas || *assumed != states);
 
         // A broker that is down or in maintenance is expected back soon. Only repairs go on meanwhile.
-        let is_calm =
-            !states.values().any(|it| matches!(it, State::Down | State::Maintenance { .. }));
+        let is_maintained =
+            states.values().any(|it| matches!(it, State::Demoted | State::Maintenance { .. }));
+        let is_calm = !is_maintained && !states.values().any(|it| *it == State::Down);
         let needs_repair = || cluster.partitions.values().any(|it| it.replicas.iter().any(is_dead));
         let balances = policy.is_enabled && is_calm;
-        let is_maintained = states.values().any(|it| matches!(it, State::Maintenance { .. }));
         let found = [(Wait::Maintenance, is_maintained), (Wait::Moves, !planned.is_empty())];
         self.found =
             found.into_iter().filter_map(|(wait, applies)| applies.then_some(wait)).collect();
@@ -313,7 +313,14 @@ impl Balancer {
             tolerance_percent: TOLERANCE_PERCENT,
         };
         let has_dead_broker = cluster.brokers.values().any(|it| it.state == State::Leaving);
-        let repairs = has_dead_broker.then(|| repair(cluster, options, self.stays_in_rack(policy)));
+        let repair = |cluster: &Cluster| repair(cluster, options, self.stays_in_rack(policy));
+        let mut repairs = has_dead_broker.then(|| repair(cluster));
+        if repairs.as_ref().is_some_and(|it| it.moves.is_empty() && !it.blocked.is_empty()) {
+            let mut needy = cluster.clone();
+            let demoted = needy.brokers.values_mut().filter(|it| it.state == State::Demoted);
+            demoted.for_each(|it| it.state = State::Active);
+            repairs = Some(repair(&needy));
+        }
         // Only a repair replaces a part of a partition's dead replicas.
         let plan = match repairs {
             Some(it) if !balances || !it.blocked.is_empty() && !it.moves.is_empty() => it,

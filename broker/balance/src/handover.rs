@@ -1,5 +1,9 @@
 //! What maintenance mode changes, and whether its broker can then stop without an outage.
 
+use controller::facts::Facts;
+use controller::ranking::{Minimum, Ranking};
+use protocol_compat::ids::BrokerId;
+
 use crate::cluster::{Cluster, Partition, Place, State};
 use crate::plan::{Blocked, Obstacle};
 
@@ -12,32 +16,36 @@ pub struct Handover {
     pub blocked: Vec<Blocked>,
 }
 
-/// Plans maintenance of a broker. Other brokers in maintenance count as stopped. `min_isr` returns
-/// the `min.insync.replicas` of a topic, and `spans_racks` whether an ISR of a topic's partition
-/// meets `kelda.min.insync.racks`.
+/// Plans maintenance of a broker. Other brokers in maintenance count as stopped, and a follower
+/// that its leader does without counts as in sync. `minimum` takes the name of a partition's topic.
 pub fn handover(
     cluster: &Cluster,
     id: i32,
-    min_isr: impl Fn(&str) -> usize,
-    spans_racks: impl Fn(&str, &Partition, &[i32]) -> bool,
+    facts: &Facts,
+    minimum: impl Fn(&str, &Partition) -> Minimum,
 ) -> Handover {
-    let stays = |other: &&i32| {
-        let state = cluster.brokers.get(*other).map(|broker| broker.state);
-        **other != id && !matches!(state, None | Some(State::Maintenance { .. } | State::Down))
+    let stays = |other: &i32| {
+        let state = cluster.brokers.get(other).map(|broker| broker.state);
+        *other != id && !matches!(state, None | Some(State::Maintenance { .. } | State::Down))
     };
     let mut handover = Handover::default();
     for (place, partition) in cluster.partitions.iter().filter(|it| it.1.isr.contains(&id)) {
-        let isr = Vec::from_iter(partition.isr.iter().filter(stays).copied());
-        let remaining = isr.len();
-        let needed = min_isr(&place.0).min(partition.replicas.len());
-        if remaining > 0 && partition.leader == Some(id) {
+        let (minimum, leads) = (minimum(&place.0, partition), partition.leader == Some(id));
+        let (needed, replicas) =
+            (minimum.replicas, partition.replicas.iter().map(|it| (BrokerId(*it), None)));
+        let ranking = Ranking::new(facts, replicas, partition.leader.map(BrokerId), minimum);
+        let others = partition.replicas.iter().copied().filter(stays).map(BrokerId);
+        let isr = ranking.serving(
+            others.filter(|it| partition.isr.contains(&it.0) || ranking.joins_on_need(*it)),
+        );
+        if !isr.is_empty() && leads {
             handover.elections.push(place.clone());
         }
-        let obstacle = match remaining {
+        let obstacle = match isr.len() {
             0 => Obstacle::SoleReplica,
-            _ if remaining < needed => Obstacle::BelowMinIsr { remaining, needed },
-            _ if !spans_racks(&place.0, partition, &isr) => Obstacle::BelowMinRacks,
-            _ => continue,
+            _ if ranking.suffice(&isr) => continue,
+            remaining if remaining < needed => Obstacle::BelowMinIsr { remaining, needed },
+            _ => Obstacle::BelowMinRacks,
         };
         handover.blocked.push(Blocked { place: place.clone(), obstacle });
     }
@@ -46,6 +54,9 @@ pub fn handover(
 
 #[cfg(test)]
 mod tests {
+    use controller::facts::{Cause, Scope};
+    use controller::racks::{MinRacks, Zone};
+
     use super::*;
     use crate::cluster::Broker;
 
@@ -63,16 +74,33 @@ mod tests {
             brokers: (1..).zip(brokers).collect(),
             partitions: (0..).map(|index| ("t".to_owned(), index)).zip(partitions).collect(),
         };
-        let Handover { elections, blocked } = handover(&cluster, 1, |_| 2, |_, _, _| true);
+        let Handover { elections, blocked } = handover(&cluster, 1, &Facts::default(), |_, _| {
+            Minimum { replicas: 2, ..Minimum::default() }
+        });
         assert_eq!(elections, [("t".to_owned(), 0)]);
         assert_eq!(
             blocked.iter().map(|it| (it.place.1, it.obstacle)).collect::<Vec<_>>(),
             [(1, Obstacle::BelowMinIsr { remaining: 1, needed: 2 }), (2, Obstacle::SoleReplica)]
         );
-        let blocked = handover(&cluster, 1, |_| 1, |_, _, isr| isr.contains(&3)).blocked;
+        let zone = |id: BrokerId| Some(Zone::new(id, None));
+        let racks = MinRacks::new(2, (&[1, 2, 3, 4].map(BrokerId), &[]), zone);
+        let blocked = handover(&cluster, 1, &Facts::default(), |_, _| Minimum {
+            replicas: 1,
+            racks: racks.clone(),
+        })
+        .blocked;
         assert_eq!(
             blocked.iter().map(|it| (it.place.1, it.obstacle)).collect::<Vec<_>>(),
             [(1, Obstacle::BelowMinRacks), (2, Obstacle::SoleReplica)]
+        );
+        let slow = Facts(vec![(BrokerId(3), Cause::Slow, Scope::SeenBy(BrokerId(2)))]);
+        let blocked =
+            handover(&cluster, 1, &slow, |_, _| Minimum { replicas: 2, ..Minimum::default() })
+                .blocked;
+        assert_eq!(
+            Vec::from_iter(blocked.iter().map(|it| it.place.1)),
+            [2],
+            "the slow follower rejoins"
         );
     }
 }

@@ -259,7 +259,7 @@ pub(super) async fn describe_cluster(call: &ControllerCall<'_>, body: Body) -> R
         let (mut response, links) = (controllers(call, &request)?, &call.session.links);
         if let Some(probe) = probe::Request::read(&request) {
             let to = links.controllers().remove(&probe.target);
-            let outcome = probe.respond(&links.security().to_controllers, to).await;
+            let outcome = probe.run(&links.security().to_controllers, to).await.encode();
             response.unknown_tagged_fields.insert(probe::TAG, outcome);
         }
         Ok(response)

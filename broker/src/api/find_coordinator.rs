@@ -13,7 +13,7 @@ use protocol_compat::hashing::coordinator_partition;
 use protocol_compat::ids::PartitionIndex;
 
 use crate::core::Core;
-use crate::health::suspects::replaced;
+use crate::health::failover::replaced;
 use crate::net::addresses;
 use crate::net::context::Context;
 

@@ -21,7 +21,7 @@ use super::{CLUSTER_OPERATIONS, OPERATIONS_NOT_ASKED, TOPIC_OPERATIONS};
 use crate::authorization::Origin;
 use crate::cluster::peer_watch;
 use crate::core::Core;
-use crate::health::suspects::replaced;
+use crate::health::failover::replaced;
 use crate::kraft::auto_create::create_for;
 use crate::net::addresses;
 use crate::net::context::Context;

@@ -1,7 +1,7 @@
-//! Checks on other brokers while this one misses a leader or the controller (docs/self-healing.md).
-//! A healthy cluster gets no request from it.
+//! The prober: checks on other brokers while this one doubts them or misses the controller
+//! (docs/self-healing.md). A healthy cluster gets no request from it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use controller::MetadataImage;
 use controller::decide::maintenance::demotion;
+use controller::facts::Cause;
 use controller::image::BrokerRegistration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -21,16 +22,17 @@ use storage::mutation::Safeguard;
 use tokio::time::timeout;
 
 use crate::core::shared::{BrokerState, Shared};
-use crate::net::dial::{self, Destination};
+use crate::health::laggards::RENEWED_WITHIN;
+use crate::net::dial::Destination;
 use crate::net::link::Link;
+use crate::net::probe;
 use crate::runtime::clock::monotonic;
+use crate::runtime::peers::{DialError, Node};
 use crate::runtime::tasks;
 
 const STEP: Duration = Duration::from_millis(250);
-/// The kernel accepts a connection however busy its broker is. This allows one lost packet.
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// A proxy accepts connections for a broker that it cannot reach.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Longer than the next probe takes.
+const UNREACHABLE_FOR: Duration = Duration::from_secs(10);
 const METADATA: (i16, i16) = (MetadataRequest::KEY, 12);
 /// In a Metadata request, this tagged field asks for the metadata offset that the response is based on.
 const OFFSET_TAG: i32 = private_tags::METADATA_OFFSET.number;
@@ -56,54 +58,69 @@ pub(super) async fn run(shared: Arc<Shared>) {
     if shared.config.is_alone {
         return tasks::retire();
     }
-    tokio::join!(judge_delays(&shared), probe_peers(&shared), check_fencing(&shared));
+    tokio::join!(watch(&shared), check_fencing(&shared));
 }
 
-async fn judge_delays(shared: &Shared) {
+/// Judges the delays of followers, and connects to each doubted broker. Nobody else would connect
+/// to a demoted broker, so it is probed until its demotion ends.
+async fn watch(shared: &Shared) {
+    let (peers, me) = (shared.peers(), shared.node_id());
+    let (mut probes, mut probed) = (FuturesUnordered::new(), BTreeSet::new());
     loop {
-        let is_enabled = is_self_healing(&shared.config, shared.controller.image().configs());
-        shared.laggards.judge(is_enabled, monotonic());
-        tasks::pause(STEP).await;
+        let image = shared.controller.image();
+        let is_enabled = is_self_healing(&shared.config, image.configs());
+        if !is_enabled {
+            peers.forget();
+        }
+        let slow = shared.laggards.judge(is_enabled, &peers.facts(&image, me), monotonic());
+        if let Some(broker) = slow.and_then(|id| image.broker(id)) {
+            peers.observe(broker, Cause::Slow, RENEWED_WITHIN);
+        }
+        let misses_controller =
+            shared.is_controller_late() && shared.state.get() == BrokerState::Running;
+        let others = || image.brokers().filter(|it| it.id != me);
+        for broker in others() {
+            let is_doubted = peers.is_doubted(broker.id) || demotion(&image, broker.id).is_some();
+            if (misses_controller || is_enabled && is_doubted && broker.is_active())
+                && probed.insert(broker.id)
+            {
+                probes.push(probe(shared, broker.clone()));
+            }
+        }
+        let mut step = std::pin::pin!(tasks::pause(STEP));
+        loop {
+            let failing = if misses_controller { peers.failing() } else { Vec::new() };
+            let is_dead = |id| {
+                failing
+                    .iter()
+                    .any(|it| it.node == Node::Broker(id) && it.cause == DialError::Refused)
+            };
+            shared
+                .contact
+                .is_last_broker
+                .store(others().all(|it| is_dead(it.id)), Ordering::Relaxed);
+            tokio::select! {
+                biased;
+                () = &mut step => break,
+                Some(id) = probes.next() => probed.remove(&id),
+            };
+        }
     }
 }
 
-/// The other brokers that are in service, as far as this one knows.
-fn peers<'a>(
-    shared: &'a Shared,
-    image: &'a MetadataImage,
-) -> impl Iterator<Item = (&'a BrokerRegistration, Destination)> {
-    Destination::peers(&shared.config, &shared.cluster_id, image)
-}
-
-/// Connects to each silent follower, and to each leader that a fetcher misses. No fetcher misses a
-/// demoted broker, so those are probed until their demotion ends.
-async fn probe_peers(shared: &Shared) {
-    loop {
-        tasks::pause(STEP).await;
-        let image = shared.controller.image();
-        let is_doubted = |it: &BrokerRegistration| {
-            shared.laggards.is_enabled()
-                && (shared.suspects.is_unheard(it.id)
-                    || shared.laggards.is_silent(it.id)
-                    || demotion(&image, it.id).is_some())
-        };
-        let probes =
-            peers(shared, &image).filter(|(it, _)| is_doubted(it)).map(async |(broker, to)| {
-                let connect = dial::connect(&shared.security.to_brokers, &to, CONNECT_TIMEOUT);
-                (broker, matches!(timeout(RESPONSE_TIMEOUT, connect).await, Ok(Ok(_))))
-            });
-        let (mut probes, mut unreachable) = (FuturesUnordered::from_iter(probes), BTreeMap::new());
-        while let Some((broker, is_reached)) = probes.next().await {
-            if is_reached {
-                shared.suspects.remove(broker.id);
-            } else {
-                unreachable.insert(broker.id, broker.epoch);
-            }
-        }
-        if shared.laggards.set_unreachable(unreachable) {
+async fn probe(shared: &Shared, broker: BrokerRegistration) -> BrokerId {
+    let Some(to) = Destination::broker(&shared.config, &shared.cluster_id, &broker) else {
+        return broker.id;
+    };
+    if probe::log_in(&shared.security.to_brokers, &to).await.is_ok() {
+        shared.contact.replicated(monotonic());
+    } else if shared.laggards.is_enabled() {
+        shared.peers().doubt(broker.id);
+        if shared.peers().observe(&broker, Cause::Unreachable, UNREACHABLE_FOR) {
             shared.replicas.reported.notify_one();
         }
     }
+    broker.id
 }
 
 /// A silent controller proves nothing, because all controllers may be down. A peer that no longer
@@ -112,15 +129,22 @@ async fn check_fencing(shared: &Shared) {
     loop {
         tasks::pause(STEP).await;
         let is_doubtful = || shared.is_unheard() && shared.state.get() == BrokerState::Running;
-        if !is_doubtful() || shared.is_stale() || Safeguard::StaleBrokers.is_disabled() {
+        if !is_doubtful() || Safeguard::StaleBrokers.is_disabled() {
             continue;
         }
         let image = shared.controller.image();
-        let links = Vec::from_iter(peers(shared, &image).map(|(broker, to)| {
-            let (dialer, locate) =
-                (Arc::clone(&shared.security.to_brokers), move || Some(to.clone()));
-            (broker.id, Link::start(dialer, Box::new(locate), RESPONSE_TIMEOUT))
-        }));
+        let peers = Destination::peers(&shared.config, &shared.cluster_id, &image);
+        if shared.is_stale() {
+            // A peer that reaches this broker tells the controller, which resigns if partitions need that.
+            let request = probe::Request::of_serving(shared.node_id());
+            let requests = peers.map(|(_, to)| request.send(&shared.security.to_brokers, to));
+            let _ = timeout(4 * STEP, futures_util::future::join_all(requests)).await;
+            tasks::pause(STEP).await;
+            continue;
+        }
+        let links = Vec::from_iter(
+            peers.map(|(it, to)| (it.id, probe::link(&shared.security.to_brokers, to))),
+        );
         let ask_until_fenced = async |(peer, link): &(_, Link)| {
             let request = MetadataRequest::default().with_topics(Some(Vec::new()));
             let request = request.with_unknown_tagged_field(OFFSET_TAG, Bytes::new());

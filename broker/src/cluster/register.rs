@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use controller::facts::{self, Cause, Facts};
 use controller::{Asked, log_report};
 use kafka_protocol::messages::broker_registration_request::{Feature, Listener};
 use kafka_protocol::messages::{
@@ -12,6 +13,7 @@ use kafka_protocol::messages::{
 };
 use kelda_client::client::text;
 use protocol_compat::ErrorCode;
+use protocol_compat::ids::BrokerEpoch;
 use protocol_compat::ids::{TopicId, Uuid};
 use storage::mutation::Safeguard;
 
@@ -210,9 +212,12 @@ async fn heartbeat(shared: &Shared, offset: i64, want_shut_down: bool) -> Broker
         log_report::attach(&mut request, &shared.replicas.reports());
     }
     log_report::attach_epochs(&mut request, &shared.replicas.epochs_ahead());
-    log_report::attach_full_directories(&mut request, &shared.directories.full());
     let image = shared.controller.image();
-    controller::accusations::attach(&mut request, &shared.laggards.accusations(&image));
+    let mut observed = shared.peers().observed(&image);
+    observed.retain(|it| it.2 == Cause::Stopping || !Safeguard::Demotion.is_disabled());
+    let own = (shared.node_id(), BrokerEpoch(shared.broker_epoch()), Cause::Full);
+    observed.extend(shared.directories.is_any_exhausted().then_some(own));
+    facts::report(&mut request, &observed, &shared.directories.full());
     if let Some(state) = shared.rejoin.report().filter(|_| !Safeguard::ReachedFirst.is_disabled()) {
         state.attach(&mut request);
     }
@@ -224,6 +229,7 @@ async fn heartbeat(shared: &Shared, offset: i64, want_shut_down: bool) -> Broker
     let answer = shared.controller.ask_within(request, Asked::default(), patience).await;
     if answer.error_code == 0 {
         shared.progress.heartbeats.complete();
+        shared.peers().receive(Facts::read(&answer.unknown_tagged_fields));
         if !answer.is_fenced {
             shared.renew_session(sent);
             shared.is_reported_fenced.store(false, Ordering::Relaxed);

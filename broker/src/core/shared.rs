@@ -19,7 +19,6 @@ use crate::health::dead_letters::DeadLetters;
 use crate::health::laggards::Laggards;
 use crate::health::rejoin::Rejoin;
 use crate::health::replicas::Replicas;
-use crate::health::suspects::Suspects;
 use crate::health::watchdog::Progress;
 use crate::kraft::ActiveController;
 use crate::kraft::assignments::Assignments;
@@ -39,6 +38,7 @@ use crate::runtime::budget::{Budget, BudgetMetrics};
 use crate::runtime::clock::monotonic;
 use crate::runtime::cluster_clock::ClusterClock;
 use crate::runtime::owners::Owners;
+use crate::runtime::peers::Peers;
 use crate::runtime::placement::{CoreId, Placement};
 use crate::runtime::pool::Pool;
 use crate::runtime::stats::queues::Queues;
@@ -105,6 +105,8 @@ pub(crate) struct Contact {
     follower_ms: AtomicU64,
     /// The session timeout of the controller that last renewed the session, or 0.
     session_ms: AtomicU64,
+    /// The port of every other broker refuses connections.
+    pub(crate) is_last_broker: AtomicBool,
 }
 
 impl Default for Contact {
@@ -116,6 +118,7 @@ impl Default for Contact {
             brokers_ms: never(),
             follower_ms: never(),
             session_ms: AtomicU64::new(0),
+            is_last_broker: AtomicBool::new(false),
         }
     }
 }
@@ -182,8 +185,6 @@ pub(crate) struct Shared {
     pub state: StateCell,
     /// When the controller was last heard of.
     pub contact: Contact,
-    /// Brokers that cannot be reached.
-    pub suspects: Suspects,
     pub(crate) laggards: Laggards,
     pub(crate) dead_letters: DeadLetters,
     pub(crate) rejoin: Arc<Rejoin>,
@@ -290,7 +291,6 @@ impl Shared {
             listening: parts.listening,
             state: StateCell::default(),
             contact: Contact::default(),
-            suspects: Suspects::default(),
             laggards: Laggards::default(),
             dead_letters: DeadLetters::default(),
             rejoin: Arc::default(),
@@ -350,13 +350,31 @@ impl Shared {
         self.is_silent(&self.contact.controller_ms)
     }
 
-    /// Whether no other broker is heard either: others lead by now, as far as this one can tell.
-    #[must_use]
+    /// Whether a client had better ask another broker, because that one may lead this broker's partitions.
     pub(crate) fn is_cut_off(&self) -> bool {
+        self.may_be_replaced() && !self.contact.is_last_broker.load(Ordering::Relaxed)
+    }
+
+    /// Whether this broker has lost the controller, and either its peers or its own service too.
+    pub(crate) fn may_be_replaced(&self) -> bool {
         self.is_unheard()
             && (self.is_silent(&self.contact.brokers_ms)
                 || self.progress.stall().is_some()
                 || self.is_reported_fenced.load(Ordering::Relaxed))
+    }
+
+    /// Whether the controller has been silent for half a session.
+    pub(crate) fn is_controller_late(&self) -> bool {
+        let age_ms = self
+            .contact
+            .ms(monotonic())
+            .saturating_sub(self.contact.controller_ms.load(Ordering::Relaxed));
+        age_ms >= self.session_timeout_ms() / 2
+    }
+
+    /// The table of the other brokers.
+    pub(crate) fn peers(&self) -> &Peers {
+        &self.security.to_brokers.peers
     }
 
     /// Whether the broker reaches a peer with newer metadata, but not the controller.

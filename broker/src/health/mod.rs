@@ -3,6 +3,7 @@
 
 pub(crate) mod dead_letters;
 mod disks;
+pub(crate) mod failover;
 pub(crate) mod laggards;
 pub(crate) mod peers;
 pub(crate) mod readiness;
@@ -10,7 +11,6 @@ pub(crate) mod rejoin;
 pub(crate) mod replicas;
 pub(crate) mod report;
 pub(crate) mod stall;
-pub(crate) mod suspects;
 pub(crate) mod tasks;
 pub(crate) mod watchdog;
 

@@ -4,7 +4,7 @@ use controller::MetadataImage;
 use kelda_client::admin::{Condition, Finding};
 use kelda_client::escape;
 
-use crate::runtime::reachability::{Cause, Unreachable};
+use crate::runtime::peers::{DialError, Unreachable};
 use crate::security::dialer::Dialer;
 
 const LISTED_MAX: usize = 20;
@@ -16,9 +16,9 @@ pub(crate) fn findings(dialers: &[&Dialer], ready: Option<&MetadataImage>) -> Ve
         let broker = ready.zip(peer.node.id()).and_then(|(image, id)| image.broker(id));
         broker.is_some_and(|broker| broker.fenced)
     };
-    let peers = dialers.iter().flat_map(|dialer| dialer.reachability.unreachable());
+    let peers = dialers.iter().flat_map(|dialer| dialer.peers.unreachable());
     let listed = peers.filter(|peer| !is_fenced(peer)).take(LISTED_MAX);
-    let denying = dialers.iter().filter_map(|dialer| dialer.requests.denying());
+    let denying = dialers.iter().filter_map(|dialer| dialer.peers.denying());
     let denials = denying.map(|peer| {
         Condition::NoClusterAction.finding(format!(
             "this node lacks CLUSTER_ACTION: {} denies its requests",
@@ -28,12 +28,12 @@ pub(crate) fn findings(dialers: &[&Dialer], ready: Option<&MetadataImage>) -> Ve
     listed.map(|peer| condition(peer.cause).finding(peer.to_string())).chain(denials).collect()
 }
 
-fn condition(cause: Cause) -> Condition {
+fn condition(cause: DialError) -> Condition {
     match cause {
-        Cause::Unresolved => Condition::PeerUnresolved,
-        Cause::WrongNode => Condition::PeerIsWrongNode,
-        Cause::Refused => Condition::PeerRefuses,
-        Cause::Authentication => Condition::PeerLoginFails,
-        Cause::TimedOut | Cause::Other => Condition::PeerUnreachable,
+        DialError::Unresolved => Condition::PeerUnresolved,
+        DialError::WrongNode => Condition::PeerIsWrongNode,
+        DialError::Refused => Condition::PeerRefuses,
+        DialError::Authentication => Condition::PeerLoginFails,
+        DialError::TimedOut | DialError::Other => Condition::PeerUnreachable,
     }
 }

@@ -14,7 +14,7 @@ use protocol_compat::ids::BrokerId;
 use super::readiness;
 use crate::runtime::clock::monotonic;
 use crate::runtime::lock;
-use crate::runtime::reachability::Node;
+use crate::runtime::peers::Node;
 
 /// Whether a node's peers reach it by its advertised name.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

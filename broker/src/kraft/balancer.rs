@@ -8,10 +8,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use controller::decide::maintenance::is_avoided;
+use controller::facts::{Cause, Facts};
 use controller::image::BrokerRegistration;
 use controller::image::configs::{ConfigResource, ConfigResourceKind};
 use controller::racks::LEADER_RACK;
+use controller::ranking::Rank;
 use controller::{ControllerHandle, MetadataImage};
 use kafka_protocol::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse};
 use kafka_protocol::protocol::Request;
@@ -200,9 +201,9 @@ fn throttles(image: &MetadataImage) -> Throttles {
 
 fn snapshot(image: &MetadataImage, log_dirs: &LogDirs) -> Cluster {
     let ids = |ids: &[BrokerId]| -> Vec<i32> { ids.iter().map(|id| id.0).collect() };
-    let mut cluster = Cluster::default();
+    let (mut cluster, facts) = (Cluster::default(), Facts::default().with_metadata(image));
     for registration in image.brokers() {
-        let broker = broker(image, registration, log_dirs.get(&registration.id));
+        let broker = broker((image, &facts), registration, log_dirs.get(&registration.id));
         cluster.brokers.insert(registration.id.0, broker);
     }
     for topic in image.topics().iter() {
@@ -228,14 +229,15 @@ fn snapshot(image: &MetadataImage, log_dirs: &LogDirs) -> Cluster {
 }
 
 fn broker(
-    image: &MetadataImage,
+    (image, facts): (&MetadataImage, &Facts),
     registration: &BrokerRegistration,
     log_dirs: Option<&DescribeLogDirsResponse>,
 ) -> Broker {
-    let state = if registration.is_active() {
-        State::running(is_avoided(image, registration.id), registration.is_cordoned())
-    } else {
-        State::Down
+    let (id, is_cordoned) = (registration.id, registration.is_cordoned());
+    let state = match facts.rank(id) {
+        Rank::Cannot => State::Down,
+        Rank::HadBetterNot if !is_cordoned && !facts.has(id, Cause::Maintenance) => State::Demoted,
+        rank => State::running(rank != Rank::Can, is_cordoned),
     };
     let cordoned = image.configs().get(&ConfigResource::broker(registration.id), CORDONED_LOG_DIRS);
     let disks = log_dirs.into_iter().flat_map(|it| &it.results).filter_map(|it| {

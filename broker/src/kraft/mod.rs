@@ -498,7 +498,7 @@ impl Links {
         let Some(answer) = answer else { return self.hear(Heard::Unreachable { id, to: from }) };
         let rejected = |cause: &str| {
             let (peer, (key, _)) = (format!("controller {from}"), wire::api(request));
-            self.shared.quorum.dialer.requests.rejected(&peer, key, cause);
+            self.shared.quorum.dialer.peers.rejected(&peer, key, cause);
         };
         {
             let mut said = lock(&self.shared.said);

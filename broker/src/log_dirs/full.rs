@@ -85,6 +85,11 @@ impl Directories {
         self.volumes.all().any(|volume| volume.space.is_low())
     }
 
+    /// Whether any disk refuses replicated records too.
+    pub(crate) fn is_any_exhausted(&self) -> bool {
+        self.volumes.all().any(|volume| volume.space.refuses_followers())
+    }
+
     /// The log directories on a file system.
     pub(crate) fn on<'a>(&'a self, volume: &'a Arc<Volume>) -> impl Iterator<Item = &'a Directory> {
         self.all().filter(|directory| Arc::ptr_eq(&directory.volume, volume))

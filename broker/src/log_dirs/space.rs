@@ -78,6 +78,8 @@ pub(crate) struct Space {
     floors: [AtomicI64; Need::ALL.len()],
     usable: AtomicU64,
     is_low: AtomicBool,
+    /// A follower in the ISR has been refused since the space became low.
+    refuses_followers: AtomicBool,
     /// The largest append that was refused since the last reading; smaller ones may still fit.
     refused: AtomicI64,
     /// Bytes that repaired replicas are still going to fetch.
@@ -134,6 +136,7 @@ impl Default for Space {
             floors: Need::ALL.map(|_| AtomicI64::new(i64::MIN)),
             usable: AtomicU64::new(u64::MAX),
             is_low: AtomicBool::new(false),
+            refuses_followers: AtomicBool::new(false),
             refused: AtomicI64::new(0),
             promised: AtomicU64::new(0),
             new_logs: AtomicU64::new(0),
@@ -193,7 +196,8 @@ impl Space {
         match need {
             Need::Data => _ = self.refused.fetch_max(signed(bytes), Ordering::Relaxed),
             Need::Compaction | Need::Essential => self.want(Urgency::Append),
-            Need::Spare | Need::Replication | Need::Commit | Need::Recovery => {}
+            Need::Replication => self.refuses_followers.store(true, Ordering::Relaxed),
+            Need::Spare | Need::Commit | Need::Recovery => {}
         }
     }
 
@@ -279,6 +283,7 @@ impl Space {
         self.usable.store(reading.bytes.usable, Ordering::Relaxed);
         let refused = self.refused.swap(0, Ordering::Relaxed);
         self.is_low.store(self.left(Need::Data) < refused.max(1), Ordering::Relaxed);
+        self.refuses_followers.fetch_and(self.is_low(), Ordering::Relaxed);
     }
 
     fn edit(&self, edit: impl FnOnce(&mut Books)) {
@@ -339,6 +344,11 @@ impl Space {
     #[must_use]
     pub(crate) fn is_low(&self) -> bool {
         self.is_low.load(Ordering::Relaxed)
+    }
+
+    /// Whether followers in the ISR are refused too.
+    pub(crate) fn refuses_followers(&self) -> bool {
+        self.refuses_followers.load(Ordering::Relaxed)
     }
 
     /// Waits for a second, and then while producers are refused, up to `seconds` in all.

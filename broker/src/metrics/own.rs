@@ -7,7 +7,7 @@ use protocol_compat::api_table;
 
 use super::view::Scrape;
 use crate::core::shared::Shared;
-use crate::health::laggards::Trouble;
+use crate::health::laggards::SUSPICIONS;
 use crate::runtime::device::{Resource, View};
 use crate::runtime::stats::counters::FOLLOWER_FETCH;
 use crate::runtime::stats::latency::BOUNDS_US;
@@ -117,8 +117,11 @@ fn devices(text: &mut Text, shared: &Shared) {
 
 /// What this broker holds against others, and they against it.
 fn self_healing(text: &mut Text, shared: &Shared) {
-    let troubles =
-        Trouble::ALL.map(|it| (Labels::new(&[("reason", it.name())]), shared.laggards.counts(it)));
+    let observed = shared.peers().observed(&shared.controller.image());
+    let troubles = SUSPICIONS.map(|(cause, label)| {
+        let current = observed.iter().filter(|it| it.2 == cause).count();
+        (Labels::new(&[("reason", label)]), (current, shared.peers().begun(cause)))
+    });
     let help = "Brokers that this broker finds silent, slow or unreachable.";
     text.each("kelda_suspected_brokers", help, &troubles, |(current, _)| *current);
     let help = "Times that this broker has found a broker silent, slow or unreachable.";

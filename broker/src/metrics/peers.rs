@@ -12,7 +12,7 @@ pub(crate) fn write(text: &mut Text, security: &Security) {
         "Failed requests to other nodes.",
     );
     for (target, dialer) in targets {
-        family.sample(&Labels::new(&[("target", target)]), dialer.requests.total());
+        family.sample(&Labels::new(&[("target", target)]), dialer.peers.request_failures().0);
     }
     let mut family = text.family(
         "kelda_inter_node_persistent_failures",
@@ -20,6 +20,6 @@ pub(crate) fn write(text: &mut Text, security: &Security) {
         "Kinds of request to another node that keep failing.",
     );
     for (target, dialer) in targets {
-        family.sample(&Labels::new(&[("target", target)]), dialer.requests.persistent());
+        family.sample(&Labels::new(&[("target", target)]), dialer.peers.request_failures().1);
     }
 }

@@ -10,7 +10,7 @@ use protocol_compat::ids::BrokerId;
 use protocol_compat::private_tags;
 use protocol_compat::{ErrorCode, wire};
 
-use crate::runtime::reachability::Node;
+use crate::runtime::peers::Node;
 
 /// The first version of ApiVersions that names the expected node.
 pub(crate) const VERSION: i16 = 5;

@@ -302,7 +302,7 @@ impl Task {
 
     fn count(&self, key: i16, error: &io::Error) {
         let timeout = self.patience.max(LOGIN_TIMEOUT);
-        self.dialer.requests.unanswered(&self.address, key, error, timeout);
+        self.dialer.peers.unanswered(&self.address, key, error, timeout);
     }
 
     fn fail(&self, job: Job, error: &io::Error) {
@@ -525,7 +525,7 @@ pub(crate) mod tests {
         }
         let mut stream = accept(&listener, &[(27, 1)]).await;
         assert_eq!(read_frame(&mut stream).await.expect("a request")[2..4], [0, 1]);
-        assert_eq!((dialer.requests.total(), dialer.requests.persistent()), (1, 1));
+        assert_eq!(dialer.peers.request_failures(), (1, 1));
     }
 
     #[tokio::test]

@@ -178,7 +178,7 @@ impl Outbound {
     /// Whether the node has confirmed its identity at another address since it last sent bytes
     /// here. An address that disappears closes no connection, so this explains a silence.
     pub(crate) fn is_superseded(&self) -> bool {
-        self.dialer.reachability.route(&self.to.node).is_some_and(|route| {
+        self.dialer.peers.route(&self.to.node).is_some_and(|route| {
             route.is_confirmed
                 && route.address != self.socket_address
                 && route.since > self.last_read().into_std()

@@ -17,10 +17,11 @@ use tokio::time::timeout;
 
 use super::dial::{self, Destination};
 use super::link::{Link, PeerError};
-use crate::runtime::reachability::Node;
+use crate::runtime::peers::Node;
 use crate::security::dialer::Dialer;
 
 pub(crate) const TAG: i32 = private_tags::PROBE.number;
+const DESCRIBE_CLUSTER: (i16, i16) = (DescribeClusterRequest::KEY, 1);
 const CONTROLLERS: i8 = 2;
 /// The kernel accepts a connection however busy its node is. This allows one lost packet.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -75,25 +76,30 @@ impl Request {
         })
     }
 
-    /// Runs the probe on the peer, and returns the field of its response.
-    pub(crate) async fn respond(self, dialer: &Arc<Dialer>, to: Option<Destination>) -> Bytes {
-        let Some(to) = to else { return Bytes::from_static(&[0]) };
+    /// The peer's side.
+    pub(crate) async fn run(self, dialer: &Arc<Dialer>, to: Option<Destination>) -> Outcome {
+        let Some(to) = to else { return Outcome::UnknownNode };
         let result =
             if self.is_serving { log_in(dialer, &to).await } else { connect(dialer, &to).await };
-        match result {
-            Ok(()) => Bytes::from_static(&[1]),
-            Err(reason) => [&[2], format!("{}: {reason}", to.address()).as_bytes()].concat().into(),
-        }
+        result.map_or_else(
+            |why| Outcome::Unreached(format!("{}: {why}", to.address())),
+            |()| Outcome::Reached,
+        )
     }
 
     /// Has a peer run the probe.
     pub(crate) async fn send(self, dialer: &Arc<Dialer>, peer: Destination) -> Outcome {
+        let is_controller = matches!(peer.node, Node::Controller(_));
+        self.send_on(&link(dialer, peer), is_controller).await
+    }
+
+    pub(crate) async fn send_on(self, link: &Link, is_controller: bool) -> Outcome {
         let mut request =
             DescribeClusterRequest::default().with_unknown_tagged_field(TAG, self.encode());
-        if matches!(peer.node, Node::Controller(_)) {
+        if is_controller {
             request.endpoint_type = CONTROLLERS;
         }
-        match call(dialer, peer, &request).await {
+        match link.call(DESCRIBE_CLUSTER, &request).await {
             Ok(response) => Outcome::of(&response),
             Err(PeerError::UnsupportedVersion) => Outcome::Unsupported,
             Err(_) => Outcome::Silent,
@@ -101,26 +107,30 @@ impl Request {
     }
 }
 
-async fn call(
-    dialer: &Arc<Dialer>,
-    peer: Destination,
-    request: &DescribeClusterRequest,
-) -> Result<DescribeClusterResponse, PeerError> {
-    let locate = Box::new(move || Some(peer.clone()));
-    let link = Link::start(Arc::clone(dialer), locate, RESPONSE_TIMEOUT);
-    link.call((DescribeClusterRequest::KEY, 1), request).await
+/// A connection for probes.
+pub(crate) fn link(dialer: &Arc<Dialer>, peer: Destination) -> Link {
+    Link::start(Arc::clone(dialer), Box::new(move || Some(peer.clone())), RESPONSE_TIMEOUT)
 }
 
 /// The findings of a broker, or `None` if it does not respond. Kafka has none.
-pub(crate) async fn health(dialer: &Arc<Dialer>, broker: Destination) -> Option<Vec<Finding>> {
+pub(crate) async fn health(broker: &Link) -> Option<Vec<Finding>> {
     let request =
         DescribeClusterRequest::default().with_unknown_tagged_field(HEALTH_TAG, Bytes::new());
-    let response = call(dialer, broker, &request).await.ok()?;
+    let response: DescribeClusterResponse = broker.call(DESCRIBE_CLUSTER, &request).await.ok()?;
     let report = response.unknown_tagged_fields.get(&HEALTH_TAG);
     Some(report.and_then(|it| NodeHealth::decode(it)).map(|it| it.findings).unwrap_or_default())
 }
 
 impl Outcome {
+    /// The field of the peer's response.
+    pub(crate) fn encode(&self) -> Bytes {
+        match self {
+            Self::Reached => Bytes::from_static(&[1]),
+            Self::Unreached(reason) => [&[2], reason.as_bytes()].concat().into(),
+            _ => Bytes::from_static(&[0]),
+        }
+    }
+
     fn of(response: &DescribeClusterResponse) -> Self {
         match response.unknown_tagged_fields.get(&TAG).map(|field| &field[..]) {
             Some([0]) => Self::UnknownNode,

@@ -3,42 +3,40 @@
 
 mod silence;
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
+use std::collections::BTreeSet;
 
+use controller::facts::{Cause, Facts, Scope};
+use controller::ranking::Ranking;
 use protocol_compat::ids::BrokerId;
 use storage::mutation::Safeguard;
 
-use self::silence::Silences;
+use self::silence::{Outlook, Silences};
 use super::Partition;
 use crate::core::Core;
-use crate::health::laggards::Samples;
+use crate::health::laggards::{RENEWED_WITHIN, Samples};
 use crate::replica::Replica;
 use crate::replica::isr::Isr;
-use crate::replica::laggard::Exclusion;
 
-/// A smaller part of a copy does not delay the other partitions of its response.
+/// A smaller part of a copy does not delay the other partitions of its follower.
 const COPY_BYTES_MIN: u32 = 64 << 10;
 
 /// The state of one core.
 #[derive(Debug, Default)]
 pub(crate) struct Laggards {
     silences: RefCell<Silences>,
-    /// The evidence since the last step.
+    /// The evidence since the last step, and the followers that have got a part of a copy.
     samples: RefCell<Samples>,
-    /// The slow follower that the partitions know of.
-    slow: Cell<Option<BrokerId>>,
-    /// A verdict has ended since the last step.
-    has_news: Cell<bool>,
+    copying: RefCell<BTreeSet<BrokerId>>,
+    /// The table as of the last step. It is empty while no follower could be excluded.
+    facts: RefCell<Facts>,
 }
 
 impl Laggards {
     /// A follower has sent a Fetch request for a partition of this core.
     #[inline]
-    pub(crate) fn fetched(&self, core: &Core, id: BrokerId) {
-        if self.silences.borrow_mut().heard(id) {
-            core.shared.laggards.set_silent(core.id, id, false);
-            self.has_news.set(true);
-        }
+    pub(crate) fn fetched(&self, id: BrokerId) {
+        self.silences.borrow_mut().heard(id);
     }
 
     /// A follower is about to get so many bytes of a partition.
@@ -46,7 +44,7 @@ impl Laggards {
     pub(crate) fn sent(&self, core: &Core, isr: &Isr, id: BrokerId, bytes: u32) {
         self.silences.borrow_mut().sent(id, bytes, core.now());
         if bytes >= COPY_BYTES_MIN && isr.is_copying(id) {
-            self.samples.borrow_mut().add_copy(id);
+            self.copying.borrow_mut().insert(id);
         }
     }
 
@@ -58,55 +56,71 @@ impl Laggards {
         }
         let Some(isr) = replica.isr() else { return };
         let mut silences = self.silences.borrow_mut();
-        let holder = isr.holder().filter(|id| isr.has_follower(*id));
-        holder.into_iter().for_each(|id| silences.holds(id));
-        let silent = holder.filter(|id| silences.is_silent(*id));
-        let slow = self.slow.get().filter(|id| isr.has_follower(*id));
-        if isr.exclusion() != silent.or(slow) {
-            replica.exclude(silent.or(slow).and_then(|it| exclusion(core, partition, it)));
+        for id in isr.behind(replica.log().written()) {
+            silences.lacks_records(id, isr.holder() == Some(id));
+        }
+        if !self.facts.borrow().0.is_empty() && !isr.is_ranked() {
+            replica.rank(ranking(core, partition, &self.facts.borrow()));
         }
     }
 
-    /// Call every [`storage::journal::STEP`]. Returns whether the verdicts have changed.
+    /// Call every [`storage::journal::STEP`]. Returns whether the facts have changed.
     pub(crate) fn step(&self, core: &Core) -> bool {
-        let shared = &core.shared.laggards;
-        shared.note(self.samples.take(), core.now());
-        let slow = shared.slow().filter(|id| *id != core.shared.node_id());
-        let mut has_news = self.has_news.take() | (self.slow.replace(slow) != slow);
-        let is_enabled = shared.is_enabled() && !Safeguard::SilentFollowers.is_disabled();
-        let is_in_service =
-            |id| is_enabled && core.image().broker(id).is_some_and(|it| it.is_active());
-        let is_missed = |id, or_outside: bool| {
-            let misses = |isr: &Isr| {
-                isr.holder() == Some(id)
-                    || or_outside && isr.has_follower(id) && !isr.members().contains(&id)
-            };
-            core.partitions.all().iter().any(|it| it.replica.borrow().isr().is_some_and(misses))
+        let (shared, image, me) = (&core.shared, core.image(), core.shared.node_id());
+        let observe = |id, cause| {
+            image.broker(id).is_some_and(|it| shared.peers().observe(it, cause, RENEWED_WITHIN))
         };
-        let changes = self.silences.borrow_mut().step(is_in_service, is_missed);
-        for (id, is_silent) in changes {
-            shared.set_silent(core.id, id, is_silent);
-            has_news = true;
+        self.copying.take().into_iter().for_each(|id| _ = observe(id, Cause::CatchingUp));
+        shared.laggards.note(self.samples.take(), core.now());
+        let mut facts = shared.peers().facts(&image, me);
+        let is_enabled = shared.laggards.is_enabled();
+        let outlook = |id| match image.broker(id) {
+            Some(it)
+                if !it.is_active() || !is_enabled || Safeguard::SilentFollowers.is_disabled() =>
+            {
+                Outlook::Ignored
+            }
+            Some(_) if facts.0.contains(&(id, Cause::Unreachable, Scope::SeenBy(me))) => {
+                Outlook::Unreachable
+            }
+            Some(_) => Outlook::InService,
+            None => Outlook::Ignored,
+        };
+        let is_missed = |id, holds: bool| {
+            let misses = |replica: &Replica<_>| {
+                let is_behind = |isr: &Isr| isr.behind(replica.log().written()).any(|it| it == id);
+                replica.isr().is_some_and(|isr| match holds {
+                    true => isr.holder() == Some(id),
+                    false => is_behind(isr) || isr.has_follower(id) && !isr.members().contains(&id),
+                })
+            };
+            core.partitions.all().iter().any(|it| misses(&it.replica.borrow()))
+        };
+        let mut silences = self.silences.borrow_mut();
+        silences.step(outlook, is_missed);
+        silences.doubted().for_each(|id| shared.peers().doubt(id));
+        // Each core has its own connections, so only its own verdicts of silence count here.
+        facts.0.retain(|it| it.1 != Cause::Silent && it.1 != Cause::CatchingUp);
+        for id in silences.silent() {
+            facts.0.push((id, Cause::Silent, Scope::SeenBy(me)));
+            if observe(id, Cause::Silent) {
+                tracing::warn!(broker = %id, "a follower holds the high watermark, and has stopped fetching: removing it where the ISR allows");
+            }
         }
-        has_news
+        let may_exclude = |&(id, cause, scope): &_| {
+            id != me
+                && (cause == Cause::Full
+                    || [Cause::Slow, Cause::Silent].contains(&cause) && scope == Scope::SeenBy(me))
+        };
+        let is_needed = is_enabled && facts.0.iter().any(may_exclude);
+        let facts = if is_needed { facts.with_metadata(&image) } else { Facts::default() };
+        self.facts.replace(facts) != *self.facts.borrow()
     }
 }
 
 #[cold]
-fn exclusion(core: &Core, partition: &Partition, id: BrokerId) -> Option<Exclusion> {
+fn ranking(core: &Core, partition: &Partition, facts: &Facts) -> Option<Ranking> {
     let image = core.image();
     let state = image.topics().partition(partition.topic.id, partition.index)?;
-    // A reassignment must be able to end.
-    if state.is_awaited_by_reassignment(id) {
-        return None;
-    }
-    let replicas = (core.shared.node_id(), &state.replicas[..]);
-    let is_unreachable = core.shared.laggards.is_unreachable(id);
-    let minimum = (partition.min_isr(), partition.topic.min_racks(&image, state));
-    Some(Exclusion::new(&image, replicas, id, minimum, is_unreachable))
-}
-
-/// Makes the next progress of a leader derive its exclusion from the current metadata.
-pub(crate) fn forget_exclusion(partition: &Partition) {
-    partition.replica.borrow_mut().exclude(None);
+    Some(Ranking::of(facts, state, partition.topic.minimum(&image, state)).with_racks(&image))
 }

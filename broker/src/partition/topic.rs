@@ -11,6 +11,7 @@ use controller::copies::ReplicaCount;
 use controller::image::PartitionImage;
 use controller::mirror::MirroredTopic;
 use controller::racks::MinRacks;
+use controller::ranking::Minimum;
 use kelda_config::tiered::TieredTopic;
 use kelda_config::topic::TopicConfig;
 use protocol_compat::ids::{BrokerId, PartitionIndex, TopicId, TopicPartition};
@@ -114,9 +115,12 @@ impl Topic {
         metadata: &MetadataImage,
         image: &PartitionImage,
     ) -> bool {
-        let others = || image.isr.iter().copied().filter(|it| *it != id);
-        others().count() >= self.config.borrow().min_insync_replicas.of(ReplicaCount::of(image))
-            && self.min_racks(metadata, image).is_met_by(others())
+        self.minimum(metadata, image).is_met_by(image.isr.iter().copied().filter(|it| *it != id))
+    }
+
+    pub(crate) fn minimum(&self, metadata: &MetadataImage, image: &PartitionImage) -> Minimum {
+        let replicas = self.config.borrow().min_insync_replicas.of(ReplicaCount::of(image));
+        Minimum { replicas, racks: self.min_racks(metadata, image) }
     }
 
     /// Keeps the ISR of a partition that is about to be closed, for when it is opened again.

@@ -10,9 +10,11 @@
 
 use std::time::{Duration, Instant};
 
+use controller::facts::Cause;
+use controller::ranking::{Rank, Ranking};
 use protocol_compat::ids::{BrokerEpoch, BrokerId, Offset};
 
-use super::laggard::{Exclusion, Holder, Latency, Party};
+use super::laggard::{Holder, Latency, Party};
 use crate::health::laggards::timing::Timing;
 
 /// A follower that catches up is waited for before it counts, or it would never get there while others write. Not for longer.
@@ -112,7 +114,8 @@ pub(crate) struct Isr {
     log_start: Offset,
     /// Only a partition with followers has these.
     delays: Option<Box<(Holder, Latency)>>,
-    exclusion: Option<Box<Exclusion>>,
+    /// Only a broker that has a slow, silent or full follower ranks its replicas.
+    ranking: Option<Box<Ranking>>,
     /// The latest time that it was told.
     now: Instant,
 }
@@ -130,7 +133,7 @@ impl Isr {
             followers: Vec::new(),
             log_start: Offset(0),
             delays: None,
-            exclusion: None,
+            ranking: None,
             now,
         };
         isr.update(assignment);
@@ -352,27 +355,36 @@ impl Isr {
         follower.is_active
             && follower.asked.is_some_and(|(at, _)| since(at) < JOINING)
             && since(follower.caught_up) < JOINING
-            && self.excluded(&self.members) != Some(follower.id)
+            && !self.excludes(follower.id, &self.members)
     }
 
-    /// The follower that an ISR of these members does without.
-    fn excluded(&self, members: &[BrokerId]) -> Option<BrokerId> {
-        self.exclusion.as_ref().filter(|it| it.is_allowed(members)).map(|it| it.id)
+    /// Whether an ISR of these members does without a follower.
+    fn excludes(&self, id: BrokerId, members: &[BrokerId]) -> bool {
+        self.ranking.as_ref().is_some_and(|it| it.excludes(id, members))
     }
 
-    /// The follower that was last passed to [`Self::exclude`].
-    pub(crate) fn exclusion(&self) -> Option<BrokerId> {
-        self.exclusion.as_ref().map(|it| it.id)
+    fn is_slow(&self, id: BrokerId) -> bool {
+        self.ranking.as_ref().is_some_and(|it| it.has(id, Cause::Slow))
     }
 
-    /// A member leaves once it holds the high watermark, so the ISR of an idle partition stays whole.
-    pub(super) fn exclude(&mut self, exclusion: Option<Exclusion>) {
-        self.exclusion = exclusion.map(Box::new);
+    pub(crate) fn is_ranked(&self) -> bool {
+        self.ranking.is_some()
     }
 
-    /// Whether a follower is outside the ISR for another reason than an exclusion, such as a reassignment.
+    /// A member leaves only once the partition waits for it, so the ISR of an idle partition stays whole.
+    pub(super) fn rank(&mut self, ranking: Option<Ranking>) {
+        self.ranking = ranking.map(Box::new);
+    }
+
+    /// Whether a follower is outside the ISR for another reason than slowness, such as a reassignment.
     pub(crate) fn is_copying(&self, id: BrokerId) -> bool {
-        !self.members.contains(&id) && self.exclusion() != Some(id)
+        !self.members.contains(&id) && !self.is_slow(id)
+    }
+
+    /// The members that lack records below `log_end`.
+    pub(crate) fn behind(&self, log_end: Offset) -> impl Iterator<Item = BrokerId> {
+        let lacking = self.followers.iter().filter(move |it| it.end < Some(log_end));
+        lacking.map(|it| it.id).filter(|id| self.members.contains(id))
     }
 
     /// The member that most others wait for.
@@ -388,7 +400,7 @@ impl Isr {
         ends: Ends,
         now: Instant,
     ) -> [Option<(BrokerId, Timing)>; 2] {
-        let excluded = self.exclusion();
+        let slow = self.followers.iter().map(|it| it.id).find(|id| self.is_slow(*id));
         let (holder, latency) = &mut **self.delays.get_or_insert_default();
         let quickest = self.followers.iter().filter_map(|it| Some((it.end?, it.id))).max();
         let acknowledged = quickest.map_or(ends.high_watermark, |it| it.0);
@@ -396,7 +408,7 @@ impl Isr {
         let latency = latency.last();
         let followers = self.followers.iter().filter_map(|it| {
             let lag = now.saturating_duration_since(it.caught_up).max(latency);
-            let is_watched = Some(it.id) == excluded && it.end.is_some() && lag < CATCHING_UP;
+            let is_watched = Some(it.id) == slow && it.end.is_some() && lag < CATCHING_UP;
             // A member that has not fetched yet has what is committed.
             let end = it.end.unwrap_or(ends.high_watermark);
             (self.members.contains(&it.id) || is_watched).then_some(Party { id: it.id, end, lag })
@@ -466,9 +478,15 @@ impl Isr {
         };
         let in_sync = self.followers.iter().filter(|it| is_in_sync(it)).map(|it| it.id);
         let mut members: Vec<_> = [self.me].into_iter().chain(in_sync).collect();
-        let may_leave = |id: &BrokerId| !self.members.contains(id) || self.holder() == Some(*id);
-        if let Some(excluded) = self.excluded(&members).filter(may_leave) {
-            members.retain(|id| *id != excluded);
+        if let Some(ranking) = &self.ranking {
+            let in_sync = members.clone();
+            let is_stuck = |id| {
+                ranking.rank_as_member(id) == Rank::Cannot
+                    && self.behind(ends.log_end).any(|it| it == id)
+            };
+            let may_leave =
+                |id| !self.members.contains(&id) || self.holder() == Some(id) || is_stuck(id);
+            members.retain(|id| !(may_leave(*id) && ranking.excludes(*id, &in_sync)));
         }
         let is_same = members.len() == self.members.len()
             && members.iter().all(|id| self.members.contains(id));

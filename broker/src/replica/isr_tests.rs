@@ -220,14 +220,10 @@ fn a_run_that_is_gone_says_nothing_any_more() {
 #[test]
 fn an_excluded_follower_leaves_once_it_holds_a_record_and_returns_once_it_is_needed() {
     let (mut bed, ids) = (Bed::new(&[1, 2, 3]), [1, 2, 3].map(BrokerId));
-    let image = controller::MetadataImage::default();
-    bed.isr.exclude(Some(Exclusion::new(
-        &image,
-        (ids[0], &ids),
-        ids[2],
-        (1, <_>::default()),
-        false,
-    )));
+    let facts =
+        controller::facts::Facts(vec![(ids[2], Cause::Slow, controller::facts::Scope::Broker)]);
+    let replicas = ids.into_iter().map(|id| (id, None));
+    bed.isr.rank(Some(Ranking::new(&facts, replicas, Some(ids[0]), <_>::default())));
     for (own, expected) in [(0, None), (10, Some(vec![1, 2]))] {
         bed.own = own;
         bed.fetch(3, 0, 0);

@@ -1,11 +1,7 @@
-//! Which replica holds a partition's high watermark back, and whether the ISR can do without it
-//! (docs/self-healing.md). It does no IO.
+//! Which replica holds a partition's high watermark back (docs/self-healing.md). It does no IO.
 
 use std::time::{Duration, Instant};
 
-use controller::MetadataImage;
-use controller::decide::maintenance::is_in_maintenance;
-use controller::racks::{MinRacks, Zone};
 use protocol_compat::ids::{BrokerId, Offset};
 
 use crate::health::laggards::timing::{DELAY_MIN, LAG_FACTOR, Timing};
@@ -101,51 +97,6 @@ impl Holder {
     }
 }
 
-/// A follower that stays out of the ISR for as long as the others suffice.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Exclusion {
-    pub(super) id: BrokerId,
-    /// The other members that must remain.
-    members_min: usize,
-    min_racks: MinRacks,
-    /// One of these must be among them, or the ISR would shrink into one rack.
-    other_racks: Option<Vec<BrokerId>>,
-    /// The replicas that an operator is about to stop, which do not count.
-    leaving: Vec<BrokerId>,
-}
-
-impl Exclusion {
-    pub(crate) fn new(
-        image: &MetadataImage,
-        (leader, replicas): (BrokerId, &[BrokerId]),
-        id: BrokerId,
-        (min_isr, min_racks): (usize, MinRacks),
-        is_unreachable: bool,
-    ) -> Self {
-        let rack = |id| Zone::of(image, id);
-        let others = || replicas.iter().copied().filter(|it| *it != id);
-        // A distant replica may be intended, and a slow link can look like silence.
-        let spans_racks = !is_unreachable && rack(id) != rack(leader);
-        Self {
-            id,
-            // One copy is left no sooner than after `replica.lag.time.max.ms`.
-            members_min: min_isr.max(2),
-            min_racks,
-            other_racks: spans_racks
-                .then(|| others().filter(|it| rack(*it) != rack(leader)).collect()),
-            leaving: others().filter(|it| is_in_maintenance(image, *it)).collect(),
-        }
-    }
-
-    /// Whether an ISR with these members, and perhaps that follower, can do without it.
-    pub(super) fn is_allowed(&self, members: &[BrokerId]) -> bool {
-        let staying = || members.iter().filter(|it| **it != self.id && !self.leaving.contains(it));
-        staying().count() >= self.members_min
-            && self.min_racks.is_met_by(staying().copied())
-            && self.other_racks.as_ref().is_none_or(|ids| staying().any(|it| ids.contains(it)))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -182,29 +133,6 @@ mod tests {
             assert_eq!(holder.observe(parties(&[20, 20, 8], lag_ms), start + delay / 2), None);
             let ended = holder.observe(parties(&[30, 30, 9], lag_ms), start + delay);
             assert_eq!(ended, is_evidence.then_some((BrokerId(3), delay)));
-        }
-    }
-
-    #[test]
-    fn the_isr_keeps_its_minimum_a_second_rack_and_room_for_a_stop() {
-        let ids = |ids: &[i32]| Vec::from_iter(ids.iter().copied().map(BrokerId));
-        let new = |min_isr| {
-            let replicas = (BrokerId(1), &ids(&[1, 2, 3, 4])[..]);
-            let minimum = (min_isr, MinRacks::default());
-            Exclusion::new(&MetadataImage::default(), replicas, BrokerId(3), minimum, false)
-        };
-        let min_racks =
-            MinRacks::new(3, (&ids(&[1, 2, 3, 4]), &[]), |id| Some(Zone::new(id, None)));
-        for (exclusion, members, expected) in [
-            (new(1), &[1, 2, 3][..], true),
-            (new(1), &[1, 3], false),
-            (new(3), &[1, 2, 3], false),
-            (Exclusion { other_racks: Some(ids(&[4])), ..new(2) }, &[1, 2, 3], false),
-            (Exclusion { other_racks: Some(ids(&[4])), ..new(2) }, &[1, 4], true),
-            (Exclusion { min_racks, ..new(2) }, &[1, 2, 3], false),
-            (Exclusion { leaving: ids(&[2]), ..new(2) }, &[1, 2], false),
-        ] {
-            assert_eq!(exclusion.is_allowed(&ids(members)), expected, "{exclusion:?}, {members:?}");
         }
     }
 }

@@ -544,10 +544,10 @@ impl<T> Replica<T> {
         self.isr_and_ends().map_or([None; 2], |(isr, ends)| isr.observe(own, ends, now))
     }
 
-    /// See [`Isr::exclude`].
-    pub(crate) fn exclude(&mut self, exclusion: Option<laggard::Exclusion>) {
+    /// See [`Isr::rank`].
+    pub(crate) fn rank(&mut self, ranking: Option<controller::ranking::Ranking>) {
         if let Role::Leader { isr, .. } = &mut self.role {
-            isr.exclude(exclusion);
+            isr.rank(ranking);
         }
     }
 

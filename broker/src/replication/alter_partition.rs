@@ -51,7 +51,7 @@ pub(crate) fn fetched(
         }
         core.shared.contact.replicated(core.now());
     }
-    core.partitions.laggards.fetched(core, id);
+    core.partitions.laggards.fetched(id);
     partition::progress(core, partition);
     look(core, partition);
     Ok(())
@@ -103,7 +103,7 @@ pub(crate) fn give_up(core: &Rc<Core>) {
     }
 }
 
-/// Applies new verdicts on silent and slow followers. Call every [`storage::journal::STEP`].
+/// Applies new facts about followers. Call every [`storage::journal::STEP`].
 pub(crate) fn step(core: &Rc<Core>) {
     if core.partitions.laggards.step(core) {
         core.partitions.all().iter().for_each(|partition| check_lag(core, partition));
@@ -113,7 +113,8 @@ pub(crate) fn step(core: &Rc<Core>) {
 /// Proposes to remove the followers that have fallen behind. Call about once a second.
 pub(crate) fn check_lag(core: &Rc<Core>, partition: &Rc<Partition>) {
     if partition.replica.borrow_mut().tick_isr(core.now()) {
-        partition::laggards::forget_exclusion(partition);
+        // The next progress ranks the replicas by the current facts and metadata.
+        partition.replica.borrow_mut().rank(None);
         // The high watermark no longer waits for a replica that was about to join.
         partition::progress(core, partition);
         look(core, partition);

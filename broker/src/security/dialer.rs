@@ -13,8 +13,7 @@ use super::lock;
 use super::update::check_replacement;
 use crate::runtime::clock::monotonic;
 use crate::runtime::log_limiter::Quiet;
-use crate::runtime::peer_failures::PeerFailures;
-use crate::runtime::reachability::Reachability;
+use crate::runtime::peers::Peers;
 use crate::runtime::resolver::Resolver;
 
 /// What nodes call themselves in requests to each other.
@@ -80,9 +79,7 @@ pub(crate) struct Dialer {
     pub(crate) is_foreign: bool,
     /// The client id of the handshakes, and of every request to another cluster.
     pub(crate) client_id: Cow<'static, str>,
-    /// The failures of requests on the connections.
-    pub(crate) requests: PeerFailures,
-    pub(crate) reachability: Reachability,
+    pub(crate) peers: Peers,
     pub(crate) resolver: Arc<Resolver>,
 }
 
@@ -113,8 +110,7 @@ impl Dialer {
             other_clusters: lines(),
             is_foreign: false,
             client_id: Cow::Borrowed(NODE_CLIENT_ID),
-            requests: PeerFailures::default(),
-            reachability: Reachability::default(),
+            peers: Peers::default(),
             resolver: Resolver::system(),
         }
     }

@@ -29,7 +29,7 @@ use crate::kraft::{ActiveController, Links, LinksThread, membership};
 use crate::log_dirs::space::volume::Volumes;
 use crate::runtime::bind::SocketOptions;
 use crate::runtime::host::{self, BoundListener, Controller, bind};
-use crate::runtime::reachability::Unreachable;
+use crate::runtime::peers::Unreachable;
 use crate::runtime::service_manager;
 use crate::runtime::stats::registry::Metrics;
 use crate::runtime::tasks::{self, Task};
@@ -182,8 +182,7 @@ impl Member {
             loop {
                 controller.ping().await;
                 // A follower remembers a leader that has gone, until another one is elected.
-                let (leader, failing) =
-                    (leadership.borrow().leader, dialer.reachability.unreachable());
+                let (leader, failing) = (leadership.borrow().leader, dialer.peers.unreachable());
                 let has_leader =
                     leader.is_some() && failing.iter().all(|it| it.node.id() != leader);
                 service_manager::waiting_for((!has_leader).then(|| quorum(&missing(&dialer))));
@@ -283,7 +282,7 @@ fn missing(dialer: &Dialer) -> String {
         let id = it.node.id().map(|id| format!("{id}@")).unwrap_or_default();
         format!("{id}{} ({})", it.address, it.detail)
     };
-    let missing: Vec<_> = dialer.reachability.failing().iter().map(describe).collect();
+    let missing: Vec<_> = dialer.peers.failing().iter().map(describe).collect();
     if missing.is_empty() { "none".to_owned() } else { missing.join(", ") }
 }
 

@@ -1,5 +1,6 @@
 //! Three combined broker and controller nodes, and their settings.
 
+use std::cell::OnceCell;
 use std::path::PathBuf;
 use std::rc::Rc;
 
@@ -59,6 +60,8 @@ pub(super) enum Durability {
 
 pub(super) struct Cluster {
     pub nodes: [Rc<Node>; 3],
+    /// A broker that is no controller. Only the scenario that adds it checks it.
+    fourth: OnceCell<Rc<Node>>,
     pub durability: Durability,
     pub takes_snapshots: bool,
     pub is_tiered: bool,
@@ -140,6 +143,7 @@ impl Cluster {
         let metadata = MetadataModel::default();
         let cluster = Rc::new(Self {
             nodes,
+            fourth: OnceCell::new(),
             durability,
             takes_snapshots,
             is_tiered,
@@ -153,8 +157,19 @@ impl Cluster {
         cluster
     }
 
+    /// Starts node 4 on the next machine.
+    pub(super) fn add_broker(self: &Rc<Self>) -> Rc<Node> {
+        let node = self.fourth.get_or_init(|| Node::new(4, self.nodes[2].machine.id + 1, None));
+        spawn_local(Rc::clone(node).supervise(Rc::clone(self)));
+        Rc::clone(node)
+    }
+
     pub(super) fn node(&self, id: BrokerId) -> &Rc<Node> {
-        self.nodes.iter().find(|node| node.id == id).expect("a node of the cluster")
+        self.nodes
+            .iter()
+            .chain(self.fourth.get())
+            .find(|node| node.id == id)
+            .expect("a node of the cluster")
     }
 
     /// The settings for one start of a node.
@@ -165,13 +180,17 @@ impl Cluster {
         let mut settings = self.settings.clone();
         settings.extend([
             format!("node.id={}", node.id),
-            format!("listeners=PLAINTEXT://{broker},CONTROLLER://{controller}"),
+            match node.id.0 {
+                4 => format!("listeners=PLAINTEXT://{broker}"),
+                _ => format!("listeners=PLAINTEXT://{broker},CONTROLLER://{controller}"),
+            },
             format!("advertised.listeners=PLAINTEXT://{broker}"),
             format!("log.dirs={}", log_dirs.join(",")),
             format!("kelda.direct.io.min.bytes={}", random::pick(&[0, 1, 200])),
             format!("kelda.cores={}", random::within(if self.is_tiered { 1..3 } else { 1..5 })),
             format!("kelda.journal.bytes={}", random::pick(&[0, 128 << 10, 512 << 10, 512 << 10])),
         ]);
+        settings.extend((node.id.0 == 4).then(|| "process.roles=broker".to_owned()));
         // Nodes with three cores soon share a journal, and their other work takes turns.
         let has_own_cores = self.overrides.iter().any(|it| it.starts_with("kelda.cores="));
         if settings.iter().any(|it| it == "kelda.cores=3") && !has_own_cores {

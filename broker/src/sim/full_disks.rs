@@ -19,9 +19,9 @@ use super::scenario::{finish, start_workload};
 use super::workload::{BULK, Filler, PLAIN, QUIET, Workload};
 use crate::log_dirs::space::{Need, Space};
 
-const DISK_BYTES: u64 = 16 << 20;
+pub(super) const DISK_BYTES: u64 = 16 << 20;
 /// The default for such a disk.
-const MARK_BYTES: u64 = DISK_BYTES / 20;
+pub(super) const MARK_BYTES: u64 = DISK_BYTES / 20;
 /// Producers must be served this long after space has returned.
 const RESUME_LIMIT: Duration = Duration::from_secs(10);
 /// What the ledger may overlook between two readings: metadata, checkpoints and indexes.
@@ -109,7 +109,7 @@ fn space_of(node: &Node) -> Option<Arc<Space>> {
 }
 
 /// Lets another program take all but `free_bytes`.
-fn leave(node: &Node, free_bytes: u64) {
+pub(super) fn leave(node: &Node, free_bytes: u64) {
     let taken = DISK_BYTES.saturating_sub(node.disk().used_bytes() + free_bytes);
     node.machine.foreign_bytes.update(|before| before.max(taken));
     node.apply_faults();

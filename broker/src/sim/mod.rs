@@ -7,6 +7,7 @@
 //! exhaustion scripted runs without descriptors or disk space
 //! elections  clients that retry as stock clients do, while leaders and coordinators move
 //! isolation  slow parties beside a bystander; peer_clock is a scripted run with a wrong clock
+//! pairs      a lasting fault beside a second fault or an operation, with and without self-healing
 //! tiered     the scenario with tiered storage; coverage counts its cases
 //! registry   schemas that are registered and deleted under faults and restores
 //! mirror     two clusters, one of which copies the other; its chain checks what commands claim
@@ -36,6 +37,7 @@ mod mutations;
 mod node;
 mod operator;
 pub(crate) mod os;
+mod pairs;
 mod partial_failures;
 mod peer_clock;
 mod pushes;

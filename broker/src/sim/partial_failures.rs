@@ -22,7 +22,7 @@ use super::isolation::{create, produce_request};
 use super::os::network::{Delay, Firewall, Partition};
 use super::random;
 use super::scenario::{await_health, finish, start_workload};
-use crate::health::laggards::Trouble;
+use crate::health::laggards::SUSPICIONS;
 
 const SETTINGS: &[&str] = &["replica.lag.time.max.ms=30000", "kelda.low.space.bytes=0"];
 pub(super) const TOPICS: [&str; 3] = ["first", "second", "third"];
@@ -155,7 +155,7 @@ fn suspicions(cluster: &Cluster) -> u64 {
         .nodes
         .iter()
         .filter_map(|node| Some(node.process()?.cores.borrow().first()?.shared.clone()));
-    shared.flat_map(|shared| Trouble::ALL.map(|it| shared.laggards.counts(it).1)).sum()
+    shared.flat_map(|shared| SUSPICIONS.map(|it| shared.peers().begun(it.0))).sum()
 }
 
 pub(super) async fn lasting_partial_failure() -> usize {

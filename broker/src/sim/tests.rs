@@ -77,6 +77,11 @@ fn partitions_make_progress_during_a_partial_failure() {
 }
 
 #[test]
+fn two_faults_heal_as_fast_as_one() {
+    Runner::new(super::pairs::two_faults).run_all(seeds(0..6));
+}
+
+#[test]
 fn evictions_stop_no_write() {
     Runner::new(super::restarts::uncoordinated_evictions).run_all(seeds(0..2));
 }

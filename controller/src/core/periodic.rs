@@ -2,12 +2,14 @@
 
 use super::Core;
 use crate::clock;
+use crate::decide::succession::Reason;
 use crate::decide::{elections, growth};
 use crate::error::ControllerError;
 use crate::raft::quorum::Event;
 
 /// A voter that has fetched within this time can take part in an election.
 const PRESENT_MS: u64 = 2_000;
+const RESIGN_PAUSE_MS: u64 = 60_000;
 
 impl Core {
     /// Timed work of the log.
@@ -27,17 +29,25 @@ impl Core {
         self.resign_if_faulty()
     }
 
-    /// Hands the role over, if the other voters are a majority that has fetched recently.
+    /// Hands the role over, if enough other voters have fetched recently to elect a successor.
     fn resign_if_faulty(&mut self) -> Result<(), ControllerError> {
+        if !self.leads() {
+            return Ok(());
+        }
         let now = self.clock.now_ms();
         let others = self.node.progress().filter(|it| self.node.is_voter(it.replica));
         let present = others.filter(|it| now < it.fetched_at + PRESENT_MS).count();
-        if !self.leads() || 2 * present <= self.node.voter_count() {
-            return Ok(());
-        }
         let cause =
             self.with_context(|context, sessions, now| sessions.cause_to_resign(context, now));
-        let Some(cause) = cause else { return Ok(()) };
+        let may_resign = |cause: &Reason| match cause {
+            // This node still votes. A broker that reaches no controller must not keep the role moving.
+            Reason::Stale(_) => {
+                present > 0 && self.resigned_ms.is_none_or(|it| now >= it + RESIGN_PAUSE_MS)
+            }
+            Reason::Slow | Reason::Lapses(_) => 2 * present > self.node.voter_count(),
+        };
+        let Some(cause) = cause.filter(may_resign) else { return Ok(()) };
+        self.resigned_ms = Some(now);
         tracing::warn!("active controller resigned: {cause}");
         self.feed(Event::Resign)
     }

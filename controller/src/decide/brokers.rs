@@ -15,6 +15,7 @@ use super::partitions::{BrokerEvent, broker_changes};
 use super::sessions::{Claimant, Session, Sessions};
 use super::{Context, Decision, directories, text};
 use crate::error::RequestError;
+use crate::facts::Facts;
 use crate::image::BrokerRegistration;
 use crate::image::features::METADATA_VERSION;
 use crate::image::topics::is_directory;
@@ -279,8 +280,6 @@ pub(crate) fn heartbeat(
         }
     };
     sessions.reports.replace(broker, log_report::read(request), now_ms);
-    sessions.full_disks.replace(broker.id, log_report::read_full_directories(request), now_ms);
-    sessions.demotions.replace(context.image, broker.id, crate::accusations::read(request));
     let lowest = sessions.lowest_active_offset(context);
     let session = sessions.hear(broker, now_ms);
     session.returning = Return::read(request);
@@ -304,6 +303,7 @@ pub(crate) fn heartbeat(
         .with_is_caught_up(request.current_metadata_offset >= session.caught_up_at)
         .with_is_fenced(matches!(next, State::Fenced | State::ShutdownNow))
         .with_should_shut_down(next == State::ShutdownNow);
+    sessions.report(id, Facts::of_heartbeat(request, context.image), now_ms);
     if next == State::ShutdownNow {
         sessions.end(id, now_ms);
     }
@@ -314,11 +314,10 @@ pub(crate) fn heartbeat(
 type FollowUp = fn(&Context<'_>, &mut Sessions, BrokerId, u64) -> Vec<MetadataRecord>;
 
 /// What follows a heartbeat. Each step sees the records of those before it.
-pub(crate) const AFTER_HEARTBEAT: [FollowUp; 4] = [
+pub(crate) const AFTER_HEARTBEAT: [FollowUp; 3] = [
     |context, sessions, id, now| super::recovery::elect(context, &sessions.reports, id, now),
-    |context, _, id, now| super::elections::leave_full_disks(context, id, now),
     |context, sessions, id, now| Vec::from_iter(sessions.demotions.judge(context, id, now)),
-    |context, sessions, id, _| sessions.demotions.move_leaders(context, id),
+    |context, sessions, id, now| super::elections::move_leaders(context, sessions, id, now),
 ];
 
 fn state_of(broker: &BrokerRegistration) -> State {

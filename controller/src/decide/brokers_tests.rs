@@ -154,8 +154,8 @@ fn who_is_back_for_longest_leads_first() {
     }
     let mut just_back = |now_ms| {
         let mut found = Vec::new();
-        bed.decide(|_, s, _| {
-            found = s.just_back(now_ms);
+        bed.decide(|c, s, _| {
+            found = s.facts(c.image, now_ms).0.iter().map(|it| it.0).collect();
             Decision::answer(())
         });
         found

@@ -79,10 +79,8 @@ impl Decider {
             next_offset: self.offset,
             new_id: &mut new_id,
             quota: None,
-            just_back: self.sessions.just_back(self.now_ms),
-            unreached: self.sessions.unreached(self.replay.image()),
-            full_disks: self.sessions.full_disks.clone(),
-            dead_links: self.sessions.demotions.dead_links(self.replay.image()),
+            reported: self.sessions.facts(self.replay.image(), self.now_ms),
+            facts: std::cell::OnceCell::new(),
         };
         let decision = decide(&mut context, &mut self.sessions, self.now_ms);
         self.commit(&decision.records);

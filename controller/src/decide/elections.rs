@@ -6,14 +6,16 @@ use kafka_protocol::messages::{ElectLeadersRequest, ElectLeadersResponse, TopicN
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::{BrokerId, PartitionIndex};
 
-use super::maintenance::{self, preferred_leader};
 use super::partition_change::{Election, PartitionChange, Rules};
-use super::partitions::may_lead;
+use super::partitions::{is_available, may_lead};
 use super::recovery::{self, Reports};
-use super::{Context, Decision, UNCLEAN_ELECTION, text};
+use super::sessions::Sessions;
+use super::{Context, Decision, UNCLEAN_ELECTION, demotions, text};
 use crate::error::RequestError;
+use crate::facts::Cause;
 use crate::image::topics::LeaderRecoveryState;
 use crate::image::{PartitionImage, TopicImage};
+use crate::ranking::{Rank, Ranking};
 use crate::records::MetadataRecord;
 
 const PREFERRED: i8 = 0;
@@ -31,10 +33,9 @@ pub(crate) fn elect(
         UNCLEAN => Election::Unclean,
         other => return Decision::answer(unknown_type(request, other)),
     };
-    let avoided = maintenance::brokers(context);
     let mut records = Vec::new();
     let mut elect = |topic: &str, index: i32| {
-        let decided = elect_one(context, reports, topic, PartitionIndex(index), election, &avoided);
+        let decided = elect_one(context, reports, topic, PartitionIndex(index), election);
         row(index, decided.map(|record| records.push(record)))
     };
     let results = match &request.topic_partitions {
@@ -64,58 +65,76 @@ pub(crate) fn elect(
 /// Most partitions that get another leader at once only to spread the load.
 pub(crate) const BALANCED_MAX: usize = 1_000;
 
+/// The time for which low space lasts before leaders move. Disks that fill together have all reported by then.
+const LOW_SPACE_DELAY_MS: u64 = 1_000;
+
 /// Gives brokers back what they should lead, as the first of its replicas.
 pub(crate) fn balance(context: &Context<'_>) -> Vec<MetadataRecord> {
-    let avoided = &maintenance::brokers(context);
-    let topics = context.image.topics();
-    // Only maintenance mode moves leadership away from a first replica.
-    let candidates: Box<dyn Iterator<Item = _>> = if avoided.is_empty() {
-        Box::new(topics.displaced())
-    } else {
-        Box::new(topics.iter().flat_map(|topic| {
-            topic.partitions().map(move |(index, partition)| (&**topic, index, &**partition))
-        }))
-    };
-    let lacking = candidates.filter(|(topic, _, partition)| {
-        preferred_leader(context, topic, partition, avoided).is_some_and(|preferred| {
-            partition.leader != Some(preferred)
-                && partition.isr.contains(&preferred)
-                && !context.just_back.contains(&preferred)
-        })
-    });
-    let elected = lacking.filter_map(|(topic, index, _)| {
-        change_of(context, topic, index, Election::Preferred, avoided)
+    let elected = context.image.topics().displaced().filter_map(|(topic, index, partition)| {
+        let goal =
+            preferred_leader(context, &Rules::of(context, topic).ranking(partition), partition)?;
+        let is_due =
+            partition.isr.contains(&goal) && !context.reported.has(goal, Cause::Reconnecting);
+        is_due.then(|| change_of(context, topic, index, Election::Preferred))?
     });
     elected.take(BALANCED_MAX).collect()
 }
 
-/// Moves the leadership of a broker's partitions on full disks to replicas that have space.
-pub(crate) fn leave_full_disks(
+/// Moves the leadership of a broker's partitions to the replicas that rank better.
+pub(super) fn move_leaders(
     context: &Context<'_>,
-    broker: BrokerId,
+    sessions: &Sessions,
+    id: BrokerId,
     now_ms: u64,
 ) -> Vec<MetadataRecord> {
-    if !context.full_disks.stays_full(broker, now_ms) {
+    let facts = context.facts();
+    let is_fit = facts.rank(id) == Rank::Can && !facts.has(id, Cause::Unreachable);
+    let waits = sessions.low_since_ms(id).is_some_and(|since| now_ms < since + LOW_SPACE_DELAY_MS);
+    if is_fit || waits || !context.is_active(id) {
         return Vec::new();
     }
-    let avoided = &maintenance::brokers(context);
-    let is_full =
-        |partition: &PartitionImage, id| context.full_disks.holds(id, partition.directory(id));
-    let has_successor = |topic: &TopicImage, partition: &PartitionImage| {
-        partition.leader == Some(broker)
-            && is_full(partition, broker)
-            && preferred_leader(context, topic, partition, avoided)
-                .is_some_and(|id| !is_full(partition, id) && !avoided.contains(&id))
-    };
+    let is_unreachable = demotions::is_proven_unreachable(context, id);
     let moved = context.image.topics().iter().flat_map(|topic| {
-        let led = topic.partitions().filter(|(_, partition)| has_successor(topic, partition));
-        led.filter_map(|(index, _)| change_of(context, topic, index, Election::Preferred, avoided))
+        let mut rules = None;
+        let led = topic.partitions().filter(|(_, it)| it.leader == Some(id));
+        led.filter_map(move |(index, partition)| {
+            let rules = *rules.get_or_insert_with(|| Rules::of(context, topic));
+            let ranking = rules.ranking(partition);
+            if ranking.yields_to(preferred_leader(context, &ranking, partition)?)
+                && let Some(record) = change_of(context, topic, index, Election::Preferred)
+            {
+                return Some(record);
+            }
+            // Nobody can rejoin the ISR of a leader that nobody reaches. Without a leader, the eligible
+            // replicas report their logs, and `recovery` elects one.
+            let is_eligible = |it: &BrokerId| {
+                is_available(context, partition, *it) && !facts.has(*it, Cause::Demoted)
+            };
+            if !is_unreachable || partition.isr != [id] || !partition.elr.iter().any(is_eligible) {
+                return None;
+            }
+            let rules = Rules { unclean_election: false, ..rules };
+            let may_succeed = |other| other != id && may_lead(context, partition, other);
+            let mut change =
+                PartitionChange::new(topic.id(), (index, partition), rules, may_succeed);
+            change.isr = Some(Vec::new());
+            change.build().map(MetadataRecord::PartitionChange)
+        })
     });
     let moved = Vec::from_iter(moved.take(BALANCED_MAX));
     if !moved.is_empty() {
-        tracing::info!(%broker, partitions = moved.len(), "moving leaders off a full disk");
+        let cause = facts.0.iter().filter(|it| it.0 == id).map(|it| it.1).max();
+        tracing::info!(broker = %id, ?cause, partitions = moved.len(), "moving leaders to replicas that rank better");
     }
     moved
+}
+
+fn preferred_leader(
+    context: &Context<'_>,
+    ranking: &Ranking,
+    partition: &PartitionImage,
+) -> Option<BrokerId> {
+    ranking.preferred_leader(|id| partition.isr.contains(&id) && may_lead(context, partition, id))
 }
 
 /// Whether partitions may be led now by replicas that lack records.
@@ -133,8 +152,8 @@ pub(crate) fn is_unclean(record: &MetadataRecord) -> bool {
 pub(crate) fn unclean(context: &Context<'_>) -> Vec<MetadataRecord> {
     let leaderless = context.image.topics().leaderless();
     let allowed = leaderless.filter(|(topic, ..)| context.unclean_election(topic.name()));
-    let elected = allowed
-        .filter_map(|(topic, index, _)| change_of(context, topic, index, Election::Online, &[]));
+    let elected =
+        allowed.filter_map(|(topic, index, _)| change_of(context, topic, index, Election::Online));
     elected.collect()
 }
 
@@ -171,7 +190,6 @@ fn elect_one(
     name: &str,
     index: PartitionIndex,
     election: Election,
-    avoided: &[BrokerId],
 ) -> Result<MetadataRecord, RequestError> {
     let refuse = |code, message: String| Err(RequestError::new(code, message));
     let unknown = ErrorCode::UnknownTopicOrPartition;
@@ -183,7 +201,12 @@ fn elect_one(
     };
     let is_fine = match election {
         Election::Preferred => {
-            partition.leader == preferred_leader(context, topic, partition, avoided)
+            partition.leader
+                == preferred_leader(
+                    context,
+                    &Rules::of(context, topic).ranking(partition),
+                    partition,
+                )
         }
         Election::Unclean | Election::Online => partition.leader.is_some(),
     };
@@ -195,9 +218,7 @@ fn elect_one(
     }
     let change = match election {
         Election::Unclean => recovery::force(context, reports, (topic.id(), index)),
-        Election::Preferred | Election::Online => {
-            change_of(context, topic, index, election, avoided)
-        }
+        Election::Preferred | Election::Online => change_of(context, topic, index, election),
     };
     match change {
         Some(record) => Ok(record),
@@ -217,7 +238,6 @@ pub(super) fn change_of(
     topic: &TopicImage,
     index: PartitionIndex,
     election: Election,
-    avoided: &[BrokerId],
 ) -> Option<MetadataRecord> {
     let partition = topic.partition(index)?;
     let rules = Rules::of(context, topic);
@@ -225,7 +245,7 @@ pub(super) fn change_of(
         may_lead(context, partition, id)
     });
     change.election = election;
-    change.preferred = preferred_leader(context, topic, partition, avoided);
+    change.preferred = preferred_leader(context, &rules.ranking(partition), partition);
     change.build().map(MetadataRecord::PartitionChange)
 }
 
@@ -327,5 +347,57 @@ mod tests {
         bed.set_isr("t", 1, &[1, 2]);
         assert_eq!((balance(&mut bed), balance(&mut bed)), (1, 0));
         assert_eq!(bed.partition("t", 1).leader, Some(BrokerId(2)));
+    }
+
+    /// Returns the leaders of `t` once a broker has reported its space for some time.
+    fn report_space(bed: &mut Bed, id: i32, is_low: bool) -> [Option<i32>; 3] {
+        let low = (
+            BrokerId(id),
+            Cause::LowSpace,
+            crate::facts::Scope::Directory(super::super::testkit::directory(id)),
+        );
+        bed.report(id, is_low.then_some(low), 0);
+        bed.decide(|context, sessions, _| {
+            assert_eq!(move_leaders(context, sessions, BrokerId(id), LOW_SPACE_DELAY_MS - 1), []);
+            Decision {
+                records: move_leaders(context, sessions, BrokerId(id), LOW_SPACE_DELAY_MS),
+                response: (),
+            }
+        });
+        [0, 1, 2].map(|index| bed.partition("t", index).leader.map(|id| id.0))
+    }
+
+    #[test]
+    fn a_full_broker_leads_only_where_no_replica_in_the_isr_has_space() {
+        let mut bed = Bed::new();
+        bed.brokers(&[1, 2, 3]);
+        bed.assigned("t", &[&[1, 2, 3][..]; 3]);
+        bed.set_isr("t", 2, &[1]);
+        bed.set_isr("t", 1, &[1, 2]);
+        assert_eq!(report_space(&mut bed, 2, true), [Some(1); 3]);
+        assert_eq!(report_space(&mut bed, 1, true), [Some(3), Some(1), Some(1)]);
+        bed.assigned("new", &[&[1, 2, 3]]);
+        assert_eq!(bed.partition("new", 0).leader, Some(BrokerId(3)));
+        bed.decide(|context, _, _| {
+            let placed = super::super::partitions::place(context, (6, 1), None).expect("placed");
+            assert!(placed.iter().all(|it| it.replicas == [BrokerId(3)]));
+            assert!(super::super::partitions::place(context, (1, 2), None).is_ok());
+            Decision::answer(())
+        });
+        report_space(&mut bed, 2, false);
+        assert_eq!(report_space(&mut bed, 1, true), [Some(3), Some(2), Some(1)]);
+        report_space(&mut bed, 1, false);
+        bed.heal(0);
+        assert_eq!(report_space(&mut bed, 1, false), [Some(1); 3]);
+    }
+
+    #[test]
+    fn leaders_spread_again_once_every_disk_is_full() {
+        let mut bed = Bed::new();
+        bed.brokers(&[1, 2, 3]);
+        bed.assigned("t", &[&[1, 2, 3], &[2, 3, 1], &[3, 1, 2]]);
+        report_space(&mut bed, 1, true);
+        assert_eq!(report_space(&mut bed, 2, true), [Some(3); 3]);
+        assert_eq!(report_space(&mut bed, 3, true), [1, 2, 3].map(Some));
     }
 }

@@ -12,10 +12,11 @@ use std::collections::BTreeMap;
 use protocol_compat::ids::{BrokerId, TopicId};
 use protocol_compat::system_topics::{self, TopicRules};
 
-use super::{Context, eligibility, maintenance, reassignments};
+use super::{Context, eligibility, reassignments};
 use crate::copies::{MIN_ISR, ReplicaCount};
 use crate::history;
 use crate::image::{BrokerRegistration, ConfigResource, TopicImage};
+use crate::ranking::Rank;
 use crate::records::MetadataRecord;
 use crate::records::metadata::ConfigRecord;
 
@@ -41,13 +42,8 @@ pub(crate) fn grow(context: &Context<'_>) -> Vec<MetadataRecord> {
     if !context.files().are_all_known() {
         return Vec::new();
     }
-    let avoided = maintenance::brokers(context);
-    let is_fit = |it: &&BrokerRegistration| {
-        it.is_active()
-            && !it.is_cordoned()
-            && !avoided.contains(&it.id)
-            && !context.full_disks.has_any(it.id)
-    };
+    let is_fit =
+        |it: &&BrokerRegistration| !it.is_cordoned() && context.facts().rank(it.id) == Rank::Can;
     let fit = Vec::from_iter(context.image.brokers().filter(is_fit));
     let mut records = Vec::new();
     for rules in system_topics::TABLE {
@@ -59,7 +55,7 @@ pub(crate) fn grow(context: &Context<'_>) -> Vec<MetadataRecord> {
         let Some(factor) = context.files().final_factor(rules) else { continue };
         let (held, lasting) = min_isr(context, rules);
         let minimum = lasting.or_else(|| cluster_min_isr(context)).unwrap_or(1);
-        let moves = grow_topic(context, topic, (factor, minimum), (&fit, &avoided));
+        let moves = grow_topic(context, topic, (factor, minimum), &fit);
         if moves.is_empty() {
             let has_ended = || topic.partitions().all(|(_, it)| !it.is_reassigning());
             if let Some(held) = held.filter(|_| has_ended()) {
@@ -85,7 +81,7 @@ fn grow_topic(
     context: &Context<'_>,
     topic: &TopicImage,
     (factor, minimum): (usize, usize),
-    (fit, avoided): (&[&BrokerRegistration], &[BrokerId]),
+    fit: &[&BrokerRegistration],
 ) -> Vec<MetadataRecord> {
     let mut loads: BTreeMap<BrokerId, usize> = BTreeMap::new();
     for id in topic.partitions().flat_map(|(_, it)| &it.replicas) {
@@ -110,13 +106,7 @@ fn grow_topic(
         let can_spare_one = target.len() > minimum || target.len() == factor;
         if target.len() > partition.replicas.len() && can_spare_one {
             let replicas = reassignments::towards(partition, &target);
-            records.extend(reassignments::change(
-                context,
-                topic,
-                (index, partition),
-                replicas,
-                avoided,
-            ));
+            records.extend(reassignments::change(context, topic, (index, partition), replicas));
         }
     }
     records

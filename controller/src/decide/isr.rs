@@ -8,7 +8,7 @@ use protocol_compat::ids::{BrokerId, PartitionIndex, TopicId};
 
 use super::partition_change::{PartitionChange, Rules};
 use super::partitions::is_available;
-use super::{Context, Decision, brokers, maintenance};
+use super::{Context, Decision, brokers};
 use crate::image::replay::changed_partition;
 use crate::image::topics::DIRECTORY_LOST;
 use crate::image::topics::LeaderRecoveryState;
@@ -25,13 +25,13 @@ pub(crate) fn alter(
         let response = AlterPartitionResponse::default().with_error_code(error.code().code());
         return Decision::answer(response);
     }
-    let (mut records, avoided) = (Vec::new(), maintenance::brokers(context));
+    let mut records = Vec::new();
     let topics = request.topics.iter().map(|asked| {
         let topic = context.image.topics().by_id(TopicId(asked.topic_id));
         let partitions = asked.partitions.iter().map(|asked| {
             let answer = PartitionData::default().with_partition_index(asked.partition_index);
             let altered = match topic {
-                Some(topic) => alter_one(context, leader, topic, asked, &avoided, &mut records),
+                Some(topic) => alter_one(context, leader, topic, asked, &mut records),
                 None => Err(ErrorCode::UnknownTopicId),
             };
             match altered {
@@ -56,7 +56,6 @@ fn alter_one(
     leader: BrokerId,
     topic: &TopicImage,
     asked: &Asked,
-    avoided: &[BrokerId],
     records: &mut Vec<MetadataRecord>,
 ) -> Result<PartitionImage, ErrorCode> {
     let index = PartitionIndex(asked.partition_index);
@@ -72,7 +71,6 @@ fn alter_one(
         PartitionChange::new(topic.id(), (index, partition), Rules::of(context, topic), |id| {
             is_available(context, partition, id)
         });
-    change.last_choice = avoided;
     change.isr = Some(isr.into_iter().map(|(id, _)| id).collect());
     change.is_recovered = asked.leader_recovery_state == LeaderRecoveryState::Recovered as i8;
     let Some(record) = change.build() else { return Ok((**partition).clone()) };

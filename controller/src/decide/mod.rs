@@ -15,7 +15,6 @@ pub(crate) mod elections;
 mod eligibility;
 pub(crate) mod epochs;
 pub(crate) mod features;
-mod full_disks;
 pub(crate) mod growth;
 pub(crate) mod isr;
 pub mod maintenance;
@@ -32,15 +31,17 @@ pub(crate) mod recovery;
 pub mod scram;
 pub(crate) mod sessions;
 pub mod stored_min_isr;
-mod succession;
+pub(crate) mod succession;
 #[cfg(test)]
 pub(crate) mod testkit;
 pub mod tokens;
 pub(crate) mod topics;
 
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::facts::Facts;
 use crate::records::metadata::MetadataRecord;
 use kafka_protocol::protocol::StrBytes;
 use protocol_compat::ErrorCode;
@@ -112,16 +113,17 @@ pub(crate) struct Context<'a> {
     pub(crate) new_id: &'a mut dyn FnMut() -> Uuid,
     /// Of the client that asks.
     pub(crate) quota: PartitionQuota,
-    /// Brokers that have come back a moment ago: see [`sessions::Sessions::just_back`].
-    pub(crate) just_back: Vec<BrokerId>,
-    /// See [`sessions::Sessions::unreached`].
-    pub(crate) unreached: Vec<BrokerId>,
-    pub(crate) full_disks: full_disks::FullDisks,
-    /// See [`demotions::Demotions::dead_links`].
-    pub(crate) dead_links: Vec<(BrokerId, BrokerId)>,
+    /// The facts of the sessions and heartbeats.
+    pub(crate) reported: Facts,
+    /// Those and the facts of the metadata, once a decision needs them.
+    pub(crate) facts: OnceCell<Facts>,
 }
 
 impl Context<'_> {
+    pub(crate) fn facts(&self) -> &Facts {
+        self.facts.get_or_init(|| self.reported.clone().with_metadata(self.image))
+    }
+
     /// Counts partitions that are created or deleted.
     fn charge_partitions(&self, count: usize) -> Result<(), RequestError> {
         if self.quota.as_ref().is_none_or(|quota| quota(count)) {

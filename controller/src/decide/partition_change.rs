@@ -8,9 +8,11 @@ use protocol_compat::ids::{BrokerId, DirectoryId, PartitionIndex, TopicId};
 
 use super::Context;
 use crate::copies::{MinIsr, ReplicaCount};
+use crate::facts::Facts;
 use crate::image::topics::{DIRECTORY_UNASSIGNED, LeaderRecoveryState, is_awaited};
 use crate::image::{MetadataImage, PartitionImage, TopicImage};
 use crate::racks::{MIN_INSYNC_RACKS, MinRacks};
+use crate::ranking::{Minimum, Ranking};
 
 /// What holds for all partitions of a topic.
 #[derive(Clone, Copy)]
@@ -23,24 +25,42 @@ pub(crate) struct Rules<'a> {
     pub(crate) min_racks: Option<(u32, &'a MetadataImage)>,
     /// `unclean.leader.election.enable`.
     pub(crate) unclean_election: bool,
+    pub(crate) facts: &'a Facts,
 }
 
 impl<'a> Rules<'a> {
     /// Those of a topic now.
-    pub(crate) fn of(context: &Context<'a>, topic: &TopicImage) -> Self {
+    pub(crate) fn of(context: &'a Context<'_>, topic: &TopicImage) -> Self {
         let min_racks = context.topic_config(topic.name(), MIN_INSYNC_RACKS);
         Self {
             min_racks: min_racks.and_then(|text| Some((text.trim().parse().ok()?, context.image))),
             elr_enabled: context.elr_enabled(),
             min_isr: context.min_isr(topic.name()),
             unclean_election: context.unclean_election(topic.name()),
+            facts: context.facts(),
         }
     }
 
-    /// The racks that an ISR of these replicas must span, if the `transient` ones are to go.
-    pub(crate) fn min_racks(self, replicas: &[BrokerId], transient: &[BrokerId]) -> MinRacks {
+    /// What an ISR of these replicas needs, if the `transient` ones are to go.
+    fn minimum(
+        self,
+        count: ReplicaCount,
+        replicas: &[BrokerId],
+        transient: &[BrokerId],
+    ) -> Minimum {
         let of = |(setting, image)| MinRacks::of(image, setting, (replicas, transient));
-        self.min_racks.map(of).unwrap_or_default()
+        Minimum {
+            replicas: self.min_isr.of(count),
+            racks: self.min_racks.map(of).unwrap_or_default(),
+        }
+    }
+
+    pub(crate) fn minimum_of(self, partition: &PartitionImage) -> Minimum {
+        self.minimum(ReplicaCount::of(partition), &partition.replicas, &partition.adding_replicas)
+    }
+
+    pub(crate) fn ranking(self, partition: &PartitionImage) -> Ranking {
+        Ranking::of(self.facts, partition, self.minimum_of(partition))
     }
 }
 
@@ -91,11 +111,8 @@ impl Replicas {
         }
         // Kelda adds the minimums to Kafka's rule.
         let stays = |id: &BrokerId| !self.removing.contains(id);
-        let min_isr =
-            rules.min_isr.of(ReplicaCount::settled(self.all.iter().copied().filter(stays).count()));
-        let remaining_isr = || isr.iter().copied().filter(stays);
-        remaining_isr().count() >= min_isr
-            && rules.min_racks(&self.all, &self.removing).is_met_by(remaining_isr())
+        let count = ReplicaCount::settled(self.all.iter().copied().filter(stays).count());
+        rules.minimum(count, &self.all, &self.removing).is_met_by(isr.iter().copied().filter(stays))
     }
 
     /// Ends the reassignment if it may end, and takes the removed replicas out of the ISR.
@@ -137,8 +154,6 @@ pub(crate) struct PartitionChange<'a, F: Fn(BrokerId) -> bool> {
     /// Log directory of a replica that is new.
     pub(crate) new_directory: &'a dyn Fn(BrokerId) -> DirectoryId,
     pub(crate) rules: Rules<'a>,
-    /// They lead only where nobody else can, the first of them first.
-    pub(crate) last_choice: &'a [BrokerId],
 }
 
 impl<'a, F: Fn(BrokerId) -> bool> PartitionChange<'a, F> {
@@ -164,7 +179,6 @@ impl<'a, F: Fn(BrokerId) -> bool> PartitionChange<'a, F> {
             replicas: None,
             new_directory: &|_| DIRECTORY_UNASSIGNED,
             rules,
-            last_choice: &[],
         }
     }
 
@@ -311,12 +325,12 @@ impl<'a, F: Fn(BrokerId) -> bool> PartitionChange<'a, F> {
         };
         let preferred = self.preferred.as_ref().or_else(|| replicas.first());
         let preferred = preferred.filter(|_| self.election == Election::Preferred);
-        let first = preferred.copied().into_iter().chain(self.partition.leader);
-        let others = replicas
-            .iter()
-            .filter(|id| !self.last_choice.contains(id))
-            .chain(self.last_choice.iter().filter(|id| replicas.contains(id)));
-        if let Some(leader) = first.chain(others.copied()).find(|&id| clean(id)) {
+        let mut first = preferred.copied().into_iter().chain(self.partition.leader);
+        let best = |is_candidate: &dyn Fn(BrokerId) -> bool| {
+            let candidates = replicas.iter().copied().filter(|id| is_candidate(*id));
+            self.rules.ranking(self.partition).successor(candidates)
+        };
+        if let Some(leader) = first.find(|&id| clean(id)).or_else(|| best(&clean)) {
             return (Some(leader), false);
         }
         // Nobody eligible is left at all, but the last leader came back.
@@ -329,7 +343,7 @@ impl<'a, F: Fn(BrokerId) -> bool> PartitionChange<'a, F> {
             return (Some(last), true);
         }
         if (self.rules.unclean_election || self.election == Election::Unclean)
-            && let Some(&leader) = replicas.iter().find(|&&id| (self.acceptable)(id))
+            && let Some(leader) = best(&self.acceptable)
         {
             return (Some(leader), true);
         }
@@ -342,7 +356,9 @@ mod tests {
     use super::*;
     use protocol_compat::ids::{LeaderEpoch, Uuid};
 
+    static NO_FACTS: Facts = Facts(Vec::new());
     const RULES: Rules<'_> = Rules {
+        facts: &NO_FACTS,
         elr_enabled: true,
         min_isr: MinIsr(Some(1)),
         min_racks: None,
@@ -530,21 +546,6 @@ mod tests {
         assert_eq!(preferred(&[1, 2]).build().expect("a change").leader, 2);
         assert!(preferred(&[1]).build().is_none(), "the other goes on");
         assert!(change(&partition, &[1, 2]).build().is_none(), "nobody asked for it");
-    }
-
-    #[test]
-    fn who_has_just_come_back_leads_where_nobody_else_can() {
-        let partition = partition(&[1, 2, 3], &[1, 2, 3], 1);
-        let leader = |alive: &[i32], just_back: &[i32]| {
-            let change = PartitionChange {
-                remove: Some(BrokerId(1)),
-                last_choice: &ids(just_back),
-                ..change(&partition, alive)
-            };
-            change.build().expect("a change").leader
-        };
-        assert_eq!((leader(&[2, 3], &[2]), leader(&[2], &[2])), (3, 2));
-        assert_eq!(leader(&[2, 3], &[3, 2]), 3, "it is back for longer");
     }
 
     #[test]

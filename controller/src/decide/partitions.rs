@@ -12,8 +12,9 @@ use protocol_compat::ids::{BrokerId, DirectoryId, TopicId};
 use protocol_compat::system_topics::{self, Allow};
 
 use super::partition_change::{PartitionChange, Rules};
-use super::{Context, Decision, maintenance, placement, text};
+use super::{Context, Decision, placement, text};
 use crate::error::RequestError;
+use crate::facts::Cause;
 use crate::image::PartitionImage;
 use crate::image::topics::is_directory;
 use crate::log_report::sends_reports;
@@ -59,11 +60,14 @@ pub(crate) fn place(
     let bad = |why: &str| RequestError::new(ErrorCode::InvalidReplicationFactor, why);
     let [a, b, c, d, ..] = *(context.new_id)().as_bytes();
     let start = usize::try_from(u32::from_be_bytes([a, b, c, d])).unwrap_or(0);
-    let roomy = || context.image.brokers().filter(|it| !context.full_disks.has_any(it.id));
+    let roomy =
+        || context.image.brokers().filter(|it| !context.reported.has(it.id, Cause::LowSpace));
     let avoids_full =
         roomy().filter(|it| context.is_active(it.id) && !it.is_cordoned()).count() >= factor;
-    let brokers =
-        context.image.brokers().filter(|it| !(avoids_full && context.full_disks.has_any(it.id)));
+    let brokers = context
+        .image
+        .brokers()
+        .filter(|it| !(avoids_full && context.reported.has(it.id, Cause::LowSpace)));
     let placed = placement::place(brokers, count, factor, start).map_err(|why| bad(&why))?;
     placed
         .into_iter()
@@ -85,10 +89,7 @@ pub(crate) fn place(
 
 fn with_directories(context: &Context<'_>, replicas: Vec<BrokerId>) -> NewPartition {
     let mut isr: Vec<_> = replicas.iter().copied().filter(|&id| context.is_active(id)).collect();
-    isr.sort_by_key(|&id| {
-        let is_avoided = maintenance::is_avoided(context.image, id);
-        (context.unreached.contains(&id), context.full_disks.has_any(id), is_avoided)
-    });
+    isr.sort_by_key(|&id| context.facts().rank(id));
     NewPartition {
         directories: replicas.iter().map(|&id| context.default_directory(id)).collect(),
         isr,
@@ -342,9 +343,6 @@ pub(crate) fn broker_changes(
     event: BrokerEvent<'_>,
     records: &mut Vec<MetadataRecord>,
 ) {
-    let in_maintenance = maintenance::brokers(context);
-    let just_back = context.just_back.iter().filter(|id| !in_maintenance.contains(id));
-    let last_choice: Vec<_> = just_back.chain(&in_maintenance).copied().collect();
     for topic in context.image.topics().iter() {
         // Looked up once a topic and only where a partition of it is touched.
         let mut rules = None;
@@ -364,7 +362,6 @@ pub(crate) fn broker_changes(
             let mut change = PartitionChange::new(topic.id(), (index, partition), rules, |id| {
                 acceptable(context, event, partition, id)
             });
-            change.last_choice = &last_choice;
             change.isr =
                 Some(partition.isr.iter().copied().filter(|id| !event.removes(*id)).collect());
             change.unclean_shutdown = disqualified;

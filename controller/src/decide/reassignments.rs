@@ -20,7 +20,7 @@ use protocol_compat::ids::{BrokerId, PartitionIndex};
 
 use super::partition_change::{PartitionChange, Replicas, Rules};
 use super::partitions::{check_manual, may_lead};
-use super::{Context, Decision, growth, maintenance, text};
+use super::{Context, Decision, growth, text};
 use crate::error::RequestError;
 use crate::image::{PartitionImage, TopicImage, TopicsImage};
 use crate::racks::MIN_INSYNC_RACKS;
@@ -36,7 +36,7 @@ pub(crate) fn alter(
         // So a broker answers that has nothing to forward.
         return Decision::answer(response.with_error_message(Some(text(""))));
     }
-    let (mut records, avoided) = (Vec::new(), maintenance::brokers(context));
+    let mut records = Vec::new();
     let mut responses = Vec::with_capacity(request.topics.len());
     let mut changed = BTreeSet::new();
     for topic in &request.topics {
@@ -47,7 +47,7 @@ pub(crate) fn alter(
             let decided = if changed.contains(&place) {
                 Err(RequestError::new(ErrorCode::InvalidRequest, "The partition is named twice."))
             } else {
-                alter_one(context, &topic.name, partition, same_factor, &avoided)
+                alter_one(context, &topic.name, partition, same_factor)
             };
             let row = ReassignablePartitionResponse::default()
                 .with_partition_index(partition.partition_index)
@@ -82,7 +82,6 @@ fn alter_one(
     name: &TopicName,
     asked: &ReassignablePartition,
     same_factor: bool,
-    avoided: &[BrokerId],
 ) -> Result<Vec<MetadataRecord>, RequestError> {
     let unknown = |message| RequestError::new(ErrorCode::UnknownTopicOrPartition, message);
     let index = PartitionIndex(asked.partition_index);
@@ -107,7 +106,7 @@ fn alter_one(
         }
         None => back(context, topic, index, partition)?,
     };
-    records.extend(change(context, topic, (index, partition), replicas, avoided));
+    records.extend(change(context, topic, (index, partition), replicas));
     Ok(records)
 }
 
@@ -117,7 +116,6 @@ pub(super) fn change(
     topic: &TopicImage,
     (index, partition): (PartitionIndex, &PartitionImage),
     replicas: Replicas,
-    avoided: &[BrokerId],
 ) -> Option<MetadataRecord> {
     let rules = Rules::of(context, topic);
     let new_directory = |id| context.default_directory(id);
@@ -125,7 +123,6 @@ pub(super) fn change(
         may_lead(context, partition, id)
     });
     change.replicas = Some(replicas);
-    change.last_choice = avoided;
     change.new_directory = &new_directory;
     change.build().map(MetadataRecord::PartitionChange)
 }
@@ -180,8 +177,7 @@ fn back(
             ),
         ));
     }
-    let min_racks =
-        Rules::of(context, topic).min_racks(&partition.replicas, &partition.adding_replicas);
+    let min_racks = Rules::of(context, topic).minimum_of(partition).racks;
     if !min_racks.is_met_by(partition.isr.iter().filter(stays).copied())
         && min_racks.is_met_by(partition.isr.iter().copied())
     {

@@ -13,9 +13,9 @@ use std::collections::BTreeMap;
 use protocol_compat::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, PartitionIndex, TopicId};
 
 use super::Context;
-use super::maintenance::demotion;
 use super::partition_change::{Election, PartitionChange, Rules};
 use super::partitions::is_available;
+use crate::facts::Cause;
 use crate::image::{BrokerRegistration, PartitionImage, TopicImage};
 use crate::log_report::{LogReport, LogReports, LogState, sends_reports};
 use crate::records::MetadataRecord;
@@ -120,7 +120,7 @@ impl<'a, 'c> Comparison<'a, 'c> {
         let mut eligible = self.intact.clone();
         eligible.retain(|it| partition.elr.contains(&it.id) || partition.isr.contains(&it.id));
         // A demoted broker leads only if it alone can, or if it has committed records that others lack.
-        let is_demoted = |id: BrokerId| demotion(self.context.image, id).is_some();
+        let is_demoted = |id: BrokerId| rules.facts.has(id, Cause::Demoted);
         let may_lead =
             |id: &BrokerId| self.has_intact_log(*id) || self.is_expected(*id) && !has_waited(&best);
         if partition.elr.iter().any(|id| !is_demoted(*id) && may_lead(id)) {

@@ -12,9 +12,10 @@ use protocol_compat::ids::{BrokerId, Offset};
 use super::Context;
 use super::activation::SUPPORTED;
 use super::demotions::{self, Demotions};
-use super::full_disks::FullDisks;
+use super::partition_change::Rules;
 use super::recovery::Reports;
-use super::succession::{Cause, Succession};
+use super::succession::{Reason, Succession};
+use crate::facts::{Cause, Facts, Scope};
 use crate::image::{BrokerRegistration, MetadataImage};
 use crate::log_report::sends_reports;
 use crate::mixed::{KAFKA_SESSION_MS, KELDA_FEATURE};
@@ -23,6 +24,8 @@ use crate::stated::{self, OwnSettings};
 
 /// `reconnect.backoff.max.ms` of librdkafka.
 const RECONNECT_MS: u64 = 10_000;
+/// The time between two idle records while a disk is short of space.
+const LOW_SPACE_IDLE_MS: u64 = 30_000;
 /// A broker may be silent for so many of its longest pauses.
 const PAUSES: u64 = 3;
 /// A pause counts a sixteenth less with every heartbeat after it.
@@ -76,6 +79,8 @@ pub(crate) struct Session {
     gone_ms: Option<u64>,
     /// What its last heartbeat said.
     pub(super) returning: Option<Return>,
+    /// Since when its heartbeats have reported low space.
+    pub(super) low_since_ms: Option<u64>,
 }
 
 impl Session {
@@ -93,6 +98,7 @@ impl Session {
             held_until: None,
             gone_ms: None,
             returning: None,
+            low_since_ms: None,
         }
     }
 
@@ -126,7 +132,8 @@ pub(crate) struct Sessions {
     deferred_ms: u64,
     /// The log positions that came with the heartbeats.
     pub(crate) reports: Reports,
-    pub(crate) full_disks: FullDisks,
+    /// The facts of each broker's last heartbeat, if it had any.
+    reported: BTreeMap<BrokerId, Facts>,
     pub(crate) demotions: Demotions,
     pub(crate) stop_turn: StopTurn,
     succession: Succession,
@@ -201,32 +208,66 @@ impl Sessions {
         session
     }
 
-    /// Brokers that are in service again since a moment ago. Clients that could not connect to one meanwhile wait for up to ten seconds
-    /// before they try again: it had best lead nothing yet that others can. The first of these has been back for longest.
-    pub(crate) fn just_back(&self, now_ms: u64) -> Vec<BrokerId> {
-        let until = |(&id, session): (&BrokerId, &Session)| Some((session.reconnected_ms()?, id));
-        let mut back: Vec<_> = self.sessions.iter().filter_map(until).collect();
-        back.retain(|(until, _)| now_ms < *until);
-        back.sort_unstable();
-        back.into_iter().map(|(_, id)| id).collect()
+    /// Replaces the facts of a broker's previous heartbeat.
+    pub(super) fn report(&mut self, id: BrokerId, facts: Facts, now_ms: u64) {
+        if let Some(session) = self.sessions.get_mut(&id) {
+            let since_ms = session.low_since_ms.unwrap_or(now_ms);
+            session.low_since_ms = facts.has(id, Cause::LowSpace).then_some(since_ms);
+        }
+        self.reported.insert(id, facts);
+        self.reported.retain(|_, facts| !facts.0.is_empty());
     }
 
-    /// The brokers that their peers have not reached since their start.
-    pub(crate) fn unreached(&self, image: &MetadataImage) -> Vec<BrokerId> {
-        let is_unreached = |id: &BrokerId| self.sessions[id].returning == Some(Return::Unreached);
-        self.returning(image).into_iter().filter(is_unreached).collect()
+    /// What the brokers in service have reported, and which brokers have just returned. Of those,
+    /// the one that clients can reach soonest comes first.
+    pub(crate) fn facts(&self, image: &MetadataImage, now_ms: u64) -> Facts {
+        let returned = self.sessions.iter().filter_map(|(id, session)| match session.returning {
+            Some(Return::Unreached) => Some((u64::MAX, *id, Cause::Unreachable)),
+            _ => Some((
+                session.reconnected_ms().filter(|it| now_ms < *it)?,
+                *id,
+                Cause::Reconnecting,
+            )),
+        });
+        let mut returned = Vec::from_iter(returned);
+        returned.sort_unstable();
+        let is_active = |id| image.broker(id).is_some_and(BrokerRegistration::is_active);
+        let reported = self.reported.iter().filter(|it| is_active(*it.0)).flat_map(|it| &it.1.0);
+        // A report of a stale broker outlasts its unfencing.
+        let reported = reported.copied().filter(|it| it.1 != Cause::Stale || !is_active(it.0));
+        Facts(reported.chain(returned.into_iter().map(|it| (it.1, it.2, Scope::Broker))).collect())
     }
 
-    /// Those, and the brokers to which clients may not have connected again.
+    /// When a broker began to report low space.
+    pub(super) fn low_since_ms(&self, id: BrokerId) -> Option<u64> {
+        self.sessions.get(&id)?.low_since_ms
+    }
+
+    /// The time between two idle records, where 0 means none. They would use up a full node's ballast.
+    pub(crate) fn idle_interval_ms(&self, configured: u64) -> u64 {
+        let is_any_low = self.sessions.values().any(|it| it.low_since_ms.is_some());
+        if configured > 0 && is_any_low { configured.max(LOW_SPACE_IDLE_MS) } else { configured }
+    }
+
+    /// The brokers whose heartbeats say that peers or clients may not reach them yet.
     pub(crate) fn returning(&self, image: &MetadataImage) -> Vec<BrokerId> {
         let all = self.sessions.iter().filter(|(_, session)| session.returning.is_some());
         all.map(|(id, _)| *id).filter(|id| image.broker(*id).is_some()).collect()
     }
 
     /// Why this controller should resign, if it should. Call about once a second.
-    pub(crate) fn cause_to_resign(&mut self, context: &Context<'_>, now_ms: u64) -> Option<Cause> {
-        let is_slow = self.demotions.is_still_slow(context, context.settings.node_id);
-        self.succession.cause(is_slow, now_ms).filter(|_| demotions::is_enabled(context))
+    pub(crate) fn cause_to_resign(&mut self, context: &Context<'_>, now_ms: u64) -> Option<Reason> {
+        let is_slow = demotions::is_still_slow(context, context.settings.node_id);
+        let is_unheard = |id| self.sessions.get(&id).is_some_and(|it| now_ms >= it.deadline_ms());
+        let is_needed = |id| {
+            context.image.topics().iter().any(|topic| {
+                let mut held = topic.partitions().filter(|(_, it)| it.replicas.contains(&id));
+                held.any(|(_, it)| Rules::of(context, topic).ranking(it).needs(id))
+            })
+        };
+        let mut stale = context.reported.0.iter().filter(|it| it.1 == Cause::Stale).map(|it| it.0);
+        let stale = stale.find(|id| is_unheard(*id) && is_needed(*id)).map(Reason::Stale);
+        self.succession.cause(is_slow, now_ms).or(stale).filter(|_| demotions::is_enabled(context))
     }
 
     /// When the next unfenced broker must be fenced.

@@ -15,17 +15,22 @@ const SETTLING_MS: u64 = 30_000;
 
 /// Why another voter should be the active controller.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Cause {
+pub(crate) enum Reason {
     /// This node's broker is demoted, and still accused of being slow.
     Slow,
     /// The heartbeats of these brokers came too late, although they kept running.
     Lapses(Vec<BrokerId>),
+    /// A partition needs this broker, which reaches its peers but not this controller.
+    Stale(BrokerId),
 }
 
-impl fmt::Display for Cause {
+impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Slow => write!(f, "this node's broker is demoted for being slow"),
+            Self::Stale(id) => {
+                write!(f, "partitions need broker {id}, which cannot reach this node")
+            }
             Self::Lapses(ids) => {
                 let names = Vec::from_iter(ids.iter().map(ToString::to_string)).join(", ");
                 write!(f, "it has missed heartbeats of brokers {names}, which kept running")
@@ -55,13 +60,13 @@ impl Succession {
     }
 
     /// The lapses of a single broker are that broker's fault.
-    pub(super) fn cause(&mut self, is_slow: bool, now_ms: u64) -> Option<Cause> {
+    pub(super) fn cause(&mut self, is_slow: bool, now_ms: u64) -> Option<Reason> {
         self.slow_since_ms = is_slow.then(|| self.slow_since_ms.unwrap_or(now_ms));
         self.lapses.retain(|_, at| now_ms < *at + LAPSE_WINDOW_MS);
         if self.slow_since_ms.is_some_and(|since| now_ms >= since + DEMOTED_MS) {
-            return Some(Cause::Slow);
+            return Some(Reason::Slow);
         }
-        (self.lapses.len() > 1).then(|| Cause::Lapses(self.lapses.keys().copied().collect()))
+        (self.lapses.len() > 1).then(|| Reason::Lapses(self.lapses.keys().copied().collect()))
     }
 }
 
@@ -75,7 +80,7 @@ mod tests {
         for (now_ms, is_slow, is_due) in
             [(1_000, true, false), (2_000, false, false), (3_000, true, false), (5_000, true, true)]
         {
-            assert_eq!(succession.cause(is_slow, now_ms), is_due.then_some(Cause::Slow));
+            assert_eq!(succession.cause(is_slow, now_ms), is_due.then_some(Reason::Slow));
         }
     }
 

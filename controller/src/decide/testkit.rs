@@ -7,10 +7,12 @@ use kafka_protocol::messages::create_topics_request::{CreatableReplicaAssignment
 use kafka_protocol::messages::{BrokerRegistrationRequest, CreateTopicsRequest, TopicName};
 use protocol_compat::ids::{BrokerEpoch, BrokerId, DirectoryId, PartitionIndex, Uuid};
 
+use super::brokers::AFTER_HEARTBEAT;
 use super::decider::Decider;
 use super::partitions::{BrokerEvent, broker_changes};
 use super::sessions::broker_features;
-use super::{Decision, text, topics};
+use super::{Decision, elections, text, topics};
+use crate::facts::{Fact, Facts};
 use crate::image::{BrokerRegistration, PartitionImage};
 use crate::records::MetadataRecord;
 use crate::records::metadata::{
@@ -110,6 +112,30 @@ impl Decider {
             isr: Some(isr.to_vec()),
             ..PartitionChangeRecord::default()
         })]);
+    }
+
+    /// Runs what follows a heartbeat of each broker, and then the periodic balancing of leaders.
+    pub(crate) fn heal(&mut self, now_ms: u64) {
+        let ids = Vec::from_iter(self.image().brokers().map(|it| it.id));
+        for (id, step) in ids.into_iter().flat_map(|id| AFTER_HEARTBEAT.map(|it| (id, it))) {
+            self.decide(|context, sessions, _| Decision {
+                records: step(context, sessions, id, now_ms),
+                response: (),
+            });
+        }
+        self.decide(|context, _, _| Decision {
+            records: elections::balance(context),
+            response: (),
+        });
+    }
+
+    /// Replaces the facts of a broker's last heartbeat.
+    pub(crate) fn report(&mut self, id: i32, facts: impl IntoIterator<Item = Fact>, now_ms: u64) {
+        self.decide(|context, sessions, _| {
+            sessions.hear(context.image.broker(BrokerId(id)).expect("registered"), 0);
+            sessions.report(BrokerId(id), Facts(facts.into_iter().collect()), now_ms);
+            Decision::answer(())
+        });
     }
 
     /// A broker wants to stop.

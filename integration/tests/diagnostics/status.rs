@@ -72,7 +72,7 @@ fn a_cluster_degrades_and_loses_its_quorum() -> Result<()> {
     assert_eq!(status["under_min_isr"].as_array().map(Vec::len), Some(1));
     assert_eq!(status["under_min_isr"][0]["topic"], "strict");
 
-    cluster.node(2).kill();
+    cluster.node(2).freeze();
     // From then on, the broker closes its connections every second.
     eventually(|| {
         ensure!(cluster.node(1).has_logged("cut off from the cluster"));

@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use integration::harness::{
     Broker, Cluster, Kind, LoopDisk, build_kelda, free_port_pair, http, wait_for,
 };
@@ -97,20 +97,28 @@ fn the_batch_behind_a_rejected_one_gets_the_same_retriable_error() {
 }
 
 #[test]
-fn the_last_broker_of_an_outage_lists_itself() {
-    let mut cluster = Cluster::start(&[("broker.session.timeout.ms", "2000")]);
-    // A broker that has never replicated does not miss the others.
-    let topic = cluster.create_topic("t", 1, &[("min.insync.replicas", "3")]);
-    let leader = cluster.leader(&topic, 0);
-    let written = cluster.node(leader).connect().produce(&topic, 0, Batch::value("x").bytes());
-    assert_eq!(written.error_code, 0);
-    cluster.node(3).stop();
-    cluster.node(2).stop();
+fn the_last_broker_sends_clients_away_only_while_another_may_serve_them() -> Result<()> {
+    let (mut cluster, router) = start(3, &[("broker.session.timeout.ms", "2000")]);
+    router.create("t", &[&[1, 2, 3]], &[("min.insync.replicas", "3")])?;
+    write(&router, "t", 0, "record", 1)?;
+    cluster.node(3).freeze();
+    cluster.node(2).freeze();
     cluster.node(1).await_logged("cut off from the cluster");
-    let node = cluster.node(1);
-    let metadata =
-        wait_for(LIMIT, || node.connect().try_metadata(9, &[]).ok()).expect("a response");
-    assert!(!metadata.brokers.is_empty());
+    let leader = |node: &Broker| {
+        let metadata = node.connect().try_metadata(9, &["t"])?;
+        ensure!(!metadata.brokers.is_empty(), "a client would forget its bootstrap servers");
+        Ok(metadata.topics[0].partitions[0].leader_id.0)
+    };
+    until("it disowns its partition", || Ok(leader(cluster.node(1))? == -1))?;
+    cluster.node(3).kill();
+    cluster.node(2).kill();
+    until("it serves its partition", || Ok(leader(cluster.node(1))? == 1))?;
+    let mut client = cluster.node(1).connect();
+    assert_eq!(client.fetch("t", 0, 0).high_watermark, 1);
+    for acks in [1, -1] {
+        assert_ne!(client.produce_at(9, "t", 0, acks, Batch::value("x").bytes()).error_code, 0);
+    }
+    Ok(())
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use controller::Asked;
+use controller::facts::{Cause, Facts, Scope};
 use controller::restarts::{Claim, Restarts};
 use futures_util::future::join_all;
 use kafka_protocol::messages::describe_quorum_response::{PartitionData, ReplicaState};
@@ -18,6 +19,8 @@ use crate::net::probe::{self, Outcome};
 const POLL: Duration = Duration::from_millis(100);
 /// The silence after which the controller, or a voter, counts as absent.
 const SILENCE: Duration = Duration::from_secs(3);
+/// Longer than the time between two checks of a node that waits.
+const STOPPING_FOR: Duration = Duration::from_secs(10);
 
 /// What the active controller says. A controller that grants no turns has no [`Restarts`].
 pub(super) struct Quorum {
@@ -34,20 +37,25 @@ pub(super) async fn ask(local: &Local, claim: Claim) -> Option<Quorum> {
     (state.error_code == 0).then_some(Quorum { state, restarts })
 }
 
-/// What the stop of this node would cost now.
+/// What the stop of this node would cost now. Meanwhile the leaders learn that it is stopping, and
+/// take back the followers that they have done without.
 pub(crate) async fn assess(local: &Local) -> Costs {
     let own = local.config.node_id;
     let Some(first) = ask(local, Claim::Look).await else {
         return Costs::from_iter([Cost::NoQuorumLeader]);
     };
     let voters = Vec::from_iter(first.state.current_voters.iter().map(id_of));
+    let image = local.controller.image();
+    if let Some(broker) = image.broker(own) {
+        local.security.to_brokers.peers.observe(broker, Cause::Stopping, STOPPING_FOR);
+    }
     let fit = async {
         match costs::voters_needed(&voters, own) {
             Some(_) => reached(local, &following(local, &first.state).await).await,
             None => Vec::new(),
         }
     };
-    let (fit, faults) = tokio::join!(fit, replicas::faults(local));
+    let (fit, mut facts) = tokio::join!(fit, replicas::probe(local));
     // The ISRs are read last, because the probes can take seconds.
     let Some(Quorum { state, restarts }) = ask(local, Claim::Look).await else {
         return Costs::from_iter([Cost::NoQuorumLeader]);
@@ -61,8 +69,9 @@ pub(crate) async fn assess(local: &Local) -> Costs {
         costs::of_quorum(&voters, own, &fit),
     ];
     let image = local.controller.image();
-    let faults = faults.with_restarts(returning, &image);
-    let of_partitions = costs::of_partitions(&local.config, &image, &faults);
+    facts.extend(returning.into_iter().map(|id| (id, Cause::Reconnecting, Scope::Broker)));
+    let facts = Facts(facts).with_metadata(&image);
+    let of_partitions = costs::of_partitions(&local.config, &image, &facts);
     of_cluster.into_iter().flatten().chain(of_partitions).collect()
 }
 

@@ -1,13 +1,13 @@
 //! What the stop of a node would cost now, and whether waiting can avoid that.
 
-use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
 use controller::MetadataImage;
 use controller::copies::ReplicaCount;
-use controller::decide::maintenance::is_avoided;
+use controller::facts::{Cause, Facts};
 use controller::racks::MinRacks;
+use controller::ranking::{Minimum, Ranking};
 use kelda_config::BrokerConfig;
 use kelda_config::topic::{EffectiveConfigs, min_insync_racks};
 use protocol_compat::ids::{BrokerId, PartitionIndex};
@@ -141,48 +141,10 @@ pub(super) fn of_quorum(voters: &[BrokerId], own: BrokerId, fit: &[BrokerId]) ->
     (fit.len() < needed).then(|| Cost::Quorum(unfit.collect()))
 }
 
-/// What is known of the other brokers besides their places in ISRs.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Faults {
-    /// These could not acknowledge a write.
-    pub(super) unfit: BTreeSet<BrokerId>,
-    /// The pairs that cannot replicate from each other, in both orders.
-    pub(super) dead_links: BTreeSet<(BrokerId, BrokerId)>,
-    /// Clients may not reach these yet.
-    pub(super) returning: Vec<BrokerId>,
-    /// The controller would elect these only after the returning ones.
-    pub(super) avoided: Vec<BrokerId>,
-}
-
-impl Faults {
-    pub(super) fn with_restarts(self, returning: Vec<BrokerId>, image: &MetadataImage) -> Self {
-        let avoided = image.brokers().map(|it| it.id).filter(|id| is_avoided(image, *id)).collect();
-        Self { returning, avoided, ..self }
-    }
-
-    /// Those of `ids` that could replicate from each other.
-    fn usable(&self, ids: &[BrokerId]) -> Vec<BrokerId> {
-        let mut usable = Vec::new();
-        for id in ids.iter().copied().filter(|id| !self.unfit.contains(id)) {
-            if usable.iter().all(|other| !self.dead_links.contains(&(id, *other))) {
-                usable.push(id);
-            }
-        }
-        usable
-    }
-
-    /// Whether the controller would elect one of `ids` that clients reach.
-    fn has_successor(&self, ids: &[BrokerId]) -> bool {
-        let is_any_returning = ids.iter().any(|id| self.returning.contains(id));
-        let is_chosen = |id| !(is_any_returning && self.avoided.contains(id));
-        ids.iter().any(|id| !self.returning.contains(id) && is_chosen(id))
-    }
-}
-
 pub(super) fn of_partitions<'a>(
     config: &'a BrokerConfig,
     image: &'a MetadataImage,
-    faults: &'a Faults,
+    facts: &'a Facts,
 ) -> impl Iterator<Item = Cost> {
     let (own, mut configs) = (config.node_id, EffectiveConfigs::new(config, image.configs()));
     let topics = image.topics().iter();
@@ -191,48 +153,39 @@ pub(super) fn of_partitions<'a>(
         let setting = configs.of(topic.name()).min_insync_replicas;
         let racks = min_insync_racks(config, image.configs(), topic.name());
         topic.partitions().filter_map(move |(index, it)| {
-            let min_racks = MinRacks::of(image, racks, (&it.replicas, &it.adding_replicas));
-            let min_isr = setting.of(ReplicaCount::of(it));
-            let (replicas, isr, leader) = (&it.replicas[..], &it.isr[..], it.leader);
-            let loss = Partition { replicas, isr, leader, min_isr, min_racks }.loss(own, faults);
-            Some(Cost::Partition(Arc::clone(topic.name()), index, loss?))
+            let racks = MinRacks::of(image, racks, (&it.replicas, &it.adding_replicas));
+            let minimum = Minimum { replicas: setting.of(ReplicaCount::of(it)), racks };
+            let loss =
+                loss(own, (&it.replicas, &it.isr, it.leader), &Ranking::of(facts, it, minimum))?;
+            Some(Cost::Partition(Arc::clone(topic.name()), index, loss))
         })
     })
 }
 
-struct Partition<'a> {
-    replicas: &'a [BrokerId],
-    isr: &'a [BrokerId],
-    leader: Option<BrokerId>,
-    min_isr: usize,
-    min_racks: MinRacks,
-}
-
-impl Partition<'_> {
-    fn loss(&self, own: BrokerId, faults: &Faults) -> Option<Loss> {
-        if !self.isr.contains(&own) || self.leader.is_none() {
-            return None;
-        }
-        let others = |ids: &[BrokerId]| Vec::from_iter(ids.iter().copied().filter(|id| *id != own));
-        let (possible, remaining) = (others(self.replicas), faults.usable(&others(self.isr)));
-        let suffices = |ids: &[BrokerId]| {
-            ids.len() >= self.min_isr && self.min_racks.is_met_by(ids.iter().copied())
-        };
-        if !suffices(&remaining) && suffices(&possible) {
-            possible.into_iter().find(|id| !remaining.contains(id)).map(Loss::MinIsr)
-        } else if self.leader == Some(own)
-            && !possible.is_empty()
-            && !faults.has_successor(&remaining)
-        {
-            Some(Loss::Leader)
-        } else {
-            (!suffices(&remaining)).then_some(Loss::TooFewReplicas)
-        }
+fn loss(
+    own: BrokerId,
+    (replicas, isr, leader): (&[BrokerId], &[BrokerId], Option<BrokerId>),
+    ranking: &Ranking,
+) -> Option<Loss> {
+    if !isr.contains(&own) || leader.is_none() {
+        return None;
+    }
+    let possible = Vec::from_iter(replicas.iter().copied().filter(|id| *id != own));
+    let remaining = ranking.serving(possible.iter().copied().filter(|id| isr.contains(id)));
+    let successor = ranking.successor(remaining.iter().copied());
+    let has_successor = successor.is_some_and(|id| !ranking.has(id, Cause::Reconnecting));
+    if !ranking.suffice(&remaining) && ranking.suffice(&possible) {
+        possible.into_iter().find(|id| !remaining.contains(id)).map(Loss::MinIsr)
+    } else if leader == Some(own) && !possible.is_empty() && !has_successor {
+        Some(Loss::Leader)
+    } else {
+        (!ranking.suffice(&remaining)).then_some(Loss::TooFewReplicas)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use controller::facts::{Fact, Scope};
     use controller::racks::Zone;
 
     use super::Loss::{Leader, MinIsr, TooFewReplicas};
@@ -242,9 +195,25 @@ mod tests {
         digits.bytes().map(|digit| BrokerId((digit - b'0').into())).collect()
     }
 
+    /// The first member of the ISR leads.
+    fn loss_of_1(
+        replicas: &[BrokerId],
+        isr: &[BrokerId],
+        minimum: Minimum,
+        facts: Vec<Fact>,
+    ) -> Option<Loss> {
+        let ranking = Ranking::new(
+            &Facts(facts),
+            replicas.iter().map(|id| (*id, None)),
+            Some(isr[0]),
+            minimum,
+        );
+        loss(BrokerId(1), (replicas, isr, Some(isr[0])), &ranking)
+    }
+
     #[test]
     fn the_stop_of_broker_1_costs_what_the_remaining_isr_lacks() {
-        // The first member of the ISR leads. Brokers 2 and 3 share a rack.
+        // Brokers 2 and 3 share a rack.
         for (replicas, isr, min_isr, racks, returning, expected) in [
             ("123", "123", 2, 1, "", None),
             ("123", "23", 2, 1, "", None),
@@ -263,10 +232,11 @@ mod tests {
         ] {
             let (replicas, isr) = (&ids(replicas)[..], &ids(isr)[..]);
             let zone = |id: BrokerId| Some(Zone::new(id, matches!(id.0, 2 | 3).then_some("a")));
-            let (leader, min_racks) = (Some(isr[0]), MinRacks::new(racks, (replicas, &[]), zone));
-            let partition = Partition { replicas, isr, leader, min_isr, min_racks };
-            let faults = Faults { returning: ids(returning), ..Faults::default() };
-            let loss = partition.loss(BrokerId(1), &faults);
+            let minimum =
+                Minimum { replicas: min_isr, racks: MinRacks::new(racks, (replicas, &[]), zone) };
+            let facts =
+                ids(returning).into_iter().map(|id| (id, Cause::Reconnecting, Scope::Broker));
+            let loss = loss_of_1(replicas, isr, minimum, facts.collect());
             assert_eq!(loss, expected, "{replicas:?}, {isr:?}, {min_isr}, {racks}, {returning}");
         }
     }
@@ -274,19 +244,15 @@ mod tests {
     #[test]
     fn a_member_of_the_isr_with_a_fault_does_not_count() {
         let (all, [two, three]) = (&ids("123")[..], [2, 3].map(BrokerId));
-        let (leader, min_racks) = (Some(all[0]), MinRacks::default());
-        let partition = Partition { replicas: all, isr: all, leader, min_isr: 2, min_racks };
-        let none = Faults::default;
-        for (faults, expected) in [
-            (Faults { unfit: [two].into(), ..none() }, Some(MinIsr(two))),
-            (
-                Faults { dead_links: [(two, three), (three, two)].into(), ..none() },
-                Some(MinIsr(three)),
-            ),
-            (Faults { avoided: ids("23"), ..none() }, None),
-            (Faults { returning: ids("2"), avoided: ids("3"), ..none() }, Some(Leader)),
+        let has = |id, cause| (id, cause, Scope::Broker);
+        for (facts, expected) in [
+            (vec![has(two, Cause::Full)], Some(MinIsr(two))),
+            (vec![(two, Cause::Unreachable, Scope::SeenBy(three))], Some(MinIsr(three))),
+            (vec![has(two, Cause::Maintenance), has(three, Cause::Demoted)], None),
+            (vec![has(two, Cause::Reconnecting), has(three, Cause::Maintenance)], Some(Leader)),
         ] {
-            assert_eq!(partition.loss(all[0], &faults), expected, "{faults:?}");
+            let minimum = Minimum { replicas: 2, ..Minimum::default() };
+            assert_eq!(loss_of_1(all, all, minimum, facts.clone()), expected, "{facts:?}");
         }
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::health::rejoin::Reach;
-use crate::runtime::reachability::Node;
+use crate::runtime::peers::Node;
 
 /// Twice the time for which Kubernetes' DNS keeps an address. What lasts longer is a fault of the
 /// network, and a broken link to a few peers must not keep a node out for ever.

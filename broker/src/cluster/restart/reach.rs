@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use controller::facts::Cause;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, timeout};
@@ -14,13 +15,15 @@ use crate::core::shared::Shared;
 use crate::health::rejoin::{self, Reach};
 use crate::net::dial::Destination;
 use crate::net::probe::{Outcome, Request};
-use crate::runtime::reachability::Node;
+use crate::runtime::peers::Node;
 use crate::runtime::tasks::{self, AbortOnDrop, Task};
 
 /// The longest delay of a broker's start.
 const BEFORE_UNFENCING: Duration = Duration::from_secs(1);
 /// How long a peer waits for the metadata that has the registration.
 const METADATA_TIMEOUT: Duration = Duration::from_millis(300);
+/// A stale broker has itself probed again within this time.
+const STALE_FOR: Duration = Duration::from_secs(3);
 /// Between two rounds, before and after [`PATIENCE`].
 const PAUSES: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(5)];
 /// No broker can observe a client that waits to reconnect. librdkafka does so for up to
@@ -38,7 +41,13 @@ pub(crate) async fn respond(shared: &Shared, probe: Request) -> Bytes {
     let image = shared.controller.image();
     let broker = image.broker(probe.target).filter(|it| it.epoch.0 >= probe.metadata_offset);
     let to = broker.and_then(|it| Destination::broker(&shared.config, &shared.cluster_id, it));
-    probe.respond(&shared.security.to_brokers, to).await
+    let outcome = probe.run(&shared.security.to_brokers, to).await;
+    if let Some(broker) =
+        broker.filter(|it| it.fenced && probe.is_serving && outcome == Outcome::Reached)
+    {
+        shared.peers().observe(broker, Cause::Stale, STALE_FOR);
+    }
+    outcome.encode()
 }
 
 /// Lets the heartbeat that unfences a broker say that the broker should not lead yet.

@@ -16,7 +16,7 @@ use crate::runtime::{lock, service_manager};
 
 /// Between two checks, and between two renewals of a claim.
 const PAUSE: Duration = Duration::from_millis(500);
-/// A check opens up to five connections for each broker, so this allows 50 in a second.
+/// A check has each broker connect to up to all others, so this allows each ten connections a second.
 const PAUSE_PER_BROKER: Duration = Duration::from_millis(100);
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// What systemd must leave for the shutdown after the longest wait, as in the unit.

@@ -75,7 +75,7 @@ pub(crate) fn submit_to_group(
 
 /// Whether this broker is cut off, and another can lead this partition of the offsets topic.
 fn may_be_replaced(core: &Core, partition: PartitionIndex) -> bool {
-    core.shared.is_cut_off()
+    core.shared.may_be_replaced()
         && core
             .image()
             .topics()

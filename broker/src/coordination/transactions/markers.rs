@@ -81,7 +81,7 @@ pub(crate) async fn write_all(
     if let Some((topic, index, code)) = failed {
         let peer = format!("the leader of {topic}-{index}");
         let cause = format!("{}; transaction {} cannot complete", code.name(), markers.id);
-        core.shared.security.to_brokers.requests.rejected(&peer, WRITE_MARKERS.0, &cause);
+        core.shared.peers().rejected(&peer, WRITE_MARKERS.0, &cause);
     }
     markers
 }

@@ -30,7 +30,6 @@ pub(crate) struct Samples(BTreeMap<BrokerId, Sample>);
 struct Sample {
     delay: Duration,
     latency: Duration,
-    is_copying: bool,
 }
 
 impl Samples {
@@ -44,11 +43,6 @@ impl Samples {
             Timing::Delay(time) => sample.delay = sample.delay.max(time),
             Timing::Latency(time) => sample.latency = sample.latency.max(time),
         }
-    }
-
-    /// A follower gets a large part of a replica that it copies, which delays its other partitions.
-    pub(crate) fn add_copy(&mut self, id: BrokerId) {
-        self.0.entry(id).or_default().is_copying = true;
     }
 }
 
@@ -130,17 +124,21 @@ impl Slowness {
                 &mut self.peers.entry(*id).or_default().latencies[..=earlier_seconds(*latency)];
             seconds.iter_mut().for_each(|it| *it = *latency.max(it));
         }
-        for (id, Sample { delay, is_copying, .. }) in samples.0 {
+        for (id, Sample { delay, .. }) in samples.0 {
             let others = self.peers.iter().filter(|(other, _)| **other != id);
             let usual = others.map(|(_, it)| it.usual_latency()).max().unwrap_or_default();
             let peer = self.peers.entry(id).or_default();
-            // The leader itself keeps a broker busy that copies a replica.
-            if is_copying && self.verdict.is_none_or(|it| it.id != id) {
-                peer.late = 0;
-            } else if delay > usual.saturating_mul(LAG_FACTOR) {
+            if delay > usual.saturating_mul(LAG_FACTOR) {
                 peer.late = (peer.late | ((2 << earlier_seconds(delay)) - 1)) & WINDOW;
                 peer.last_delay = delay;
             }
+        }
+    }
+
+    /// Forgets the delays of a broker, unless it has been found slow before.
+    pub(super) fn excuse(&mut self, id: BrokerId) {
+        if self.verdict.is_none_or(|it| it.id != id) {
+            self.peers.entry(id).or_default().late = 0;
         }
     }
 
@@ -226,12 +224,11 @@ mod tests {
     }
 
     #[test]
-    fn a_broker_that_copies_a_replica_gets_none() {
+    fn an_excused_broker_gets_none() {
         let (mut slowness, start) = (Slowness::default(), monotonic());
         for now in (0..30).map(|second| start + SECOND * second) {
-            let mut samples = samples([(2, Timing::Delay(SECOND))]);
-            samples.add_copy(BrokerId(2));
-            slowness.note(samples, now);
+            slowness.note(samples([(2, Timing::Delay(SECOND))]), now);
+            slowness.excuse(BrokerId(2));
             assert_eq!(slowness.judge(now), None);
         }
     }

@@ -26,7 +26,7 @@ use self::race::race;
 use super::identity::Identity;
 use super::outbound::{FAILURE_BACKOFF, Outbound, is_rejection};
 use super::{addresses, transport};
-use crate::runtime::reachability::{Cause, Node, Unreachable};
+use crate::runtime::peers::{DialError, Node, Unreachable};
 use crate::runtime::resolver::{Answer, Resolver};
 use crate::runtime::tasks::{self, Task};
 use crate::security::dialer::Dialer;
@@ -125,7 +125,7 @@ impl Destination {
 
 /// Why one address, or a whole connection, failed.
 struct Failure {
-    cause: Cause,
+    cause: DialError,
     error: io::Error,
 }
 
@@ -133,13 +133,13 @@ impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
         let kind = error.kind();
         let cause = if is_rejection(&error) {
-            Cause::Authentication
+            DialError::Authentication
         } else if kind == ErrorKind::ConnectionRefused {
-            Cause::Refused
+            DialError::Refused
         } else if kind == ErrorKind::TimedOut {
-            Cause::TimedOut
+            DialError::TimedOut
         } else {
-            Cause::Other
+            DialError::Other
         };
         Self { cause, error }
     }
@@ -158,7 +158,7 @@ pub(crate) async fn connect(
     match race(addresses, attempt).await {
         Ok(connection) => {
             let (address, is_confirmed) = (connection.socket_address(), connection.is_confirmed());
-            dialer.reachability.connected(&to.node, address, is_confirmed);
+            dialer.peers.connected(&to.node, address, is_confirmed);
             if is_confirmed {
                 resolver.set_confirmed(&to.host, Some(address));
             } else if to.host.parse::<std::net::IpAddr>().is_err() {
@@ -174,7 +174,7 @@ pub(crate) async fn connect(
             let Failure { cause, error } = summarize(failures, first.error);
             let (node, address, detail) = (to.node.clone(), to.address(), error.to_string());
             let duration = begin.elapsed();
-            dialer.reachability.failed(Unreachable { node, address, duration, cause, detail });
+            dialer.peers.failed(Unreachable { node, address, duration, cause, detail });
             Err(error)
         }
     }
@@ -186,7 +186,7 @@ pub(crate) async fn connect(
 /// list it, because the answer may be wrong. A login without TLS is never sent there.
 fn candidates(dialer: &Dialer, to: &Destination, answer: Answer) -> Vec<SocketAddr> {
     let Answer { mut addresses, confirmed, .. } = answer;
-    let preferred = dialer.reachability.route(&to.node).map(|route| route.address);
+    let preferred = dialer.peers.route(&to.node).map(|route| route.address);
     addresses.sort_by_key(|address| Some(*address) != preferred);
     if to.node.id().is_some() && dialer.protocol() != SecurityProtocol::SaslPlaintext {
         addresses.extend(confirmed);
@@ -223,22 +223,25 @@ async fn attempt(
     };
     drop(connection);
     sleep(FAILURE_BACKOFF).await;
-    Err(Failure { cause: Cause::WrongNode, error: io::Error::other(found) })
+    Err(Failure { cause: DialError::WrongNode, error: io::Error::other(found) })
 }
 
 /// One error for all addresses. The cause is that of the address that got furthest.
 fn summarize(failures: Vec<(SocketAddr, Failure)>, lookup_error: Option<String>) -> Failure {
     let listed = failures.iter().take(FAILURES_LISTED_MAX);
     let mut details: Vec<_> = listed.map(|(at, it)| format!("{at}: {}", it.error)).collect();
-    let order = [Cause::Authentication, Cause::WrongNode, Cause::Refused, Cause::TimedOut];
+    let order =
+        [DialError::Authentication, DialError::WrongNode, DialError::Refused, DialError::TimedOut];
     let rank =
         |it: &Failure| order.iter().position(|cause| *cause == it.cause).unwrap_or(usize::MAX);
     let main = failures.into_iter().map(|(_, failure)| failure).min_by_key(rank);
     let (mut cause, kind) = main
-        .map_or((Cause::Unresolved, ErrorKind::AddrNotAvailable), |it| (it.cause, it.error.kind()));
+        .map_or((DialError::Unresolved, ErrorKind::AddrNotAvailable), |it| {
+            (it.cause, it.error.kind())
+        });
     if let Some(error) = lookup_error {
         // The addresses that failed may be outdated.
-        cause = Cause::Unresolved;
+        cause = DialError::Unresolved;
         details.insert(0, error);
     }
     Failure { cause, error: io::Error::new(kind, details.join("; ")) }

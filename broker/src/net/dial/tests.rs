@@ -97,12 +97,12 @@ impl Rig {
         .await;
     }
 
-    async fn connect(&self) -> Result<Outbound, Cause> {
+    async fn connect(&self) -> Result<Outbound, DialError> {
         let connected = connect(&self.dialer, &self.to, LIMIT).await;
-        connected.map_err(|_| self.dialer.reachability.failing()[0].cause)
+        connected.map_err(|_| self.dialer.peers.failing()[0].cause)
     }
 
-    async fn reached(&self) -> Result<usize, Cause> {
+    async fn reached(&self) -> Result<usize, DialError> {
         let address = self.connect().await?.socket_address();
         Ok(self.addresses.iter().position(|it| *it == address).expect("a peer"))
     }
@@ -130,15 +130,17 @@ async fn the_intended_node_is_found_behind_every_kind_of_bad_address() {
 #[tokio::test]
 async fn each_failure_is_reported_with_its_cause_until_the_name_is_right() {
     let rig = Rig::new(&[Peer::Kelda("a", 1), Peer::Nothing, Peer::Kelda("a", 2)]).await;
-    for (listed, cause) in
-        [(&[][..], Cause::Unresolved), (&[1], Cause::Refused), (&[1, 2], Cause::WrongNode)]
-    {
+    for (listed, cause) in [
+        (&[][..], DialError::Unresolved),
+        (&[1], DialError::Refused),
+        (&[1, 2], DialError::WrongNode),
+    ] {
         rig.list(listed).await;
         assert_eq!(rig.reached().await, Err(cause));
     }
     rig.list(&[0]).await;
     assert_eq!(rig.reached().await, Ok(0));
-    assert!(rig.dialer.reachability.failing().is_empty());
+    assert!(rig.dialer.peers.failing().is_empty());
 }
 
 #[tokio::test]
@@ -156,7 +158,7 @@ async fn an_unconfirmed_connection_follows_the_name() {
     rig.list(&[0]).await;
     let connection = rig.connect().await.expect("connected");
     rig.list(&[2]).await;
-    assert_eq!(rig.reached().await, Err(Cause::Refused));
+    assert_eq!(rig.reached().await, Err(DialError::Refused));
     assert!(!connection.is_outdated(Some(&rig.to)));
     rig.list(&[1]).await;
     until(|| connection.is_outdated(Some(&rig.to))).await;

@@ -18,26 +18,26 @@ const RESPONSE_TIME: Duration = Duration::from_millis(20);
 const DOUBLINGS_MAX: u32 = 3;
 const FORGET: Duration = Duration::from_secs(120);
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-enum State {
-    #[default]
-    Heard,
-    /// It has held a high watermark for this long since its last request.
-    Holding(Duration),
-    /// The time since the verdict was last confirmed.
-    Silent(Duration),
+/// A follower that lacks records is probed after this time without a request.
+const DOUBTED_AFTER: Duration = Duration::from_millis(500);
+
+/// What else the broker knows of a follower.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Outlook {
+    /// It is fenced, or self-healing is off.
+    Ignored,
+    InService,
+    Unreachable,
 }
 
-impl State {
-    fn is_silent(self) -> bool {
-        matches!(self, Self::Silent(_))
-    }
-}
-
-#[derive(Clone, Copy, Debug)]
+/// The times count from the follower's last request.
+#[derive(Clone, Copy, Debug, Default)]
 struct Follower {
-    id: BrokerId,
-    state: State,
+    /// For how long it has lacked records, and for how long most other replicas have had them.
+    lacking: Option<Duration>,
+    holding: Option<Duration>,
+    /// The time since the verdict was last confirmed.
+    silent: Option<Duration>,
     /// When the reads of its last response began, and what it may still have to receive of them.
     sent_at: Option<Instant>,
     sent_bytes: u64,
@@ -46,25 +46,63 @@ struct Follower {
     calm: Duration,
 }
 
+impl Follower {
+    fn hear(&mut self) {
+        (self.lacking, self.holding, self.silent) = (None, None, None);
+    }
+
+    fn step(&mut self, outlook: Outlook, is_missed: impl Fn(bool) -> bool) {
+        let transfer = Duration::from_secs_f64(self.sent_bytes as f64 / BYTES_PER_SECOND);
+        let has_passed = |time: Option<Duration>, limit| time.is_some_and(|it| it >= limit);
+        // A failed probe is evidence without a comparison to the other replicas.
+        let is_lost = outlook == Outlook::Unreachable && has_passed(self.lacking, PATIENCE);
+        let is_due = match self.silent {
+            Some(time) => time >= PATIENCE,
+            None => {
+                is_lost || has_passed(self.holding, PATIENCE * (1 << self.doublings) + transfer)
+            }
+        };
+        if outlook == Outlook::Ignored || is_due && !is_missed(self.silent.is_none() && !is_lost) {
+            self.hear();
+        } else if is_due && self.silent.replace(Duration::ZERO).is_none() {
+            self.doublings = DOUBLINGS_MAX.min(self.doublings + 1);
+        }
+        // The partition that it lacked records of may have another leader by now.
+        self.lacking.take_if(|time| *time > 2 * PATIENCE);
+        [&mut self.lacking, &mut self.holding, &mut self.silent]
+            .into_iter()
+            .flatten()
+            .for_each(|time| *time += STEP);
+        self.calm =
+            if self.silent.is_some() { Duration::ZERO } else { self.calm.saturating_add(STEP) };
+        if self.calm >= FORGET {
+            self.doublings = 0;
+        }
+        // What was sent takes its time whether or not the other followers are quicker.
+        if self.silent.is_some() || !has_passed(self.holding, 2 * STEP) {
+            self.sent_bytes =
+                self.sent_bytes.saturating_sub((BYTES_PER_SECOND * STEP.as_secs_f64()) as u64);
+        }
+    }
+}
+
 /// A core has few followers, so a list is the quickest map.
 #[derive(Debug, Default)]
-pub(super) struct Silences(Vec<Follower>);
+pub(super) struct Silences(Vec<(BrokerId, Follower)>);
 
 impl Silences {
     #[inline]
     fn of(&mut self, id: BrokerId) -> &mut Follower {
-        let at = self.0.iter().position(|it| it.id == id).unwrap_or_else(|| {
-            let (state, sent_at, sent_bytes, doublings, calm) = Default::default();
-            self.0.push(Follower { id, state, sent_at, sent_bytes, doublings, calm });
+        let at = self.0.iter().position(|it| it.0 == id).unwrap_or_else(|| {
+            self.0.push((id, Follower::default()));
             self.0.len() - 1
         });
-        &mut self.0[at]
+        &mut self.0[at].1
     }
 
-    /// Returns whether the follower was silent.
     #[inline]
-    pub(super) fn heard(&mut self, id: BrokerId) -> bool {
-        std::mem::take(&mut self.of(id).state).is_silent()
+    pub(super) fn heard(&mut self, id: BrokerId) {
+        self.of(id).hear();
     }
 
     #[inline]
@@ -76,69 +114,56 @@ impl Silences {
         follower.sent_bytes += u64::from(bytes);
     }
 
+    /// A member of an ISR lacks records. It `holds` the high watermark if most replicas have them.
     #[inline]
-    pub(super) fn holds(&mut self, id: BrokerId) {
+    pub(super) fn lacks_records(&mut self, id: BrokerId, holds: bool) {
         let follower = self.of(id);
-        if follower.state == State::Heard {
-            follower.state = State::Holding(Duration::ZERO);
+        follower.lacking.get_or_insert_default();
+        if holds {
+            follower.holding.get_or_insert_default();
         }
     }
 
-    #[inline]
-    pub(super) fn is_silent(&self, id: BrokerId) -> bool {
-        self.0.iter().any(|it| it.id == id && it.state.is_silent())
+    pub(super) fn silent(&self) -> impl Iterator<Item = BrokerId> {
+        self.0.iter().filter(|it| it.1.silent.is_some()).map(|it| it.0)
     }
 
-    /// Returns the followers that have become silent, or no longer count as such.
-    /// `is_missed` tells whether one holds a high watermark or, with `true`, is outside an ISR.
+    /// The followers that the broker should probe now.
+    pub(super) fn doubted(&self) -> impl Iterator<Item = BrokerId> {
+        self.0
+            .iter()
+            .filter(|it| it.1.silent.is_some() || it.1.lacking == Some(DOUBTED_AFTER))
+            .map(|it| it.0)
+    }
+
+    /// `is_missed` tells whether a follower holds a high watermark or, with `false`, whether it
+    /// lacks any record or is outside an ISR.
     pub(super) fn step(
         &mut self,
-        is_in_service: impl Fn(BrokerId) -> bool,
+        outlook: impl Fn(BrokerId) -> Outlook,
         is_missed: impl Fn(BrokerId, bool) -> bool,
-    ) -> Vec<(BrokerId, bool)> {
-        let mut changes = Vec::new();
-        for Follower { id, state, sent_bytes, doublings, calm, .. } in &mut self.0 {
-            let transfer = Duration::from_secs_f64(*sent_bytes as f64 / BYTES_PER_SECOND);
-            let patience = PATIENCE * (1 << *doublings) + transfer;
-            let next = match *state {
-                State::Heard => State::Heard,
-                _ if !is_in_service(*id) => State::Heard,
-                State::Holding(time) if time < patience => State::Holding(time + STEP),
-                State::Silent(time) if time < PATIENCE => State::Silent(time + STEP),
-                _ if is_missed(*id, state.is_silent()) => State::Silent(Duration::ZERO),
-                _ => State::Heard,
-            };
-            if next.is_silent() != state.is_silent() {
-                changes.push((*id, next.is_silent()));
-            }
-            *calm = if next.is_silent() { Duration::ZERO } else { calm.saturating_add(STEP) };
-            if next.is_silent() && !state.is_silent() {
-                *doublings = DOUBLINGS_MAX.min(*doublings + 1);
-            } else if *calm >= FORGET {
-                *doublings = 0;
-            }
-            // What was sent takes its time whether or not the other followers are quicker.
-            if !matches!(next, State::Holding(time) if time > STEP) {
-                *sent_bytes =
-                    sent_bytes.saturating_sub((BYTES_PER_SECOND * STEP.as_secs_f64()) as u64);
-            }
-            *state = next;
+    ) {
+        for (id, follower) in &mut self.0 {
+            follower.step(outlook(*id), |holds| is_missed(*id, holds));
         }
-        changes
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::Outlook::{Ignored, InService, Unreachable};
     use super::*;
 
     const ID: BrokerId = BrokerId(2);
 
-    /// The whole seconds until the follower is silent.
-    fn seconds(silences: &mut Silences, still_holds: bool) -> Option<u64> {
-        let steps =
-            (1..1_000).find(|_| silences.step(|_| true, |_, _| still_holds) == [(ID, true)]);
-        steps.map(|steps| (STEP * steps).as_secs())
+    /// The whole seconds until the verdict changes.
+    fn seconds(silences: &mut Silences, outlook: Outlook, is_missed: bool) -> Option<u64> {
+        let before = silences.silent().count();
+        let changes = |_: &u32| {
+            silences.step(|_| outlook, |_, _| is_missed);
+            silences.silent().count() != before
+        };
+        (1..1_000).find(changes).map(|steps| (STEP * steps).as_secs())
     }
 
     #[test]
@@ -147,44 +172,50 @@ mod tests {
             let mut silences = Silences::default();
             let now = crate::runtime::clock::monotonic();
             (0..2).for_each(|_| silences.sent(ID, bytes, now));
-            silences.holds(ID);
-            assert_eq!(seconds(&mut silences, true), Some(expected));
-            assert!(silences.is_silent(ID) && silences.heard(ID) && !silences.is_silent(ID));
+            silences.lacks_records(ID, true);
+            assert_eq!(seconds(&mut silences, InService, true), Some(expected));
+            silences.heard(ID);
+            assert_eq!(silences.silent().count(), 0);
         }
     }
 
     #[test]
-    fn each_relapse_gets_more_patience() {
+    fn each_relapse_gets_more_patience_unless_a_probe_fails() {
         let mut silences = Silences::default();
-        for expected in [2, 4, 8, 16, 16] {
-            silences.holds(ID);
-            assert_eq!(seconds(&mut silences, true), Some(expected));
+        for (outlook, expected) in
+            [(InService, 2), (InService, 4), (Unreachable, 2), (InService, 16), (InService, 16)]
+        {
+            silences.lacks_records(ID, true);
+            assert_eq!(seconds(&mut silences, outlook, true), Some(expected));
             silences.heard(ID);
         }
     }
 
     #[test]
-    fn a_follower_that_holds_nothing_is_never_silent() {
-        let mut silences = Silences::default();
-        silences.heard(ID);
-        assert_eq!(seconds(&mut silences, true), None);
-        silences.holds(ID);
-        assert_eq!(seconds(&mut silences, false), None);
+    fn a_follower_that_holds_nothing_is_silent_only_if_it_is_unreachable() {
+        for (holds, outlook, is_missed, expected) in [
+            (false, InService, true, None),
+            (true, InService, false, None),
+            (false, Unreachable, false, None),
+            (false, Unreachable, true, Some(2)),
+        ] {
+            let mut silences = Silences::default();
+            silences.lacks_records(ID, holds);
+            assert_eq!(
+                seconds(&mut silences, outlook, is_missed),
+                expected,
+                "{holds}, {outlook:?}"
+            );
+        }
     }
 
     #[test]
-    fn a_verdict_ends_when_the_follower_is_fenced() {
-        let mut silences = Silences::default();
-        silences.holds(ID);
-        seconds(&mut silences, true);
-        assert_eq!(silences.step(|_| false, |_, _| true), [(ID, false)]);
-    }
-
-    #[test]
-    fn a_verdict_ends_when_the_core_no_longer_leads_the_follower() {
-        let mut silences = Silences::default();
-        silences.holds(ID);
-        seconds(&mut silences, true);
-        assert!((0..100).any(|_| silences.step(|_| true, |_, _| false) == [(ID, false)]));
+    fn a_verdict_ends_when_the_follower_is_fenced_or_no_longer_follows() {
+        for (outlook, is_missed, expected) in [(Ignored, true, 0), (InService, false, 2)] {
+            let mut silences = Silences::default();
+            silences.lacks_records(ID, true);
+            seconds(&mut silences, InService, true);
+            assert_eq!(seconds(&mut silences, outlook, is_missed), Some(expected));
+        }
     }
 }

@@ -40,6 +40,11 @@ pub(super) fn take_first_turn(core: &Core, partition: &Partition) -> bool {
     fetch_delay(core, partition).is_some()
 }
 
+/// Whether a follower that has just staged so many bytes is outside the ISR, and far behind.
+pub(super) fn is_copy(partition: &Partition, bytes: usize) -> bool {
+    bytes >= BYTES_MIN && !partition.is_in_isr.get() && partition.replica.borrow().lag() > 0
+}
+
 /// Takes the size of the records that a follower has just staged. Returns whether it is paced.
 pub(super) fn take_turn(core: &Rc<Core>, partition: &Rc<Partition>, bytes: usize) -> bool {
     let device = &partition.space.device;

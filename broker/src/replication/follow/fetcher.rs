@@ -75,7 +75,6 @@ pub(super) async fn run(core: Rc<Core>, feed: Rc<Feed>) {
         }
         let ended = match connect(&core, &feed).await {
             Ok(stream) => {
-                core.shared.suspects.remove(feed.leader);
                 let mut fetcher = Fetcher::new(&core, &feed, stream);
                 match fetcher.run().await {
                     Ok(()) => Ok(()),
@@ -85,8 +84,8 @@ pub(super) async fn run(core: Rc<Core>, feed: Rc<Feed>) {
             Err(error) => Err(error),
         };
         if let Err(error) = ended {
-            core.shared.suspects.add(&core.image(), feed.leader);
-            let (failures, peer) = (&core.shared.security.to_brokers.requests, feed.leader);
+            core.shared.peers().miss(&core.image(), feed.leader);
+            let (failures, peer) = (core.shared.peers(), feed.leader);
             failures.unanswered(&format!("broker {peer}"), FETCH, &error, timeout(&core));
             tracing::debug!(leader = %feed.leader, %error, "replica fetcher disconnected");
         }
@@ -220,7 +219,7 @@ impl<'a> Fetcher<'a> {
             self.since = Instant::now();
             self.feed.responses.borrow_mut().record(self.since.into_std(), 1.0);
             if std::mem::take(&mut self.is_late) {
-                self.core.shared.suspects.remove(self.feed.leader);
+                self.core.shared.peers().heard(self.feed.leader);
             }
             let (correlation_id, body) = open_answer(answer)?;
             let asked = self.asked.pop_front().filter(|it| it.correlation_id == correlation_id);
@@ -241,12 +240,12 @@ impl<'a> Fetcher<'a> {
         if last_read > self.since && !Safeguard::SilenceTimeouts.is_disabled() {
             self.since = last_read;
             if std::mem::take(&mut self.is_late) {
-                self.core.shared.suspects.remove(self.feed.leader);
+                self.core.shared.peers().heard(self.feed.leader);
             }
         } else if self.since.elapsed() >= timeout {
             return Err(io::ErrorKind::TimedOut.into());
         } else if !std::mem::replace(&mut self.is_late, true) {
-            self.core.shared.suspects.add(&self.core.image(), self.feed.leader);
+            self.core.shared.peers().miss(&self.core.image(), self.feed.leader);
         }
         Ok(())
     }
@@ -384,7 +383,13 @@ impl<'a> Fetcher<'a> {
                 Taken::Late => self.feed.session.borrow_mut().touch(place),
                 Taken::Changed => {
                     self.core.partitions.mark_dirty(self.core, &partition);
-                    if catch_up::take_turn(self.core, &partition, bytes) {
+                    let is_paced = catch_up::take_turn(self.core, &partition, bytes);
+                    if catch_up::is_copy(&partition, bytes)
+                        && self.core.following.copies.borrow_mut().insert(place)
+                    {
+                        let (core, partition) = (Rc::clone(self.core), Rc::downgrade(&partition));
+                        self.pause(place, async move { catch_up::wait(&core, &partition).await });
+                    } else if is_paced {
                         // The partitions in the ISR must not wait for this write.
                         self.feed.session.borrow_mut().touch(place);
                         self.has_turns = true;
@@ -421,7 +426,7 @@ impl<'a> Fetcher<'a> {
         }
         if let Some((partition, code)) = refused {
             let peer = format!("broker {}, the leader of {}", self.feed.leader, partition.name());
-            self.core.shared.security.to_brokers.requests.rejected(&peer, FETCH, code.name());
+            self.core.shared.peers().rejected(&peer, FETCH, code.name());
         }
         for (place, partition) in lost {
             self.ask_start(place, &partition).await?;

@@ -1,4 +1,5 @@
-//! Replication, as the followers do it: each core fetches what it owns from each leader, by one connection.
+//! Replication, as the followers do it: each core fetches what it owns from each leader, by one connection,
+//! and the replicas that it copies by a second.
 //!
 //! ```text
 //!   metadata ──follow, leave──► Following ──► fetcher.rs   a task a leader: asks, appends, waits until that counts, asks again
@@ -18,8 +19,10 @@ pub(crate) mod session;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
+use controller::image::PartitionImage;
 use protocol_compat::hot::replication::Place;
 use protocol_compat::ids::BrokerId;
 use tokio::sync::Notify;
@@ -33,7 +36,11 @@ use session::Session;
 /// Partitions of a core that follow, by their leaders.
 #[derive(Debug)]
 pub(crate) struct Following {
-    leaders: RefCell<BTreeMap<BrokerId, Rc<Feed>>>,
+    /// By the leader, and by whether the feed is that of its copies.
+    leaders: RefCell<BTreeMap<(BrokerId, bool), Rc<Feed>>>,
+    /// The replicas that are far behind and outside the ISR. On one connection, their large
+    /// responses would delay the partitions that producers wait for.
+    copies: RefCell<BTreeSet<Place>>,
     backoffs: RefCell<backoff::Backoffs>,
     full_lines: Quiet,
 }
@@ -42,6 +49,7 @@ impl Default for Following {
     fn default() -> Self {
         Self {
             leaders: RefCell::default(),
+            copies: RefCell::default(),
             backoffs: RefCell::default(),
             full_lines: Quiet::new(1, Duration::from_secs(60)),
         }
@@ -71,11 +79,18 @@ impl Feed {
 impl Following {
     /// Follows a leader, and no other; or nobody, until there is one.
     pub(crate) fn follow(&self, core: &Rc<Core>, place: Place, leader: Option<BrokerId>) {
-        let mut leaders = self.leaders.borrow_mut();
-        let others = leaders.values().filter(|feed| Some(feed.leader) != leader);
-        others.for_each(|feed| feed.session.borrow_mut().remove(place));
-        let Some(leader) = leader else { return };
-        let feed = leaders.entry(leader).or_insert_with(|| {
+        let (mut leaders, mut copies) = (self.leaders.borrow_mut(), self.copies.borrow_mut());
+        let is_in_isr = |it: &Arc<PartitionImage>| it.isr.contains(&core.shared.node_id());
+        if copies.contains(&place)
+            && core.image().topics().partition(place.0, place.1).is_none_or(is_in_isr)
+        {
+            copies.remove(&place);
+        }
+        let key = leader.map(|id| (id, copies.contains(&place)));
+        let others = leaders.iter().filter(|it| Some(*it.0) != key);
+        others.for_each(|(_, feed)| feed.session.borrow_mut().remove(place));
+        let Some(key @ (leader, _)) = key else { return };
+        let feed = leaders.entry(key).or_insert_with(|| {
             let feed = Rc::new(Feed {
                 leader,
                 session: RefCell::default(),
@@ -108,6 +123,7 @@ impl Following {
     /// Follows nobody: the partition is led here, or closed.
     pub(crate) fn leave(&self, place: Place) {
         self.backoffs.borrow_mut().reset(place);
+        self.copies.borrow_mut().remove(&place);
         let leaders = self.leaders.borrow();
         leaders.values().for_each(|feed| feed.session.borrow_mut().remove(place));
     }

@@ -247,7 +247,14 @@ fn no_shared_fault_fails_the_liveness_probe() {
         // A leader may have found a hung follower slow twice, which excludes it for a minute.
         within(MINUTE, "a follower stays excluded", async || {
             let mut running = cluster.nodes.iter().filter_map(|node| node.running());
-            ensure!(running.all(|shared| shared.laggards.slow().is_none()), "it counts as slow");
+            ensure!(
+                running.all(|it| it
+                    .peers()
+                    .observed(&it.controller.image())
+                    .iter()
+                    .all(|it| it.2 != controller::facts::Cause::Slow)),
+                "it counts as slow"
+            );
             Ok(())
         })
         .await;

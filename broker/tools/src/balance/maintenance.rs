@@ -5,7 +5,9 @@ use std::thread::sleep;
 use std::time::Instant;
 
 use controller::decide::maintenance::MAINTENANCE;
+use controller::facts::Scope;
 use controller::racks::{MIN_INSYNC_RACKS, MinRacks, Zone};
+use controller::ranking::Minimum;
 use kelda_balance::{Cluster, ELECTIONS_MAX, Handover, Partition, Place, State, handover};
 use kelda_client::CliError;
 use kelda_client::admin::partition_name;
@@ -33,7 +35,10 @@ struct Plan {
 }
 
 impl Plan {
-    fn read(session: &mut Session, id: i32) -> Result<Self, CliError> {
+    /// With `counts_excluded`, a follower that will rejoin the ISR on need counts as a member.
+    fn read(session: &mut Session, id: i32, counts_excluded: bool) -> Result<Self, CliError> {
+        let mut facts = session.facts()?;
+        facts.0.retain(|it| counts_excluded || !matches!(it.2, Scope::SeenBy(_)));
         let cluster = session.snapshot()?.cluster;
         let state = cluster.brokers.get(&id).ok_or_else(|| unknown_broker(id))?.state;
         let configs = session
@@ -43,15 +48,15 @@ impl Plan {
             |topic: &str| configs.get(topic)?.get(MIN_INSYNC_RACKS)?.value.as_ref()?.parse().ok();
         let ids = |ids: &[i32]| Vec::from_iter(ids.iter().copied().map(BrokerId));
         let zone = |id: BrokerId| Some(Zone::new(id, cluster.brokers.get(&id.0)?.rack.as_deref()));
-        let spans_racks = |topic: &str, partition: &Partition, isr: &[i32]| {
+        let minimum = |topic: &str, partition: &Partition| {
             let (replicas, adding) = (ids(&partition.replicas), ids(&partition.adding));
-            MinRacks::new(min_racks(topic).unwrap_or(1), (&replicas, &adding), zone)
-                .is_met_by(ids(isr))
+            let racks = MinRacks::new(min_racks(topic).unwrap_or(1), (&replicas, &adding), zone);
+            Minimum { replicas: replicas.len().min(min_isr(topic).unwrap_or(1)), racks }
         };
         Ok(Self {
             id,
             state,
-            handover: handover(&cluster, id, |topic| min_isr(topic).unwrap_or(1), spans_racks),
+            handover: handover(&cluster, id, &facts, minimum),
             refusal: refusal(&cluster, id),
         })
     }
@@ -90,7 +95,7 @@ pub(super) fn run(
     if mode.cancel {
         return leave(session, id, consent, report);
     }
-    let plan = Plan::read(session, id)?;
+    let plan = Plan::read(session, id, true)?;
     if is_forced {
         report.blocked(&plan.handover.blocked);
     } else {
@@ -104,7 +109,8 @@ pub(super) fn run(
         object,
         &format!("Plan: move the leadership of {count} off broker {id} ({state})."),
     );
-    let before = consent.confirm_plan(plan, || Plan::read(session, id), Plan::preview)?.state;
+    let Plan { state: before, refusal, .. } =
+        consent.confirm_plan(plan, || Plan::read(session, id, true), Plan::preview)?;
     if !consent.is_dry_run() || mode.plans.names_dry_run() {
         session.configure(id, MAINTENANCE, Some("true"), consent)??;
     }
@@ -112,8 +118,13 @@ pub(super) fn run(
         report.note("Add --execute to carry out this plan.");
         return Ok(());
     }
-    // Someone else may have put another broker into maintenance at the same time.
-    let plan = Plan::read(session, id)?;
+    // Excluded followers rejoin now. Someone else may have put another broker into maintenance too.
+    let (began, mut plan) = (Instant::now(), Plan::read(session, id, false)?);
+    let may_pass = |it: &Plan| !is_forced && !it.endangered().is_empty() && it.refusal == refusal;
+    while may_pass(&plan) && began.elapsed() < session.patience {
+        sleep(RETRY);
+        plan = Plan::read(session, id, false)?;
+    }
     if !is_forced && !plan.endangered().is_empty() {
         if !matches!(before, State::Maintenance { .. }) {
             session.configure(id, MAINTENANCE, None, consent)??;

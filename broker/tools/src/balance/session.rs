@@ -5,12 +5,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use controller::decide::maintenance::MAINTENANCE;
+use controller::facts::{self, Facts};
 use kafka_protocol::messages::DescribeConfigsRequest;
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kelda_balance::{Broker, Cluster, Disk, ELECTIONS_MAX, Partition, Place, RATES, State};
 use kelda_client::admin::{self, LogDir};
 use kelda_client::client::{bootstrap_servers, text};
 use kelda_client::connect::{self, Connect, ConnectArgs, Failure};
+use kelda_client::membership;
 use kelda_client::refusal::{Refusal, check};
 use kelda_client::{CliError, escape};
 use kelda_config::cordon::{CORDONED_LOG_DIRS, covers};
@@ -91,6 +93,12 @@ impl Session {
         self.connect.bootstrap_server = servers.join(",");
         self.admin = admin::Cluster::connect(&self.connect).ok()?;
         Some(self.admin.bootstrap().ok()?.address().to_owned())
+    }
+
+    /// The active controller's table. It is empty under a Kafka controller.
+    pub(super) fn facts(&mut self) -> Result<Facts, CliError> {
+        let request = membership::describe().with_unknown_tagged_field(facts::TAG, <_>::default());
+        self.persist(|admin| Ok(Facts::read(&admin.call_any(&request)?.unknown_tagged_fields)))
     }
 
     pub(super) fn snapshot(&mut self) -> Result<Snapshot, CliError> {
