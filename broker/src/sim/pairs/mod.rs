@@ -206,17 +206,21 @@ impl Run {
             let id = self.cluster.metadata.image().topics().by_name(topic).expect("created").id();
             eventually("the cluster does not heal", async || {
                 for replica in self.partition(topic).replicas.clone() {
-                    let mut client = Client::new(&self.cluster);
-                    let fetched =
-                        client.fetch(replica, (id, PartitionIndex(0)), LeaderEpoch(-1), 0).await?;
-                    for (_, offset, size) in &*acknowledged.borrow() {
-                        ensure!(
-                            *offset < fetched.end,
-                            "node {replica} lacks offset {offset} of {topic}"
-                        );
-                        let found = fetched.records.iter().find(|it| it.offset == *offset);
+                    let (mut client, mut records, mut end) =
+                        (Client::new(&self.cluster), Vec::new(), 0);
+                    let acknowledged = acknowledged.borrow().clone();
+                    while acknowledged.last().is_some_and(|it| it.1 >= end) {
+                        let fetched = client
+                            .fetch(replica, (id, PartitionIndex(0)), LeaderEpoch(-1), end)
+                            .await?;
+                        ensure!(fetched.end > end, "node {replica} lacks offset {end} of {topic}");
+                        end = fetched.end;
+                        records.extend(fetched.records);
+                    }
+                    for (_, offset, size) in acknowledged {
+                        let found = records.iter().find(|it| it.offset == offset);
                         let found = found.and_then(|it| Some(it.value.as_ref()?.len()));
-                        assert_eq!(found, Some(*size), "a committed record is lost: {topic}");
+                        assert_eq!(found, Some(size), "a committed record is lost: {topic}");
                     }
                 }
                 Ok(())
