@@ -10,8 +10,8 @@ use kafka_protocol::messages::BrokerHeartbeatRequest;
 use protocol_compat::ids::{BrokerEpoch, BrokerId, DirectoryId, Uuid};
 use protocol_compat::private_tags;
 
-use crate::decide::maintenance::{demotion, is_in_maintenance};
 use crate::image::MetadataImage;
+use crate::maintenance::{demotion, is_in_maintenance};
 
 /// The tagged field that asks for the table, and that has it in a response.
 pub const TAG: i32 = private_tags::FACTS.number;

@@ -28,6 +28,7 @@ pub mod history;
 mod identity;
 pub mod image;
 pub mod log_report;
+pub mod maintenance;
 pub mod mirror;
 pub mod mixed;
 mod not_controller;

@@ -294,14 +294,26 @@ impl Ranking {
         standing
     }
 
-    fn key(&self, id: BrokerId) -> (Standing, usize, u16, usize) {
+    /// Only a failover avoids a broker that has just started. Otherwise the operator's order holds.
+    fn key(&self, id: BrokerId, is_failover: bool) -> (Standing, usize, u16, usize) {
         let own = self.get(id);
-        (self.standing(id), own.missed_by.len(), own.causes, own.position)
+        let counts = is_failover && own.has(Cause::Reconnecting);
+        let ignored = u16::from(!counts) << Cause::Reconnecting as u16;
+        (
+            self.standing(id),
+            own.missed_by.len(),
+            own.causes & !ignored,
+            if counts { own.position } else { 0 },
+        )
     }
 
     /// The candidate that should replace a leader which cannot go on.
-    pub fn successor(&self, candidates: impl Iterator<Item = BrokerId>) -> Option<BrokerId> {
-        candidates.min_by_key(|id| self.key(*id))
+    pub fn successor(
+        &self,
+        candidates: impl Iterator<Item = BrokerId>,
+        is_failover: bool,
+    ) -> Option<BrokerId> {
+        candidates.min_by_key(|id| self.key(*id, is_failover))
     }
 
     /// The goal of a preferred election: the first replica, unless another stands better.
@@ -309,7 +321,7 @@ impl Ranking {
         let first = self.replicas.first()?.0;
         let candidates = self.replicas.iter().map(|it| it.0).filter(|id| can_lead(*id));
         let best = candidates.min_by_key(|&id| {
-            (self.standing(id), id != first, Some(id) != self.leader, self.key(id))
+            (self.standing(id), id != first, Some(id) != self.leader, self.key(id, false))
         });
         let is_first_avoided =
             self.standing(first) > best.map(|it| self.standing(it)).unwrap_or_default();

@@ -1,3 +1,5 @@
+//! The ranking of three replicas under each kind of fact.
+
 use Cause::{
     Dead, Demoted, Full, LowSpace, Maintenance, Reconnecting, Silent, Slow, Stale, Stopping,
 };
@@ -60,7 +62,8 @@ fn a_slow_follower_stays_if_it_is_awaited_or_is_the_only_one_in_another_rack() {
 fn a_leader_yields_only_to_a_replica_that_stands_better() {
     for (min_isr, causes, links, expected) in [
         (2, &[(1, Stopping)][..], &[][..], None),
-        (2, &[(1, Maintenance), (2, Reconnecting)], &[], Some(3)),
+        (2, &[(1, Maintenance), (2, Slow)], &[], Some(3)),
+        (2, &[(1, Maintenance), (2, Reconnecting)], &[], Some(2)),
         (2, &[(1, Demoted), (2, Maintenance), (3, Maintenance)], &[], None),
         (1, &[(1, LowSpace), (2, Maintenance), (3, LowSpace)], &[], Some(2)),
         (2, &[], &[(1, 2)], None),
@@ -85,7 +88,7 @@ fn the_mildest_cause_and_then_the_earliest_fact_chooses_a_successor() {
         (&[(2, Demoted), (3, Maintenance)], 3),
         (&[(2, LowSpace), (3, Demoted)], 3),
     ] {
-        let found = ranking(2, causes, &[]).successor(ids(&[2, 3]).into_iter());
+        let found = ranking(2, causes, &[]).successor(ids(&[2, 3]).into_iter(), true);
         assert_eq!(found, Some(BrokerId(expected)), "{causes:?}");
     }
 }

@@ -107,7 +107,7 @@ const STORAGE: [&str; 2] = [
 ];
 const CONTROLLER: [&str; 2] = [
     "restore repair requests controller driver core not_controller bootstrap identity observer peers raft mixed \
-        decide mirror accusations restarts log_report history dead_letters stated copies config_defs racks image acl records token scram clock error",
+        decide mirror ranking facts maintenance restarts log_report history dead_letters stated copies config_defs racks image acl records token scram clock error",
     "acl>image bootstrap>controller controller>requests core>controller core>driver decide>mixed \
         identity>bootstrap log_report>decide mixed>MetadataImage mixed>Timeouts peers>bootstrap \
         raft>MetadataImage raft>Timeouts raft>bootstrap raft>controller raft>driver raft>peers",

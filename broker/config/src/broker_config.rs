@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use controller::decide::maintenance::{DEMOTED, MAINTENANCE};
+use controller::maintenance::{DEMOTED, MAINTENANCE};
 use controller::{QuorumConfig, Timeouts};
 use kelda_coordinator::group::GroupConfig;
 use kelda_coordinator::txn::TxnConfig;

@@ -45,7 +45,7 @@ pub mod url_login;
 
 pub use broker_config::{BrokerConfig, EngineSetting};
 pub use controller::config_defs::value as valid;
-pub use controller::decide::maintenance::MAINTENANCE;
+pub use controller::maintenance::MAINTENANCE;
 pub use error::ConfigError;
 pub use listener::{Listener, SecurityProtocol};
 pub use providers::expand_client_properties;

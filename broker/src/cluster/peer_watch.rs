@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use controller::MetadataImage;
-use controller::decide::maintenance::demotion;
 use controller::facts::Cause;
 use controller::image::BrokerRegistration;
+use controller::maintenance::demotion;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use kafka_protocol::messages::{MetadataRequest, MetadataResponse};

@@ -223,6 +223,15 @@ fn visit(
     };
     core.partitions.reads.start(core, partition, |it| priority(it, rules));
     let (read, mut state) = result.unwrap_or_else(|error| failed(report(core, partition, &error)));
+    // Another leader may have committed that offset, so the consumer must keep its position.
+    if read.error == ErrorCode::OffsetOutOfRange && core.shared.may_be_replaced() {
+        let replica = partition.replica.borrow();
+        if part.asked.fetch_offset > replica.log().written()
+            && replica.isr().is_some_and(|it| it.has_followers())
+        {
+            return failed(ErrorCode::NotLeaderOrFollower);
+        }
+    }
     let is_accepted = read.error == ErrorCode::None && read.diverging_epoch.is_none();
     if let Some(follower @ (id, epoch)) = rules.follower.filter(|_| is_accepted) {
         // A request reports a position once: the ISR may have dropped the follower since.

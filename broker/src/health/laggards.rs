@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use controller::MetadataImage;
-use controller::decide::maintenance::demotion;
 use controller::facts::{Cause, Facts};
+use controller::maintenance::demotion;
 use kelda_client::admin::{Condition, Finding};
 use kelda_client::escape;
 use protocol_compat::ids::BrokerId;

@@ -1,7 +1,7 @@
 //! What only Kelda has to tell, named `kelda_*`: fixed families in a registry of the prometheus crate, counted where the
 //! events are few, and what the cores tell.
 
-use controller::decide::maintenance::demotion;
+use controller::maintenance::demotion;
 use kelda_exposition::text::{Kind, Labels, Text};
 use protocol_compat::api_table;
 

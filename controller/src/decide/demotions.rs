@@ -8,10 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use protocol_compat::ids::BrokerId;
 
 use super::Context;
-use super::maintenance::{DEMOTED, demotion};
 use crate::facts::Cause;
 use crate::image::ConfigResource;
 use crate::image::configs::ConfigResourceKind;
+use crate::maintenance::{DEMOTED, demotion};
 use crate::racks::Zone;
 use crate::records::MetadataRecord;
 use crate::records::metadata::ConfigRecord;
@@ -318,7 +318,7 @@ mod tests {
 
     #[test]
     fn a_partition_that_needs_both_ends_of_a_dead_link_is_led_by_a_third_replica() {
-        for (min_isr, expected) in [("2", [1, 1]), ("3", [3, 3])] {
+        for (min_isr, expected) in [("2", [1, 3]), ("3", [3, 3])] {
             let mut bed = bed_with_min_isr(min_isr);
             round(&mut bed, 1_000, &[(1, 2), (2, 1)], Unreachable);
             for now_ms in [12_000, 100_000] {

@@ -17,7 +17,6 @@ pub(crate) mod epochs;
 pub(crate) mod features;
 pub(crate) mod growth;
 pub(crate) mod isr;
-pub mod maintenance;
 mod mirrors;
 pub mod names;
 pub(crate) mod partition_change;

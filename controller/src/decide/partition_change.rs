@@ -154,6 +154,8 @@ pub(crate) struct PartitionChange<'a, F: Fn(BrokerId) -> bool> {
     /// Log directory of a replica that is new.
     pub(crate) new_directory: &'a dyn Fn(BrokerId) -> DirectoryId,
     pub(crate) rules: Rules<'a>,
+    /// A broker is fenced, stops or returns.
+    pub(crate) is_failover: bool,
 }
 
 impl<'a, F: Fn(BrokerId) -> bool> PartitionChange<'a, F> {
@@ -179,6 +181,7 @@ impl<'a, F: Fn(BrokerId) -> bool> PartitionChange<'a, F> {
             replicas: None,
             new_directory: &|_| DIRECTORY_UNASSIGNED,
             rules,
+            is_failover: false,
         }
     }
 
@@ -326,11 +329,12 @@ impl<'a, F: Fn(BrokerId) -> bool> PartitionChange<'a, F> {
         let preferred = self.preferred.as_ref().or_else(|| replicas.first());
         let preferred = preferred.filter(|_| self.election == Election::Preferred);
         let mut first = preferred.copied().into_iter().chain(self.partition.leader);
-        let best = |is_candidate: &dyn Fn(BrokerId) -> bool| {
+        let best = |is_candidate: &dyn Fn(BrokerId) -> bool, is_failover| {
             let candidates = replicas.iter().copied().filter(|id| is_candidate(*id));
-            self.rules.ranking(self.partition).successor(candidates)
+            self.rules.ranking(self.partition).successor(candidates, is_failover)
         };
-        if let Some(leader) = first.find(|&id| clean(id)).or_else(|| best(&clean)) {
+        if let Some(leader) = first.find(|&id| clean(id)).or_else(|| best(&clean, self.is_failover))
+        {
             return (Some(leader), false);
         }
         // Nobody eligible is left at all, but the last leader came back.
@@ -343,7 +347,7 @@ impl<'a, F: Fn(BrokerId) -> bool> PartitionChange<'a, F> {
             return (Some(last), true);
         }
         if (self.rules.unclean_election || self.election == Election::Unclean)
-            && let Some(leader) = best(&self.acceptable)
+            && let Some(leader) = best(&self.acceptable, false)
         {
             return (Some(leader), true);
         }

@@ -364,6 +364,7 @@ pub(crate) fn broker_changes(
             });
             change.isr =
                 Some(partition.isr.iter().copied().filter(|id| !event.removes(*id)).collect());
+            change.is_failover = true;
             change.unclean_shutdown = disqualified;
             change.remembers_unclean =
                 disqualified.is_some_and(|id| is_compared(context, partition, id));

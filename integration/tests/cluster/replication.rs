@@ -128,13 +128,13 @@ fn a_leader_that_others_have_replaced_sends_producers_on() {
     cluster.node(first).thaw();
     let code = write(&mut cluster, first, 4);
     assert_eq!(code, ErrorCode::NotLeaderOrFollower.code(), "not that the sequence is wrong");
-    // It ends connections, so that clients ask others.
-    let unknown = wait_for(LIMIT, || {
+    let code = wait_for(LIMIT, || {
         let mut client = Client::connect(&cluster.node(first).address()).ok()?;
-        let answer = client.try_metadata(9, &[&topic]).ok()?;
-        (answer.topics[0].partitions[0].leader_id.0 < 0).then_some(())
+        let response = client.try_call(12, &fetch_request(&topic, 0, 4)).ok()?;
+        let code = response.responses[0].partitions[0].error_code;
+        (code == ErrorCode::NotLeaderOrFollower.code()).then_some(code)
     });
-    assert!(unknown.is_some(), "it leads nothing, as far as it can tell");
+    assert!(code.is_some(), "a consumer of the other leader's records would lose its position");
     // O112: it is out of service, and there is no controller that could let it go.
     cluster.node(first).stop();
     assert!(cluster.node(first).data().join(".kafka_cleanshutdown").exists());

@@ -172,7 +172,7 @@ fn loss(
     }
     let possible = Vec::from_iter(replicas.iter().copied().filter(|id| *id != own));
     let remaining = ranking.serving(possible.iter().copied().filter(|id| isr.contains(id)));
-    let successor = ranking.successor(remaining.iter().copied());
+    let successor = ranking.successor(remaining.iter().copied(), true);
     let has_successor = successor.is_some_and(|id| !ranking.has(id, Cause::Reconnecting));
     if !ranking.suffice(&remaining) && ranking.suffice(&possible) {
         possible.into_iter().find(|id| !remaining.contains(id)).map(Loss::MinIsr)

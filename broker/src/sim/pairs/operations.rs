@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use controller::decide::maintenance::MAINTENANCE;
 use controller::facts::{self, Facts, Scope};
+use controller::maintenance::MAINTENANCE;
 use controller::ranking::Minimum;
 use kafka_protocol::messages::alter_partition_reassignments_request::{
     ReassignablePartition, ReassignableTopic,

@@ -1,6 +1,6 @@
 //! `kelda broker decommission`: cordon, move the replicas, remove the voter, unregister.
 
-use controller::decide::maintenance::MAINTENANCE;
+use controller::maintenance::MAINTENANCE;
 use kafka_protocol::messages::{BrokerId, UnregisterBrokerRequest};
 use kelda_balance::RATES;
 use kelda_client::CliError;

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::thread::sleep;
 use std::time::Instant;
 
-use controller::decide::maintenance::MAINTENANCE;
 use controller::facts::Scope;
+use controller::maintenance::MAINTENANCE;
 use controller::racks::{MIN_INSYNC_RACKS, MinRacks, Zone};
 use controller::ranking::Minimum;
 use kelda_balance::{Cluster, ELECTIONS_MAX, Handover, Partition, Place, State, handover};

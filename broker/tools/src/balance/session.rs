@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
-use controller::decide::maintenance::MAINTENANCE;
 use controller::facts::{self, Facts};
+use controller::maintenance::MAINTENANCE;
 use kafka_protocol::messages::DescribeConfigsRequest;
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kelda_balance::{Broker, Cluster, Disk, ELECTIONS_MAX, Partition, Place, RATES, State};

@@ -34,9 +34,9 @@ mod tests {
     };
     use kafka_protocol::messages::{AlterPartitionReassignmentsRequest, TopicName};
 
-    use super::super::testkit::Bed;
-    use super::super::{reassignments, text};
     use super::*;
+    use crate::decide::testkit::Bed;
+    use crate::decide::{reassignments, text};
     use crate::image::configs::ConfigResourceKind;
     use crate::records::MetadataRecord;
     use crate::records::metadata::ConfigRecord;
