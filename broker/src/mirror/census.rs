@@ -360,6 +360,12 @@ impl Pass<'_> {
                 }
             }
         }
+        // A resync since this pass began has cleared the homes. By the earlier phases, a group
+        // would settle here without following the source in the resynced topics.
+        let settles = homes.iter().any(|(_, home)| *home == Some(GroupHome::Here));
+        if settles && *self.topics != mirror::topics_of(&self.core.image(), &self.link.name) {
+            return Err(Wait::Metadata.into());
+        }
         groups::submit(self.core, self.link, &homes, |groups| Change::Groups { groups }).await?;
         groups::submit(self.core, self.link, &follows, |groups| Change::GroupsFollow { groups })
             .await?;
