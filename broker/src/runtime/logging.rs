@@ -93,6 +93,8 @@ const RENAMED: &[(&str, &str)] = &[
     ("broker::runtime", "broker::core"),
     ("broker::runtime::bind", "broker::net::listener"),
     ("broker::runtime::disks", "broker::directories"),
+    ("broker::runtime::peers", "broker::core::reachability"),
+    ("broker::runtime::peers::requests", "broker::core::peer_failures"),
     ("broker::runtime::stats", "broker::metrics"),
     ("broker::runtime::stats::registry", "broker::metrics::own"),
     ("broker::runtime::tasks::failure", "broker::core::background"),

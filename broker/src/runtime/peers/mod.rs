@@ -2,12 +2,11 @@
 //! replication and the prober write to it. Heartbeats, leaders and the health routes read it.
 
 mod node;
+mod requests;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
-use std::fmt::Display;
-use std::io;
 use std::net::SocketAddr;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -16,15 +15,13 @@ use controller::MetadataImage;
 use controller::facts::{Cause, Facts, Observation, Scope};
 use controller::image::BrokerRegistration;
 use protocol_compat::ids::{BrokerEpoch, BrokerId};
-use protocol_compat::{ErrorCode, api_table};
 
 pub(crate) use self::node::{DialError, Node, Route, Unreachable};
 use super::clock::monotonic;
 use super::lock;
 
-/// Shorter outages are normal during restarts, and so are requests that fail for less long.
+/// Shorter outages are normal during restarts.
 const OUTAGE_MIN: Duration = Duration::from_secs(3);
-const FAILURES_MIN: Duration = Duration::from_secs(10);
 /// The longest pause between a failure and its retry.
 const RETRY_MAX: Duration = Duration::from_secs(3);
 const LOGGED_EVERY: Duration = Duration::from_secs(60);
@@ -135,7 +132,7 @@ impl State {
 #[derive(Debug, Default)]
 pub(crate) struct Peers(Mutex<State>);
 
-/// Connections and requests.
+/// Connections.
 impl Peers {
     /// Records one failed connection, which took `failure.duration`.
     pub(crate) fn failed(&self, failure: Unreachable) {
@@ -163,51 +160,6 @@ impl Peers {
     /// The nodes whose connections have failed for long enough to report them.
     pub(crate) fn unreachable(&self) -> Vec<Unreachable> {
         self.failing().into_iter().filter(|it| it.duration >= OUTAGE_MIN).collect()
-    }
-
-    /// Records a request that got no response within `timeout`, or that could not be sent.
-    pub(crate) fn unanswered(&self, peer: &str, key: i16, error: &io::Error, timeout: Duration) {
-        let (took, grace) = match error.kind() {
-            // A retry cannot help until the peer is upgraded.
-            io::ErrorKind::Unsupported | io::ErrorKind::NotFound => <_>::default(),
-            io::ErrorKind::TimedOut => (timeout, FAILURES_MIN),
-            _ => (Duration::ZERO, FAILURES_MIN),
-        };
-        self.request_failed((peer, key), (error, false), took, grace);
-    }
-
-    /// Records a response with an error that the caller retries.
-    pub(crate) fn rejected(&self, peer: &str, key: i16, cause: &str) {
-        let is_denied = cause.contains(ErrorCode::ClusterAuthorizationFailed.name());
-        self.request_failed((peer, key), (&cause, is_denied), Duration::ZERO, FAILURES_MIN);
-    }
-
-    fn request_failed(
-        &self,
-        (peer, key): (&str, i16),
-        (cause, is_denied): (&dyn Display, bool),
-        took: Duration,
-        grace: Duration,
-    ) {
-        let (now, entry) = (monotonic(), ((peer.to_owned(), key), is_denied));
-        let times = (now.checked_sub(took).unwrap_or(now), now);
-        let Some(failures) = lock(&self.0).request_failed(entry, times, grace) else { return };
-        let request = api_table::find(key).map_or("unknown", |row| row.name);
-        tracing::warn!(%peer, %request, failures, "requests to another node keep failing: {cause}");
-    }
-
-    /// A peer that currently denies this node's requests.
-    pub(crate) fn denying(&self) -> Option<String> {
-        let (state, now) = (lock(&self.0), monotonic());
-        state.requests.iter().find(|(_, it)| it.latest && it.until >= now).map(|it| it.0.0.clone())
-    }
-
-    /// The failed requests since the start, and the peers and APIs whose failures persist now.
-    pub(crate) fn request_failures(&self) -> (u64, usize) {
-        let (state, now) = (lock(&self.0), monotonic());
-        let persistent =
-            state.requests.values().filter(|it| it.logged.is_some() && it.until >= now);
-        (state.failed_requests, persistent.count())
     }
 }
 

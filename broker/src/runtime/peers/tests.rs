@@ -1,3 +1,4 @@
+use super::requests::FAILURES_MIN;
 use super::*;
 
 const NODE: Node = Node::Controller(BrokerId(2));
