@@ -177,9 +177,10 @@ mod detection {
                 && selected.as_ref().map_or(*runs == Always, |it| it.contains(mutation))
         };
         let is_missed = |&&(mutation, _, _, symptoms): &&Row| {
-            // A seed of the backup takes half a minute, so this search begins at one that finds the fault.
-            let first = if mutation == ExclusivePrefix { 5 } else { 0 };
-            let found = seeds(first..2000).find_map(|seed| {
+            // A seed of the backup takes half a minute, and few seeds have the one step that shows this fault.
+            let mut runner = runner.clone();
+            runner.variable = (mutation == ExclusivePrefix).then_some(("KELDA_SIM_STEPS", "Clone"));
+            let found = seeds(0..2000).find_map(|seed| {
                 let violation = runner.run(seed, Some(mutation)).err()?;
                 let is_symptom = symptoms.iter().any(|symptom| shows(&violation, symptom));
                 (is_symptom && runner.run(seed, None).is_ok()).then_some((seed, violation))

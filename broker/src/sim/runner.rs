@@ -38,8 +38,11 @@ pub(super) fn selection<T: Copy + fmt::Debug>(variable: &str, choices: &[T]) -> 
     Some(if names == "all" { choices.to_vec() } else { names.split(',').map(find).collect() })
 }
 
+#[derive(Clone)]
 pub(super) struct Runner {
     test: String,
+    /// An environment variable for each run, such as a selection of steps.
+    pub(super) variable: Option<(&'static str, &'static str)>,
 }
 
 impl Runner {
@@ -48,7 +51,8 @@ impl Runner {
         if let Ok(seed) = env::var(CHILD_SEED) {
             run_child(seed.parse().expect("a seed"), scenario);
         }
-        Self { test: std::thread::current().name().expect("the test's name").to_owned() }
+        let test = std::thread::current().name().expect("the test's name").to_owned();
+        Self { test, variable: None }
     }
 
     /// Returns the summary of a run that passed, or the violation.
@@ -59,6 +63,7 @@ impl Runner {
             .args(["--exact", &self.test, "--nocapture"])
             .env(CHILD_SEED, seed.to_string())
             .envs(disabled.map(|safeguard| (DISABLE, format!("{safeguard:?}"))))
+            .envs(self.variable)
             .stdout(logs)
             .output()
             .expect("a child process");

@@ -111,8 +111,9 @@ fn no_segment_is_evicted_while_retention_is_paused() -> Result<()> {
         Ok(())
     })?;
 
-    // Only the pause kept the segments.
-    nodes.kelda("config unset --cluster kelda.retention.paused")?;
+    // Only the pause kept the segments. The change succeeds, but a full disk makes no last backup.
+    let error = nodes.kelda("config unset --cluster kelda.retention.paused").unwrap_err();
+    assert!(format!("{error:#}").contains("the last backup failed"), "{error:#}");
     let [mut producer] = producers;
     for _ in 0..20 {
         nodes.write(RESUME_LIMIT, |router| producer.send(router))?;

@@ -114,6 +114,8 @@ fn no_setting_stops_a_broker_beyond_its_removal() {
         }
         for topic in ["t", "u"] {
             cluster.await_in_sync(topic);
+            // A threshold for low space, for example, moves leadership away from node 1.
+            cluster.elect_preferred(topic);
             let batch = Batch::of(vec![Record::keyed("k", "v").at(now_ms())]).bytes();
             assert_eq!(client.produce(topic, 0, batch).error_code, 0, "{topic} after set {first}");
         }
