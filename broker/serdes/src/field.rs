@@ -49,6 +49,9 @@ pub struct Field {
     pub overflows_to_number: bool,
     /// The fields on the path that only the reader's schema has.
     pub added: Vec<AddedField>,
+    /// The writer's names for the fields on the path that the reader's schema has renamed, each with
+    /// the number of the path's names from that field on.
+    pub renamed: Vec<(usize, String)>,
     pub(crate) well_known: Option<WellKnown>,
 }
 

@@ -376,6 +376,9 @@ impl<'a, I: Iterator<Item = &'a str>> Search<'a, I> {
         let (mut is_wrapper, mut is_absent) = (self.is_wrapper(path), true);
         let added = self.typing.into_iter().flat_map(|it| &it.field.added);
         let mut added = Vec::from_iter(added.filter(|it| it.names_left == names_in(path)));
+        let renamed = self.typing.map_or(&[][..], |it| &it.field.renamed);
+        let is_renamed =
+            |name: &str| renamed.iter().any(|it| it.0 == names_in(path) && it.1 == name);
         let mut count = 0;
         while let Some(name) = self.tokens.next().filter(|it| *it != "}") {
             // The names tell the records of a union apart.
@@ -384,7 +387,7 @@ impl<'a, I: Iterator<Item = &'a str>> Search<'a, I> {
             count += 1;
             let path = match path {
                 [Step::Field(wanted), path @ ..]
-                    if string(name).is_some_and(|it| it == **wanted) =>
+                    if string(name).is_some_and(|it| it == **wanted || is_renamed(&it)) =>
                 {
                     Some(path)
                 }

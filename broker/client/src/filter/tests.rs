@@ -201,6 +201,24 @@ fn each_record_is_read_with_its_own_type() {
 }
 
 #[test]
+fn a_field_that_the_reader_renames_has_the_writers_value() {
+    let schema = r#"{"type":"record","name":"R","fields":[{"name":"OUTER","aliases":["a"],"type":
+        {"type":"record","name":"I","fields":[{"name":"INNER","aliases":["b"],"type":"int","default":7}]}}]}"#;
+    let [old, new] = [("a", "b"), ("order", "cents")]
+        .map(|it| parse(Format::Avro, &schema.replace("OUTER", it.0).replace("INNER", it.1)));
+    let records = [(&old, r#"{"a":{"b":1}}"#), (&new, r#"{"order":{"cents":2}}"#)];
+    let records = records.map(|(schema, json)| (schema, schema.encode(json, None).unwrap()));
+    for (conditions, expected) in [
+        ("value.order.cents > 0", "01"),
+        ("value.order.cents = 1", "0"),
+        ("value.order.cents = 7", ""),
+        ("value.order.cents = null", ""),
+    ] {
+        assert_eq!(select_for(Some(&new), &records, conditions), expected, "{conditions}");
+    }
+}
+
+#[test]
 fn a_field_that_the_reader_adds_has_its_default() {
     let old = r#"{"type":"record","name":"R","fields":[{"name":"u","type":{"type":"array","items":[
         {"type":"record","name":"A","fields":[{"name":"a","type":"int"}IN_A]},

@@ -20,14 +20,18 @@ impl Schema {
     pub(crate) fn field_for(&self, reader: &Self, path: &[&str]) -> Field {
         let (mut field, mut budget) = (Field::default(), Budget(STEPS_BASE));
         let (records, mut pending) = (reader.records_by_name(), Vec::new());
-        for (name, own, path) in self.walk(vec![(self.root, path)], &mut field) {
+        let mut lacking = self.walk(vec![(self.root, path)], &mut field);
+        let mut followed = HashSet::new();
+        while let Some((name, own, path)) = lacking.pop() {
             let record = records.get(name).or_else(|| records.get(split_name(name).1));
             let Some(added) = record.and_then(|it| it.get(path[0])) else { continue };
             // A renamed field has the writer's value.
-            if added.aliases.iter().any(|alias| own.contains_key(alias)) {
-                continue;
-            }
-            if let Some(default) = reader.default_json(added, &mut budget) {
+            if let Some((alias, it)) = added.aliases.iter().find_map(|it| own.get_key_value(it)) {
+                field.renamed.push((path.len(), alias.clone()));
+                if followed.insert((it.node, path.len())) {
+                    lacking.extend(self.walk(vec![(it.node, &path[1..])], &mut field));
+                }
+            } else if let Some(default) = reader.default_json(added, &mut budget) {
                 let siblings = own.keys().cloned().collect();
                 field.added.push(AddedField { siblings, names_left: path.len(), default });
                 pending.push((added.node, &path[1..]));
