@@ -99,6 +99,9 @@ rows! {
     HIDDEN_TOPICS = 10_000, [OffsetFetch, DescribeShareGroupOffsets], [Response], UNRELEASED,
         "True if the response omits topics that the sender may not describe",
         "DESCRIBE on the group";
+    SUBSCRIPTIONS = 10_000, [DescribeGroups], [Request], UNRELEASED,
+        "Empty, for the members' metadata also during a rebalance",
+        "DESCRIBE on the group";
     REMOTE_SIZE = 10_000, [DescribeLogDirs], [Request, ResponsePartition], "0.3.0",
         "Empty, and the remote bytes of a tiered partition",
         DESCRIBE_CLUSTER;

@@ -13,6 +13,7 @@ use kelda_client::client::text;
 use kelda_coordinator::group::api::{DescribedGroup, ListGroups};
 use kelda_coordinator::group::{GroupRequest, GroupRequestBody, GroupResponse, RequestContext};
 use protocol_compat::mentions::distinct;
+use protocol_compat::private_tags::SUBSCRIPTIONS;
 use protocol_compat::{ErrorCode, codec};
 
 use super::{GROUP_OPERATIONS, OPERATIONS_NOT_ASKED, share_groups};
@@ -177,11 +178,14 @@ pub(crate) async fn describe_groups(
         if wire.include_authorized_operations { GROUP_OPERATIONS } else { OPERATIONS_NOT_ASKED };
     let mut groups = Vec::with_capacity(wire.groups.len());
     let body = GroupRequestBody::DescribeGroups;
+    let wants_subscriptions = wire.unknown_tagged_fields.contains_key(&SUBSCRIPTIONS.number);
     for (id, response) in describe_each(core, context, wire.groups, body).await {
         let list = expected!(response, DescribeGroups, Vec::new());
         let group = list.into_iter().next().unwrap_or_else(|| {
             DescribedGroup::failed(id.as_str().into(), ErrorCode::UnknownServerError)
         });
+        // Kafka shows the metadata only of a stable group.
+        let shows_metadata = wants_subscriptions || group.state == "Stable";
         let members = group.members.into_iter().map(|member| {
             let instance = member.group_instance_id.filter(|_| context.version >= 4);
             r::DescribedGroupMember::default()
@@ -189,7 +193,7 @@ pub(crate) async fn describe_groups(
                 .with_group_instance_id(instance.as_deref().map(text))
                 .with_client_id(text(&member.client_id))
                 .with_client_host(text(&member.client_host))
-                .with_member_metadata(member.metadata)
+                .with_member_metadata(if shows_metadata { member.metadata } else { <_>::default() })
                 .with_member_assignment(member.assignment)
         });
         let described = r::DescribedGroup::default()

@@ -126,6 +126,14 @@ fn lag_counts_partitions_without_a_commit_or_says_that_it_is_partial() -> Result
     assert_eq!(cluster.scrape(coordinator).value(bound), Some(24.0));
 
     // A classic group shows no assignment until its leader has sent SyncGroup.
+    let mut subscriber = join("joining", "consumer");
+    subscriber.protocols[0].metadata = b"\0\0\0\0\0\x01\0\x01t\xff\xff\xff\xff"[..].into();
+    retry_write(|| {
+        success("JoinGroup", router.coordinator(0, "joining")?.try_call(3, &subscriber)?.error_code)
+    })?;
+    let described = run(1, "topic describe t --long")?;
+    assert!(described.code == 0 && described.out.contains("joining  lag 0 to 24"), "{described:?}");
+    // These members' subscriptions cannot be read.
     retry_write(|| {
         let joined = router.coordinator(0, "manual")?.try_call(3, &join("manual", "consumer"))?;
         success("JoinGroup", joined.error_code)

@@ -23,7 +23,7 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::{Request, StrBytes};
 use protocol_compat::ErrorCode;
-use protocol_compat::private_tags::HIDDEN_TOPICS;
+use protocol_compat::private_tags::{HIDDEN_TOPICS, SUBSCRIPTIONS};
 use protocol_compat::system_topics::{OFFSETS, TopicRules};
 
 use super::{Cluster, Lag, Lags, Place};
@@ -76,6 +76,8 @@ pub struct Group {
     pub members: Vec<Member>,
     /// Epochs of the group and of its assignment, in the newer protocol.
     pub epochs: Option<(i32, i32)>,
+    /// The topics that the members of a classic group subscribe to, if the broker tells.
+    pub subscribed: Option<BTreeSet<String>>,
 }
 
 /// A member of a group.
@@ -125,8 +127,15 @@ impl Default for Committer {
     }
 }
 
+pub(super) fn describe_request(ids: Vec<GroupId>) -> DescribeGroupsRequest {
+    let request = DescribeGroupsRequest::default().with_groups(ids);
+    request.with_unknown_tagged_field(SUBSCRIPTIONS.number, <_>::default())
+}
+
 impl From<DescribedGroup> for Group {
     fn from(found: DescribedGroup) -> Self {
+        let subscriptions = found.members.iter().map(|it| subscribed(&it.member_metadata));
+        let subscriptions = subscriptions.collect::<Option<Vec<_>>>();
         let members = found.members.into_iter().map(|member| Member {
             id: member.member_id.to_string(),
             instance: member.group_instance_id.map(|instance| instance.to_string()),
@@ -141,6 +150,7 @@ impl From<DescribedGroup> for Group {
             protocol_type: found.protocol_type.to_string(),
             state: found.group_state.to_string(),
             protocol: found.protocol_data.to_string(),
+            subscribed: subscriptions.map(|all| all.into_iter().flatten().collect()),
             members: members.collect(),
             ..Self::default()
         }
@@ -333,7 +343,7 @@ impl Cluster {
     }
 
     fn describe_classic(&mut self, id: &str) -> Result<Option<Group>, CliError> {
-        let request = DescribeGroupsRequest::default().with_groups(vec![GroupId(text(id))]);
+        let request = describe_request(vec![GroupId(text(id))]);
         let code = |answer: &DescribeGroupsResponse| {
             answer.groups.first().map_or(0, |group| group.error_code)
         };

@@ -2,15 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kafka_protocol::messages::{ConsumerGroupDescribeRequest, DescribeGroupsRequest};
+use kafka_protocol::messages::ConsumerGroupDescribeRequest;
 
+use super::groups::describe_request;
 use super::{Cluster, Group, Listed, Place, SHARE};
 use crate::client::ClientError;
 use crate::error::CliError;
 
 type Held = BTreeMap<String, BTreeSet<String>>;
 
-/// A classic group shows neither subscriptions nor assignments in these states.
+/// A classic group shows no assignments in these states, and Kafka shows no subscriptions either.
 const REBALANCING: [&str; 2] = ["PreparingRebalance", "CompletingRebalance"];
 
 impl Listed {
@@ -53,7 +54,8 @@ impl Group {
         let places = self.members.iter().flat_map(|member| {
             member.partitions.iter().chain(member.target.iter().flat_map(|(_, places)| places))
         });
-        (!is_hidden).then(|| places.map(|(topic, _)| topic.clone()).collect())
+        let held = || Some(places.map(|(topic, _)| topic.clone()).collect());
+        if is_hidden { self.subscribed.clone() } else { held() }
     }
 }
 
@@ -90,8 +92,7 @@ impl Cluster {
             }
             for (address, ids) in self.coordinators_of(&ids)? {
                 let found: Vec<Group> = if kind == "classic" {
-                    let request = DescribeGroupsRequest::default().with_groups(ids);
-                    let found = self.call(&address, &request)?.groups.into_iter();
+                    let found = self.call(&address, &describe_request(ids))?.groups.into_iter();
                     found.filter(|it| it.error_code == 0).map(Group::from).collect()
                 } else {
                     let request = ConsumerGroupDescribeRequest::default().with_group_ids(ids);

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Cluster, Listed, Place, SHARE};
 use crate::error::CliError;
+use crate::escape;
 
 pub(super) const GROUPS_PER_REQUEST: usize = 100;
 
@@ -41,8 +42,16 @@ impl Cluster {
                 match known.remove(&group.id).map_or_else(one, Ok) {
                     Ok(mut positions) => {
                         positions.retain(|(topic, _), _| is_wanted(topic));
-                        let held = held.remove(&group.id).unwrap_or_default();
-                        let mut topics = group.consumed_topics(held, positions.keys());
+                        let held = held.remove(&group.id);
+                        if held.is_none() && positions.is_empty() {
+                            let id = escape::line(&group.id);
+                            let text = format!(
+                                "the topics of group {id} are unknown, as during a rebalance"
+                            );
+                            outcome = Err(CliError::Failed(text));
+                        }
+                        let mut topics =
+                            group.consumed_topics(held.unwrap_or_default(), positions.keys());
                         topics.retain(is_wanted);
                         if !(positions.is_empty() && topics.is_empty()) {
                             found.insert(group.id.clone(), Reader { positions, topics });

@@ -50,7 +50,10 @@ impl GroupShard {
             group_instance_id: member.instance_id.clone(),
             client_id: Arc::clone(&member.client_id),
             client_host: Arc::clone(&member.client_host),
-            metadata: if stable { member.metadata(&protocol) } else { Bytes::new() },
+            metadata: match stable {
+                true => member.metadata(&protocol),
+                false => member.protocols.first().map(|it| it.1.clone()).unwrap_or_default(),
+            },
             assignment: if stable { member.assignment.clone() } else { Bytes::new() },
         });
         DescribedGroup {

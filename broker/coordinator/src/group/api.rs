@@ -327,7 +327,7 @@ pub struct DescribedGroup {
     pub protocol_type: Arc<str>,
     /// The chosen protocol; empty unless the group is stable.
     pub protocol: Arc<str>,
-    /// The members; their metadata is empty unless the group is stable.
+    /// The members. Unless the group is stable, each has the metadata of its first protocol.
     pub members: Vec<DescribedMember>,
 }
 
