@@ -49,6 +49,18 @@ fn a_throttled_rebalance_can_be_cancelled_and_resumed() -> Result<()> {
 }
 
 #[test]
+fn a_rebalance_that_skips_a_stopped_broker_is_incomplete() -> Result<()> {
+    let mut rig = Rig::start(3, &[]);
+    rig.create(&[&[1, 3], &[2, 3]], &[])?;
+    rig.cluster.node(3).stop();
+    eventually(|| {
+        let (code, _, said) = rig.outcome(&format!("cluster rebalance {ANY_DISK} --execute"))?;
+        ensure!(code == Some(4) && said.contains("broker 3 were not balanced"), "{said}");
+        Ok(())
+    })
+}
+
+#[test]
 fn a_rebalance_says_when_no_move_fits() -> Result<()> {
     let mut rig = Rig::start(3, &[("kelda.scrub.bytes.per.second", "0")]);
     rig.router().create("large", &[&[1]], &[("retention.ms", "-1")])?;

@@ -16,6 +16,7 @@ mod throttle;
 mod voters;
 
 use clap::{Args, Subcommand, value_parser};
+use kelda_balance::State;
 use kelda_client::CliError;
 use kelda_client::connect::ConnectArgs;
 
@@ -96,7 +97,14 @@ impl Rebalance {
                 }
             }
             if !self.mode.consent().is_dry_run() {
-                mover.execute(proposal, report)?;
+                let cluster = mover.execute(proposal, report)?.snapshot.cluster;
+                let holds = |id| cluster.partitions.values().any(|it| it.replicas.contains(id));
+                let mut down = cluster.brokers.iter().filter(|it| it.1.state == State::Down);
+                if let Some((id, _)) = down.find(|it| holds(it.0)) {
+                    return Err(CliError::Incomplete(format!(
+                        "the partitions of broker {id} were not balanced, because it is down"
+                    )));
+                }
             } else if !proposal.is_empty() {
                 report.note("Add --execute to carry out this plan.");
             }

@@ -381,16 +381,18 @@ impl Delete {
                 false => schema_deletion(registry, subject, *version, *permanent),
             }
         })?;
-        if consent == Consent::Given {
-            // A script gets no preview. The deletion itself reports what is wrong.
-            versions = self.planned(registry).unwrap_or_default();
-        }
         if acts {
-            let deleted = registry.delete(subject, *version, *permanent).or_else(|error| {
+            // A script gets no preview. The deletion itself reports what is wrong.
+            let planned =
+                if consent == Consent::Given { self.planned(registry) } else { Ok(versions) };
+            versions = registry.delete(subject, *version, *permanent).or_else(|error| {
                 self.refused(error.code(), || explain(registry, subject, error))
             })?;
-            self.check_gone(registry, versions.iter().rfind(|it| !deleted.contains(it)))?;
-            versions = deleted;
+            let planned = planned.map_err(|error| {
+                let count = counted(versions.len(), "version");
+                CliError::Incomplete(format!("deleted {count}, but others may remain: {error}"))
+            })?;
+            self.check_gone(registry, planned.iter().rfind(|it| !versions.contains(it)))?;
         }
         if json {
             say!("{}", json!({"subject": subject, "versions": versions, "permanent": permanent}));
