@@ -10,6 +10,7 @@ use kafka_protocol::messages::BrokerHeartbeatRequest;
 use protocol_compat::ids::{BrokerEpoch, BrokerId, DirectoryId, Uuid};
 use protocol_compat::private_tags;
 
+use self::Cause::*;
 use crate::image::MetadataImage;
 use crate::maintenance::{demotion, is_in_maintenance};
 
@@ -23,6 +24,8 @@ const FULL_DIRECTORIES: i32 = private_tags::FULL_DIRECTORIES.number;
 pub enum Cause {
     /// It copies a replica, which delays its other partitions.
     CatchingUp,
+    /// As a leader, it has just lost a fetcher's connection, or its response is late.
+    Missed,
     /// A reassignment removes the replica.
     Removing,
     /// It waits for a safe stop.
@@ -49,27 +52,11 @@ pub enum Cause {
     Dead,
 }
 
-impl Cause {
-    /// The position of a cause is its number in messages, so new causes go last.
-    pub(crate) const ALL: [Self; 13] = [
-        Self::Unreachable,
-        Self::Slow,
-        Self::Full,
-        Self::Stopping,
-        Self::Stale,
-        Self::CatchingUp,
-        Self::Removing,
-        Self::Reconnecting,
-        Self::Maintenance,
-        Self::Demoted,
-        Self::LowSpace,
-        Self::Silent,
-        Self::Dead,
-    ];
+/// The causes that messages carry. The position of each is its number, so new ones go last.
+const REPORTED: [Cause; 7] = [Unreachable, Slow, Full, Stopping, Stale, LowSpace, Dead];
 
-    fn number(self) -> u8 {
-        (0..).zip(Self::ALL).find(|it| it.1 == self).map_or(u8::MAX, |it| it.0)
-    }
+fn number(cause: Cause) -> u8 {
+    (0..).zip(REPORTED).find(|it| it.1 == cause).map_or(u8::MAX, |it| it.0)
 }
 
 /// Where a fact holds.
@@ -99,9 +86,9 @@ impl Facts {
     pub fn with_metadata(mut self, image: &MetadataImage) -> Self {
         for broker in image.brokers() {
             let causes = [
-                is_in_maintenance(image, broker.id).then_some(Cause::Maintenance),
-                demotion(image, broker.id).map(|_| Cause::Demoted),
-                (!broker.is_active()).then_some(Cause::Dead),
+                is_in_maintenance(image, broker.id).then_some(Maintenance),
+                demotion(image, broker.id).map(|_| Demoted),
+                (!broker.is_active()).then_some(Dead),
             ];
             self.0.extend(causes.into_iter().flatten().map(|it| (broker.id, it, Scope::Broker)));
         }
@@ -125,14 +112,14 @@ impl Facts {
     /// Adds the table to the tagged fields of a response, unless it is empty.
     pub(crate) fn attach(&self, tags: &mut BTreeMap<i32, Bytes>) {
         let mut field = Vec::new();
-        for (id, cause, scope) in &self.0 {
+        for (id, cause, scope) in self.0.iter().filter(|it| REPORTED.contains(&it.1)) {
             let (witness, directory) = match *scope {
                 Scope::Broker => (-1, Uuid::nil()),
                 Scope::Directory(directory) => (-1, directory.0),
                 Scope::SeenBy(witness) => (witness.0, Uuid::nil()),
             };
             field.put_i32(id.0);
-            field.put_u8(cause.number());
+            field.put_u8(number(*cause));
             field.put_i32(witness);
             field.put_u128(directory.as_u128());
         }
@@ -143,7 +130,7 @@ impl Facts {
     #[must_use]
     pub fn read(tags: &BTreeMap<i32, Bytes>) -> Self {
         let read = |mut bytes: &[u8]| {
-            let (id, cause) = (bytes.get_i32(), Cause::ALL.get(usize::from(bytes.get_u8()))?);
+            let (id, cause) = (bytes.get_i32(), REPORTED.get(usize::from(bytes.get_u8()))?);
             let scope = match (bytes.get_i32(), bytes.get_u128()) {
                 (-1, 0) => Scope::Broker,
                 (-1, directory) => Scope::Directory(DirectoryId(Uuid::from_u128(directory))),
@@ -159,16 +146,14 @@ impl Facts {
         let (sender, tags) = (BrokerId(request.broker_id.0), &request.unknown_tagged_fields);
         let directory = |mut id: &[u8]| DirectoryId(Uuid::from_u128(id.get_u128()));
         let low = || entries(tags, FULL_DIRECTORIES, 16).map(directory).map(Scope::Directory);
-        let mut facts = Vec::from_iter(low().map(|scope| (sender, Cause::LowSpace, scope)));
+        let mut facts = Vec::from_iter(low().map(|scope| (sender, LowSpace, scope)));
         for mut bytes in entries(tags, ACCUSATIONS, 13) {
             let (id, epoch) = (BrokerId(bytes.get_i32()), BrokerEpoch(bytes.get_i64()));
             let is_current = image.broker(id).is_some_and(|it| it.epoch == epoch);
-            match Cause::ALL.get(usize::from(bytes.get_u8())).filter(|_| is_current) {
-                Some(Cause::Full) => facts.extend(low().map(|scope| (id, Cause::Full, scope))),
-                Some(&it @ (Cause::Stopping | Cause::Stale)) => facts.push((id, it, Scope::Broker)),
-                Some(&it @ (Cause::Unreachable | Cause::Slow)) => {
-                    facts.push((id, it, Scope::SeenBy(sender)));
-                }
+            match REPORTED.get(usize::from(bytes.get_u8())).filter(|_| is_current) {
+                Some(Full) => facts.extend(low().map(|scope| (id, Full, scope))),
+                Some(&it @ (Stopping | Stale)) => facts.push((id, it, Scope::Broker)),
+                Some(&it @ (Unreachable | Slow)) => facts.push((id, it, Scope::SeenBy(sender))),
                 _ => {}
             }
         }
@@ -179,10 +164,10 @@ impl Facts {
 /// Adds a broker's observations and its log directories with low space to its heartbeat.
 pub fn report(request: &mut BrokerHeartbeatRequest, observed: &[Observation], low: &[DirectoryId]) {
     let mut accusations = Vec::new();
-    for (id, epoch, cause) in observed {
+    for (id, epoch, cause) in observed.iter().filter(|it| REPORTED.contains(&it.2)) {
         accusations.put_i32(id.0);
         accusations.put_i64(epoch.0);
-        accusations.put_u8(cause.number());
+        accusations.put_u8(number(*cause));
     }
     let directories = Vec::from_iter(low.iter().flat_map(|id| id.0.into_bytes()));
     let fields = [(ACCUSATIONS, accusations), (FULL_DIRECTORIES, directories)];
@@ -202,8 +187,7 @@ mod tests {
     #[test]
     fn the_table_is_read_as_it_was_written() {
         let scopes = [Scope::Broker, Scope::Directory(directory(1)), Scope::SeenBy(BrokerId(0))];
-        let all =
-            Cause::ALL.into_iter().flat_map(|it| scopes.map(|scope| (BrokerId(7), it, scope)));
+        let all = REPORTED.into_iter().flat_map(|it| scopes.map(|scope| (BrokerId(7), it, scope)));
         let (facts, mut tags) = (Facts(all.collect()), BTreeMap::new());
         facts.attach(&mut tags);
         assert_eq!(Facts::read(&tags), facts);
@@ -213,7 +197,7 @@ mod tests {
     fn a_heartbeat_reports_only_the_registered_incarnations() {
         let ([one, two], mut bed) = ([1, 2].map(BrokerId), Bed::new());
         bed.brokers(&[1, 2]);
-        let observed = [(two, 0, Cause::Slow), (two, 9, Cause::Unreachable), (one, 0, Cause::Full)];
+        let observed = [(two, 0, Slow), (two, 9, Unreachable), (one, 0, Full)];
         let mut request = BrokerHeartbeatRequest::default().with_broker_id(1.into());
         report(&mut request, &observed.map(|it| (it.0, BrokerEpoch(it.1), it.2)), &[directory(1)]);
         // Release 0.5.0 reads these bytes.
@@ -222,11 +206,7 @@ mod tests {
         let disk = Scope::Directory(directory(1));
         assert_eq!(
             Facts::of_heartbeat(&request, bed.image()).0,
-            [
-                (one, Cause::LowSpace, disk),
-                (two, Cause::Slow, Scope::SeenBy(one)),
-                (one, Cause::Full, disk)
-            ]
+            [(one, LowSpace, disk), (two, Slow, Scope::SeenBy(one)), (one, Full, disk)]
         );
     }
 }

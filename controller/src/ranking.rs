@@ -2,10 +2,14 @@
 //!
 //! Elections, ISR changes, safe stops, maintenance mode and the balancer all decide by this ranking.
 
+use std::collections::BTreeSet;
+use std::sync::LazyLock;
+
 use protocol_compat::ids::{BrokerId, DirectoryId};
 use storage::mutation::Safeguard;
 
-use crate::facts::{Cause, Facts, Scope};
+use crate::facts::Cause::{self, *};
+use crate::facts::{Facts, Scope};
 use crate::image::topics::{is_awaited, is_directory};
 use crate::image::{MetadataImage, PartitionImage};
 use crate::racks::{MinRacks, Zone};
@@ -27,13 +31,13 @@ impl Cause {
     fn ranks(self) -> (Rank, Rank) {
         use Rank::{Can, Cannot, HadBetterNot};
         match self {
-            Self::CatchingUp | Self::Reconnecting => (Can, Can),
-            Self::Removing | Self::Stopping | Self::Slow => (Can, HadBetterNot),
-            Self::Maintenance => (HadBetterNot, HadBetterNot),
-            Self::Demoted => (HadBetterNot, Can),
-            Self::LowSpace => (Cannot, HadBetterNot),
-            Self::Unreachable => (Cannot, Can),
-            Self::Full | Self::Silent | Self::Stale | Self::Dead => (Cannot, Cannot),
+            CatchingUp | Missed | Reconnecting => (Can, Can),
+            Removing | Stopping | Slow => (Can, HadBetterNot),
+            Maintenance => (HadBetterNot, HadBetterNot),
+            Demoted => (HadBetterNot, Can),
+            LowSpace => (Cannot, HadBetterNot),
+            Unreachable => (Cannot, Can),
+            Full | Silent | Stale | Dead => (Cannot, Cannot),
         }
     }
 }
@@ -65,9 +69,8 @@ impl Minimum {
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 struct Replica {
-    /// A bit for each [`Cause`], so that the most severe one decides a comparison.
-    causes: u16,
-    /// The position of its last fact in the table.
+    causes: BTreeSet<Cause>,
+    /// Its position among the brokers that have just started.
     position: usize,
     is_awaited: bool,
     is_in_other_rack: bool,
@@ -76,24 +79,12 @@ struct Replica {
 }
 
 impl Replica {
-    fn add(&mut self, cause: Cause) {
-        self.causes |= 1 << cause as u16;
-    }
-
-    fn has(&self, cause: Cause) -> bool {
-        self.causes & 1 << cause as u16 != 0
-    }
-
-    fn causes(&self) -> impl Iterator<Item = Cause> {
-        Cause::ALL.into_iter().filter(|it| self.has(*it))
-    }
-
     fn rank_as_member(&self) -> Rank {
-        self.causes().map(|it| it.ranks().1).max().unwrap_or_default()
+        self.causes.iter().map(|it| it.ranks().1).max().unwrap_or_default()
     }
 
     fn is_leaving(&self) -> bool {
-        [Cause::Removing, Cause::Stopping, Cause::Maintenance].iter().any(|it| self.has(*it))
+        self.causes.iter().any(|it| [Removing, Stopping, Maintenance].contains(it))
     }
 }
 
@@ -113,7 +104,8 @@ struct Standing {
 pub struct Ranking {
     replicas: Vec<(BrokerId, Replica)>,
     leader: Option<BrokerId>,
-    minimum: Minimum,
+    /// What the partition's ISR needs.
+    pub minimum: Minimum,
 }
 
 impl Ranking {
@@ -124,27 +116,22 @@ impl Ranking {
         leader: Option<BrokerId>,
         minimum: Minimum,
     ) -> Self {
+        let is_replica = |id| replicas.clone().any(|it| it.0 == id);
         let rank = |(id, directory): (BrokerId, Option<DirectoryId>)| {
-            let (mut replica, directory) =
-                (Replica::default(), directory.filter(|it| is_directory(*it)));
-            for (position, &(_, cause, scope)) in
-                facts.0.iter().enumerate().filter(|it| it.1.0 == id)
-            {
+            let directory = directory.filter(|it| is_directory(*it));
+            let mut replica = Replica::default();
+            for &(_, cause, scope) in facts.0.iter().filter(|it| it.0 == id) {
                 match scope {
-                    Scope::SeenBy(witness) if cause == Cause::Unreachable => {
-                        replica
-                            .missed_by
-                            .extend(replicas.clone().map(|it| it.0).find(|it| *it == witness));
+                    Scope::SeenBy(witness) if cause == Unreachable => {
+                        replica.missed_by.extend(is_replica(witness).then_some(witness));
                     }
                     Scope::SeenBy(witness) if Some(witness) != leader => {}
                     Scope::Directory(other) if directory.is_some_and(|it| it != other) => {}
-                    _ => {
-                        replica.add(cause);
-                        replica.position = position;
-                    }
+                    _ => _ = replica.causes.insert(cause),
                 }
             }
-            (id, replica)
+            let position = facts.0.iter().position(|it| (it.0, it.1) == (id, Reconnecting));
+            (id, Replica { position: position.unwrap_or(0), ..replica })
         };
         Self { replicas: replicas.clone().map(rank).collect(), leader, minimum }
     }
@@ -157,9 +144,7 @@ impl Ranking {
         let mut ranking = Self::new(facts, replicas, partition.leader, minimum);
         for (id, replica) in &mut ranking.replicas {
             replica.is_awaited = is_awaited(*id, adding, removing);
-            if removing.contains(id) {
-                replica.add(Cause::Removing);
-            }
+            replica.causes.extend(removing.contains(id).then_some(Removing));
         }
         ranking
     }
@@ -175,20 +160,14 @@ impl Ranking {
     }
 
     fn get(&self, id: BrokerId) -> &Replica {
-        static UNKNOWN: Replica = Replica {
-            causes: 0,
-            position: 0,
-            is_awaited: false,
-            is_in_other_rack: false,
-            missed_by: Vec::new(),
-        };
-        self.replicas.iter().find(|it| it.0 == id).map_or(&UNKNOWN, |it| &it.1)
+        static UNKNOWN: LazyLock<Replica> = LazyLock::new(Replica::default);
+        self.replicas.iter().find(|it| it.0 == id).map_or(&*UNKNOWN, |it| &it.1)
     }
 
     /// Whether a replica has this cause.
     #[must_use]
     pub fn has(&self, id: BrokerId, cause: Cause) -> bool {
-        self.get(id).has(cause)
+        self.get(id).causes.contains(&cause)
     }
 
     /// A replica's rank as a member of the ISR.
@@ -199,12 +178,6 @@ impl Ranking {
 
     fn is_linked(&self, a: BrokerId, b: BrokerId) -> bool {
         !self.get(a).missed_by.contains(&b) && !self.get(b).missed_by.contains(&a)
-    }
-
-    /// Whether an ISR of these members commits records.
-    #[must_use]
-    pub fn suffice(&self, members: &[BrokerId]) -> bool {
-        self.minimum.is_met_by(members.iter().copied())
     }
 
     /// Those of `ids` that could acknowledge records, whichever of them leads.
@@ -221,15 +194,14 @@ impl Ranking {
     /// Whether a replica outside the ISR is there only because of the leader, and so joins on need.
     #[must_use]
     pub fn joins_on_need(&self, id: BrokerId) -> bool {
-        self.has(id, Cause::Slow) || self.leader.is_some_and(|leader| !self.is_linked(id, leader))
+        self.has(id, Slow) || self.leader.is_some_and(|leader| !self.is_linked(id, leader))
     }
 
     /// Whether the leader does without a follower, if these replicas are in sync.
     #[must_use]
     pub fn excludes(&self, id: BrokerId, in_sync: &[BrokerId]) -> bool {
-        let own = self.get(id);
-        let cannot_serve = own.has(Cause::Silent) || own.has(Cause::Full);
-        if Some(id) == self.leader || !cannot_serve && (!own.has(Cause::Slow) || own.is_awaited) {
+        let (own, cannot_serve) = (self.get(id), self.has(id, Silent) || self.has(id, Full));
+        if Some(id) == self.leader || !cannot_serve && (!self.has(id, Slow) || own.is_awaited) {
             return false;
         }
         // A need can rely on replicas that had better not serve. A preference cannot.
@@ -239,7 +211,7 @@ impl Ranking {
         };
         let others = in_sync.iter().copied().filter(|it| *it != id && counts(*it));
         // A slow link can look like silence, and a distant replica may be intended.
-        let is_certain = own.has(Cause::Full)
+        let is_certain = self.has(id, Full)
             || cannot_serve && !self.leader.is_some_and(|it| self.is_linked(id, it));
         let keeps_copies = others.clone().count() > 1
             && (!own.is_in_other_rack || others.clone().any(|it| self.get(it).is_in_other_rack));
@@ -248,72 +220,45 @@ impl Ranking {
 
     /// Whether a fenced replica would let writes resume, or let a stop or a reassignment end.
     pub(crate) fn needs(&self, id: BrokerId) -> bool {
-        let staying = self.replicas.iter().filter(|it| {
-            it.0 == id
-                || it.1.rank_as_member() != Rank::Cannot
-                    && !it.1.is_leaving()
-                    && !it.1.has(Cause::LowSpace)
-        });
-        let with = staying.map(|it| it.0);
+        let stays = |it: &Replica| {
+            it.rank_as_member() != Rank::Cannot
+                && !it.is_leaving()
+                && !it.causes.contains(&LowSpace)
+        };
+        let others = self.replicas.iter().filter(|it| stays(&it.1)).map(|it| it.0);
         self.get(id).is_awaited
-            || !self.minimum.is_met_by(with.clone().filter(|it| *it != id))
-                && self.minimum.is_met_by(with)
+            || !self.minimum.is_met_by(others.clone()) && self.minimum.is_met_by(others.chain([id]))
     }
 
     fn standing(&self, id: BrokerId) -> Standing {
         let own = self.get(id);
         // An absent first replica stays the goal of a preferred election, which then fails as in Kafka.
-        let rank = own
-            .causes()
-            .filter(|it| *it < Cause::Stale)
-            .map(|it| it.ranks().0)
-            .max()
-            .unwrap_or_default();
-        let mut standing = Standing {
-            is_stranded: own.has(Cause::Unreachable),
-            rejects_writes: rank == Rank::Cannot,
-            blocks_change: false,
-            rank,
-        };
-        if self.replicas.iter().any(|it| !it.1.missed_by.is_empty())
-            && !Safeguard::LinkedLeaders.is_disabled()
-        {
-            let members = self.replicas.iter().filter(|(other, it)| {
-                !own.missed_by.contains(other) && it.rank_as_member() != Rank::Cannot
-            });
-            let (all, staying) = (
-                members.clone().map(|it| it.0),
-                members.filter(|it| !it.1.is_leaving()).map(|it| it.0),
-            );
-            standing.is_stranded |= !own.missed_by.is_empty()
-                && (all.clone().count() < 2 || !self.minimum.is_met_by(all));
-            standing.blocks_change = own.is_leaving()
-                || !self.minimum.is_met_by(staying)
-                || own.missed_by.iter().any(|it| self.get(*it).is_awaited);
-        }
-        standing
+        let rank = own.causes.range(..Stale).map(|it| it.ranks().0).max().unwrap_or_default();
+        let has_dead_link = self.replicas.iter().any(|it| !it.1.missed_by.is_empty())
+            && !Safeguard::LinkedLeaders.is_disabled();
+        let members = self.replicas.iter().filter(|(other, it)| {
+            !own.missed_by.contains(other) && it.rank_as_member() != Rank::Cannot
+        });
+        let all = members.clone().map(|it| it.0);
+        let staying = members.filter(|it| !it.1.is_leaving()).map(|it| it.0);
+        let is_missed = has_dead_link && !own.missed_by.is_empty();
+        let is_stranded = self.has(id, Unreachable)
+            || is_missed && (all.clone().count() < 2 || !self.minimum.is_met_by(all));
+        let is_missed_by_awaited = own.missed_by.iter().any(|it| self.get(*it).is_awaited);
+        let blocks_change = has_dead_link
+            && (own.is_leaving() || is_missed_by_awaited || !self.minimum.is_met_by(staying));
+        Standing { is_stranded, rejects_writes: rank == Rank::Cannot, blocks_change, rank }
     }
 
-    /// Only a failover avoids a broker that has just started. Otherwise the operator's order holds.
-    fn key(&self, id: BrokerId, is_failover: bool) -> (Standing, usize, u16, usize) {
-        let own = self.get(id);
-        let counts = is_failover && own.has(Cause::Reconnecting);
-        let ignored = u16::from(!counts) << Cause::Reconnecting as u16;
-        (
-            self.standing(id),
-            own.missed_by.len(),
-            own.causes & !ignored,
-            if counts { own.position } else { 0 },
-        )
+    /// The most severe cause that two replicas do not share decides between equal standings.
+    fn key(&self, id: BrokerId) -> impl Ord {
+        let Replica { causes, missed_by, position, .. } = self.get(id);
+        (self.standing(id), missed_by.len(), Vec::from_iter(causes.iter().rev()), *position)
     }
 
     /// The candidate that should replace a leader which cannot go on.
-    pub fn successor(
-        &self,
-        candidates: impl Iterator<Item = BrokerId>,
-        is_failover: bool,
-    ) -> Option<BrokerId> {
-        candidates.min_by_key(|id| self.key(*id, is_failover))
+    pub fn successor(&self, candidates: impl Iterator<Item = BrokerId>) -> Option<BrokerId> {
+        candidates.min_by_key(|id| self.key(*id))
     }
 
     /// The goal of a preferred election: the first replica, unless another stands better.
@@ -321,7 +266,7 @@ impl Ranking {
         let first = self.replicas.first()?.0;
         let candidates = self.replicas.iter().map(|it| it.0).filter(|id| can_lead(*id));
         let best = candidates.min_by_key(|&id| {
-            (self.standing(id), id != first, Some(id) != self.leader, self.key(id, false))
+            (self.standing(id), id != first, Some(id) != self.leader, self.key(id))
         });
         let is_first_avoided =
             self.standing(first) > best.map(|it| self.standing(it)).unwrap_or_default();
@@ -333,7 +278,7 @@ impl Ranking {
     pub(crate) fn yields_to(&self, id: BrokerId) -> bool {
         self.leader.is_some_and(|leader| {
             let (old, new) = (self.standing(leader), self.standing(id));
-            new < old || new == old && id != leader && self.has(leader, Cause::LowSpace)
+            new < old || new == old && id != leader && self.has(leader, LowSpace)
         })
     }
 }

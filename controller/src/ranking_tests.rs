@@ -1,9 +1,5 @@
 //! The ranking of three replicas under each kind of fact.
 
-use Cause::{
-    Dead, Demoted, Full, LowSpace, Maintenance, Reconnecting, Silent, Slow, Stale, Stopping,
-};
-
 use super::*;
 
 fn ids(ids: &[i32]) -> Vec<BrokerId> {
@@ -13,7 +9,7 @@ fn ids(ids: &[i32]) -> Vec<BrokerId> {
 /// Replicas 1 to 3, of which the first leads. Neither end of a dead link reaches the other.
 fn ranking(min_isr: usize, causes: &[(i32, Cause)], dead_links: &[(i32, i32)]) -> Ranking {
     let links = dead_links.iter().flat_map(|&(a, b)| [(a, b), (b, a)]);
-    let links = links.map(|(a, b)| (BrokerId(a), Cause::Unreachable, Scope::SeenBy(BrokerId(b))));
+    let links = links.map(|(a, b)| (BrokerId(a), Unreachable, Scope::SeenBy(BrokerId(b))));
     let causes = causes.iter().map(|&(id, cause)| (BrokerId(id), cause, Scope::Broker));
     let minimum = Minimum { replicas: min_isr, ..Minimum::default() };
     let replicas = (1..=3).map(|id| (BrokerId(id), None));
@@ -27,7 +23,7 @@ fn a_slow_follower_is_excluded_only_while_the_others_can_serve_and_stay() {
         ranking(min_isr, &causes, &[]).excludes(BrokerId(3), &ids(&[1, 2, 3]))
     };
     assert!(excludes(2, None) && excludes(2, Some((2, Demoted))) && !excludes(3, None));
-    for cause in [Stopping, Maintenance, Cause::Removing, LowSpace, Full, Silent, Dead] {
+    for cause in [Stopping, Maintenance, Removing, LowSpace, Full, Silent, Dead] {
         assert!(!excludes(1, Some((2, cause))) && !excludes(1, Some((1, cause))), "{cause:?}");
     }
 }
@@ -63,7 +59,6 @@ fn a_leader_yields_only_to_a_replica_that_stands_better() {
     for (min_isr, causes, links, expected) in [
         (2, &[(1, Stopping)][..], &[][..], None),
         (2, &[(1, Maintenance), (2, Slow)], &[], Some(3)),
-        (2, &[(1, Maintenance), (2, Reconnecting)], &[], Some(2)),
         (2, &[(1, Demoted), (2, Maintenance), (3, Maintenance)], &[], None),
         (1, &[(1, LowSpace), (2, Maintenance), (3, LowSpace)], &[], Some(2)),
         (2, &[], &[(1, 2)], None),
@@ -88,7 +83,7 @@ fn the_mildest_cause_and_then_the_earliest_fact_chooses_a_successor() {
         (&[(2, Demoted), (3, Maintenance)], 3),
         (&[(2, LowSpace), (3, Demoted)], 3),
     ] {
-        let found = ranking(2, causes, &[]).successor(ids(&[2, 3]).into_iter(), true);
+        let found = ranking(2, causes, &[]).successor(ids(&[2, 3]).into_iter());
         assert_eq!(found, Some(BrokerId(expected)), "{causes:?}");
     }
 }

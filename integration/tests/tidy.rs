@@ -197,7 +197,7 @@ const FIELDS: [(&str, &str, &str); 2] = [
         "Shared",
         "config cluster_id placement mailboxes pool controller fs directories unsynced_topics \
          cleaner connections sockets quotas throttles telemetry applied listening state contact \
-         laggards dead_letters rejoin is_reported_fenced refused metrics incarnation broker_epoch registered queues tasks \
+         laggards dead_letters rejoin refused metrics incarnation broker_epoch registered queues tasks \
          deleted authorizer owners assignments \
          security replicas progress history clock memory costs remote_storage schemas sources",
     ),

@@ -30,20 +30,20 @@ pub fn handover(
     };
     let mut handover = Handover::default();
     for (place, partition) in cluster.partitions.iter().filter(|it| it.1.isr.contains(&id)) {
-        let (minimum, leads) = (minimum(&place.0, partition), partition.leader == Some(id));
-        let (needed, replicas) =
-            (minimum.replicas, partition.replicas.iter().map(|it| (BrokerId(*it), None)));
+        let minimum = minimum(&place.0, partition);
+        let replicas = partition.replicas.iter().map(|it| (BrokerId(*it), None));
         let ranking = Ranking::new(facts, replicas, partition.leader.map(BrokerId), minimum);
         let others = partition.replicas.iter().copied().filter(stays).map(BrokerId);
         let isr = ranking.serving(
             others.filter(|it| partition.isr.contains(&it.0) || ranking.joins_on_need(*it)),
         );
-        if !isr.is_empty() && leads {
+        if !isr.is_empty() && partition.leader == Some(id) {
             handover.elections.push(place.clone());
         }
+        let needed = ranking.minimum.replicas;
         let obstacle = match isr.len() {
             0 => Obstacle::SoleReplica,
-            _ if ranking.suffice(&isr) => continue,
+            _ if ranking.minimum.is_met_by(isr.iter().copied()) => continue,
             remaining if remaining < needed => Obstacle::BelowMinIsr { remaining, needed },
             _ => Obstacle::BelowMinRacks,
         };

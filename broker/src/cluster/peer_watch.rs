@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,22 +11,19 @@ use controller::facts::Cause;
 use controller::image::BrokerRegistration;
 use controller::maintenance::demotion;
 use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
+use futures_util::stream::{self, FuturesUnordered};
 use kafka_protocol::messages::{MetadataRequest, MetadataResponse};
 use kafka_protocol::protocol::Request;
 use kelda_config::topic::is_self_healing;
 use protocol_compat::ids::BrokerId;
 use protocol_compat::private_tags;
 use storage::mutation::Safeguard;
-use tokio::time::timeout;
 
 use crate::core::shared::{BrokerState, Shared};
 use crate::health::laggards::RENEWED_WITHIN;
 use crate::net::dial::Destination;
-use crate::net::link::Link;
 use crate::net::probe;
 use crate::runtime::clock::monotonic;
-use crate::runtime::peers::{DialError, Node};
 use crate::runtime::tasks;
 
 const STEP: Duration = Duration::from_millis(250);
@@ -54,58 +50,39 @@ fn proves_fencing(response: &MetadataResponse, me: BrokerId, own_offset: i64) ->
         && response.brokers.iter().all(|it| it.node_id.0 != me.0)
 }
 
+/// Judges the delays of followers, and connects to each doubted broker. Nobody else would connect
+/// to a demoted broker, so it is probed until its demotion ends.
 pub(super) async fn run(shared: Arc<Shared>) {
     if shared.config.is_alone {
         return tasks::retire();
     }
-    tokio::join!(watch(&shared), check_fencing(&shared));
-}
-
-/// Judges the delays of followers, and connects to each doubted broker. Nobody else would connect
-/// to a demoted broker, so it is probed until its demotion ends.
-async fn watch(shared: &Shared) {
     let (peers, me) = (shared.peers(), shared.node_id());
     let (mut probes, mut probed) = (FuturesUnordered::new(), BTreeSet::new());
     loop {
         let image = shared.controller.image();
         let is_enabled = is_self_healing(&shared.config, image.configs());
-        if !is_enabled {
-            peers.forget();
-        }
         let slow = shared.laggards.judge(is_enabled, &peers.facts(&image, me), monotonic());
         if let Some(broker) = slow.and_then(|id| image.broker(id)) {
             peers.observe(broker, Cause::Slow, RENEWED_WITHIN);
         }
-        let misses_controller =
-            shared.is_controller_late() && shared.state.get() == BrokerState::Running;
-        let others = || image.brokers().filter(|it| it.id != me);
-        for broker in others() {
+        for broker in image.brokers().filter(|it| it.id != me) {
             let is_doubted = peers.is_doubted(broker.id) || demotion(&image, broker.id).is_some();
-            if (misses_controller || is_enabled && is_doubted && broker.is_active())
-                && probed.insert(broker.id)
-            {
-                probes.push(probe(shared, broker.clone()));
+            let is_due =
+                misses_controller(&shared) || is_enabled && is_doubted && broker.is_active();
+            if is_due && probed.insert(broker.id) {
+                probes.push(probe(&shared, broker.clone()));
             }
         }
-        let mut step = std::pin::pin!(tasks::pause(STEP));
-        loop {
-            let failing = if misses_controller { peers.failing() } else { Vec::new() };
-            let is_dead = |id| {
-                failing
-                    .iter()
-                    .any(|it| it.node == Node::Broker(id) && it.cause == DialError::Refused)
-            };
-            shared
-                .contact
-                .is_last_broker
-                .store(others().all(|it| is_dead(it.id)), Ordering::Relaxed);
-            tokio::select! {
-                biased;
-                () = &mut step => break,
-                Some(id) = probes.next() => probed.remove(&id),
-            };
+        let mut ended =
+            probes.by_ref().chain(stream::pending()).take_until(Box::pin(tasks::pause(STEP)));
+        while let Some(id) = ended.next().await {
+            probed.remove(&id);
         }
     }
+}
+
+fn misses_controller(shared: &Shared) -> bool {
+    shared.is_controller_late() && shared.state.get() == BrokerState::Running
 }
 
 async fn probe(shared: &Shared, broker: BrokerRegistration) -> BrokerId {
@@ -114,6 +91,7 @@ async fn probe(shared: &Shared, broker: BrokerRegistration) -> BrokerId {
     };
     if probe::log_in(&shared.security.to_brokers, &to).await.is_ok() {
         shared.contact.replicated(monotonic());
+        check_fencing(shared, broker.id, to).await;
     } else if shared.laggards.is_enabled() {
         shared.peers().doubt(broker.id);
         if shared.peers().observe(&broker, Cause::Unreachable, UNREACHABLE_FOR) {
@@ -123,46 +101,25 @@ async fn probe(shared: &Shared, broker: BrokerRegistration) -> BrokerId {
     broker.id
 }
 
-/// A silent controller proves nothing, because all controllers may be down. A peer that no longer
-/// lists this broker proves that others lead its partitions.
-async fn check_fencing(shared: &Shared) {
-    loop {
-        tasks::pause(STEP).await;
-        let is_doubtful = || shared.is_unheard() && shared.state.get() == BrokerState::Running;
-        if !is_doubtful() || Safeguard::StaleBrokers.is_disabled() {
-            continue;
-        }
-        let image = shared.controller.image();
-        let peers = Destination::peers(&shared.config, &shared.cluster_id, &image);
-        if shared.is_stale() {
-            // A peer that reaches this broker tells the controller, which resigns if partitions need that.
-            let request = probe::Request::of_serving(shared.node_id());
-            let requests = peers.map(|(_, to)| request.send(&shared.security.to_brokers, to));
-            let _ = timeout(4 * STEP, futures_util::future::join_all(requests)).await;
-            tasks::pause(STEP).await;
-            continue;
-        }
-        let links = Vec::from_iter(
-            peers.map(|(it, to)| (it.id, probe::link(&shared.security.to_brokers, to))),
-        );
-        let ask_until_fenced = async |(peer, link): &(_, Link)| {
-            let request = MetadataRequest::default().with_topics(Some(Vec::new()));
-            let request = request.with_unknown_tagged_field(OFFSET_TAG, Bytes::new());
-            while is_doubtful() {
-                let response: Option<MetadataResponse> = link.ask(METADATA, &request).await;
-                let offset = shared.controller.image().offset().0;
-                if response.is_some_and(|it| proves_fencing(&it, shared.node_id(), offset)) {
-                    return Some(*peer);
-                }
-                tasks::pause(2 * STEP).await;
+/// Asks a peer for as long as the controller is missed. That silence proves nothing, because all
+/// controllers may be down. A peer that no longer lists this broker proves that others lead.
+async fn check_fencing(shared: &Shared, peer: BrokerId, to: Destination) {
+    let (link, me) = (probe::link(&shared.security.to_brokers, to), shared.node_id());
+    let request = MetadataRequest::default().with_topics(Some(Vec::new()));
+    let request = request.with_unknown_tagged_field(OFFSET_TAG, Bytes::new());
+    while misses_controller(shared)
+        && let Some(response) = link.ask(METADATA, &request).await
+    {
+        shared.contact.replicated(monotonic());
+        let is_fenced = proves_fencing(&response, me, shared.controller.image().offset().0);
+        if is_fenced && shared.is_unheard() && !Safeguard::StaleBrokers.is_disabled() {
+            if shared.peers().report_fenced() {
+                tracing::warn!(%peer, "the active controller is not reachable, and a peer reports this broker as fenced: redirecting clients to other brokers");
             }
-            None
-        };
-        let first = FuturesUnordered::from_iter(links.iter().map(ask_until_fenced)).next().await;
-        if let Some(peer) = first.flatten().filter(|_| is_doubtful()) {
-            shared.is_reported_fenced.store(true, Ordering::Relaxed);
-            tracing::warn!(%peer, "the active controller is not reachable, and a peer reports this broker as fenced: redirecting clients to other brokers");
+            // A peer that reaches this broker tells the controller, which resigns if partitions need that.
+            probe::Request::of_serving(me).send_on(&link, false).await;
         }
+        tasks::pause(STEP).await;
     }
 }
 

@@ -2,7 +2,6 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use controller::facts::{self, Cause, Facts};
@@ -229,10 +228,9 @@ async fn heartbeat(shared: &Shared, offset: i64, want_shut_down: bool) -> Broker
     let answer = shared.controller.ask_within(request, Asked::default(), patience).await;
     if answer.error_code == 0 {
         shared.progress.heartbeats.complete();
-        shared.peers().receive(Facts::read(&answer.unknown_tagged_fields));
+        shared.peers().receive(Facts::read(&answer.unknown_tagged_fields), answer.is_fenced);
         if !answer.is_fenced {
             shared.renew_session(sent);
-            shared.is_reported_fenced.store(false, Ordering::Relaxed);
         }
     }
     answer

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU8, AtomicU64, Ordering};
 use std::time::Instant;
 
 use kelda_config::BrokerConfig;
@@ -105,8 +105,6 @@ pub(crate) struct Contact {
     follower_ms: AtomicU64,
     /// The session timeout of the controller that last renewed the session, or 0.
     session_ms: AtomicU64,
-    /// The port of every other broker refuses connections.
-    pub(crate) is_last_broker: AtomicBool,
 }
 
 impl Default for Contact {
@@ -118,7 +116,6 @@ impl Default for Contact {
             brokers_ms: never(),
             follower_ms: never(),
             session_ms: AtomicU64::new(0),
-            is_last_broker: AtomicBool::new(false),
         }
     }
 }
@@ -126,6 +123,12 @@ impl Default for Contact {
 impl Contact {
     fn ms(&self, now: Instant) -> u64 {
         u64::try_from(now.saturating_duration_since(self.start).as_millis()).unwrap_or(0)
+    }
+
+    /// The time since one of the fields was set.
+    fn age_ms(&self, field: &AtomicU64) -> Option<u64> {
+        let then_ms = Some(field.load(Ordering::Relaxed)).filter(|it| *it != u64::MAX)?;
+        Some(self.ms(monotonic()).saturating_sub(then_ms))
     }
 
     /// Notes a follower's Fetch request.
@@ -188,8 +191,6 @@ pub(crate) struct Shared {
     pub(crate) laggards: Laggards,
     pub(crate) dead_letters: DeadLetters,
     pub(crate) rejoin: Arc<Rejoin>,
-    /// A peer's metadata has fenced this broker since its last heartbeat.
-    pub(crate) is_reported_fenced: AtomicBool,
     pub(crate) refused: RefusedBatches,
     /// What is counted for all cores.
     pub metrics: Metrics,
@@ -294,7 +295,6 @@ impl Shared {
             laggards: Laggards::default(),
             dead_letters: DeadLetters::default(),
             rejoin: Arc::default(),
-            is_reported_fenced: AtomicBool::new(false),
             refused: RefusedBatches::default(),
             metrics: parts.metrics,
             incarnation: Uuid::new_v4(),
@@ -352,7 +352,7 @@ impl Shared {
 
     /// Whether a client had better ask another broker, because that one may lead this broker's partitions.
     pub(crate) fn is_cut_off(&self) -> bool {
-        self.may_be_replaced() && !self.contact.is_last_broker.load(Ordering::Relaxed)
+        self.may_be_replaced() && !self.peers().all_refuse(&self.controller.image(), self.node_id())
     }
 
     /// Whether this broker has lost the controller, and either its peers or its own service too.
@@ -360,16 +360,12 @@ impl Shared {
         self.is_unheard()
             && (self.is_silent(&self.contact.brokers_ms)
                 || self.progress.stall().is_some()
-                || self.is_reported_fenced.load(Ordering::Relaxed))
+                || self.peers().is_reported_fenced())
     }
 
     /// Whether the controller has been silent for half a session.
     pub(crate) fn is_controller_late(&self) -> bool {
-        let age_ms = self
-            .contact
-            .ms(monotonic())
-            .saturating_sub(self.contact.controller_ms.load(Ordering::Relaxed));
-        age_ms >= self.session_timeout_ms() / 2
+        self.contact.age_ms(&self.contact.controller_ms) >= Some(self.session_timeout_ms() / 2)
     }
 
     /// The table of the other brokers.
@@ -379,21 +375,16 @@ impl Shared {
 
     /// Whether the broker reaches a peer with newer metadata, but not the controller.
     pub(crate) fn is_stale(&self) -> bool {
-        self.is_reported_fenced.load(Ordering::Relaxed) && self.is_unheard()
+        self.peers().is_reported_fenced() && self.is_unheard()
     }
 
     /// Whether a follower has sent a Fetch request within this time.
     pub(crate) fn has_heard_follower(&self, within_ms: u64) -> bool {
-        let heard_ms = self.contact.follower_ms.load(Ordering::Relaxed);
-        self.contact.ms(monotonic()).checked_sub(heard_ms).is_some_and(|age| age < within_ms)
+        self.contact.age_ms(&self.contact.follower_ms).is_some_and(|age| age < within_ms)
     }
 
     fn is_silent(&self, since_ms: &AtomicU64) -> bool {
-        if self.config.is_alone {
-            return false;
-        }
-        let now_ms = self.contact.ms(monotonic());
-        now_ms.saturating_sub(since_ms.load(Ordering::Relaxed)) >= self.session_timeout_ms()
+        !self.config.is_alone && self.contact.age_ms(since_ms) >= Some(self.session_timeout_ms())
     }
 
     /// `broker.session.timeout.ms`, or Kafka's default under a Kafka controller if that is longer.

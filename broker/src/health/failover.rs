@@ -6,6 +6,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use controller::facts::Cause;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::core::Core;
@@ -13,8 +14,6 @@ use crate::core::Core;
 const WAIT_MAX: Duration = Duration::from_millis(600);
 /// A killed process closes its connections one by one, so a client may notice before this broker.
 const NOTICED_WITHIN: Duration = Duration::from_millis(5);
-/// A dead broker is replaced within this time.
-const REPLACED_WITHIN: Duration = Duration::from_secs(2);
 
 /// Waits until no missed broker leads a partition of the `requested` topics.
 pub(crate) async fn replaced(core: &Rc<Core>, requested: impl Fn(&str) -> bool) {
@@ -26,7 +25,8 @@ pub(crate) async fn replaced(core: &Rc<Core>, requested: impl Fn(&str) -> bool) 
     let mut applied = core.shared.applied[core.id.index()].subscribe();
     loop {
         let image = core.image();
-        let missed = core.shared.peers().missed(&image, REPLACED_WITHIN);
+        let observed = core.shared.peers().observed(&image).into_iter();
+        let missed = Vec::from_iter(observed.filter(|it| it.2 == Cause::Missed).map(|it| it.0));
         let topics = image.topics().iter().filter(|topic| requested(topic.name()));
         let mut leaders =
             topics.flat_map(|topic| topic.partitions()).filter_map(|(_, it)| it.leader);

@@ -1,13 +1,11 @@
 //! Finds the slow broker, and describes what self-healing has done (docs/self-healing.md).
 
-mod slowness;
-pub(crate) mod timing;
+pub(crate) mod slowness;
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use controller::MetadataImage;
 use controller::facts::{Cause, Facts};
 use controller::maintenance::demotion;
 use kelda_client::admin::{Condition, Finding};
@@ -15,11 +13,9 @@ use kelda_client::escape;
 use protocol_compat::ids::BrokerId;
 use storage::mutation::Safeguard;
 
-pub(crate) use self::slowness::Samples;
-use self::slowness::{Change, Slowness};
-use self::timing::{PATIENCE, Timing};
+use self::slowness::{PATIENCE, Slowness, Timing};
+use crate::core::shared::Shared;
 use crate::runtime::lock;
-use crate::runtime::peers::Peers;
 
 /// The causes that a broker can find in another, with their labels in metrics.
 pub(crate) const SUSPICIONS: [(Cause, &str); 3] =
@@ -42,7 +38,7 @@ impl Laggards {
     }
 
     /// Takes what a core has measured.
-    pub(crate) fn note(&self, samples: Samples, now: Instant) {
+    pub(crate) fn note(&self, samples: Vec<(BrokerId, Timing)>, now: Instant) {
         if !samples.is_empty() && self.is_enabled() && !Safeguard::SlowFollowers.is_disabled() {
             lock(&self.slowness).note(samples, now);
         }
@@ -52,58 +48,43 @@ impl Laggards {
     pub(crate) fn judge(&self, is_enabled: bool, facts: &Facts, now: Instant) -> Option<BrokerId> {
         self.is_enabled.store(is_enabled, Relaxed);
         // Behind a link that is full, a follower accepts connections, but no wait for it ends.
-        let mut samples = Samples::default();
-        let silent = facts
-            .0
-            .iter()
-            .filter(|it| it.1 == Cause::Silent && !facts.has(it.0, Cause::Unreachable));
-        silent.for_each(|it| samples.add(it.0, Timing::Delay(PATIENCE)));
-        self.note(samples, now);
+        let is_reached = |id| !facts.has(id, Cause::Unreachable);
+        let silent = facts.0.iter().filter(|it| it.1 == Cause::Silent && is_reached(it.0));
+        self.note(silent.map(|it| (it.0, Timing::Delay(PATIENCE))).collect(), now);
         let slowness = &mut *lock(&self.slowness);
         if !is_enabled {
             *slowness = Slowness::default();
         }
         facts.0.iter().filter(|it| DELIBERATE.contains(&it.1)).for_each(|it| slowness.excuse(it.0));
-        match slowness.judge(now) {
-            Some(Change::Slow(id, evidence)) => {
+        match (slowness.judge(now), slowness.verdict()) {
+            (Some(id), Some((_, evidence))) => {
                 tracing::warn!(broker = %id, "a broker is slow, and acks=all will not wait for it where the ISR allows: it {evidence}");
             }
-            Some(Change::Recovered(id)) => {
-                tracing::info!(broker = %id, "the broker is no longer slow")
-            }
-            None => {}
+            (Some(id), None) => tracing::info!(broker = %id, "the broker is no longer slow"),
+            (None, _) => {}
         }
         slowness.verdict().map(|it| it.0)
     }
+}
 
-    pub(super) fn findings(
-        &self,
-        peers: &Peers,
-        image: &MetadataImage,
-        me: BrokerId,
-    ) -> Vec<Finding> {
-        let observed = peers.observed(image);
-        let with = |cause| observed.iter().filter(move |it| it.2 == cause).map(|it| it.0);
-        let silent =
-            with(Cause::Silent).map(|id| (id, "has stopped fetching from this broker".to_owned()));
-        let slow = lock(&self.slowness).verdict().filter(|(id, _)| *id != me);
-        let excluded =
-            silent.chain(slow.map(|(id, it)| (id, it.to_string()))).map(|(id, evidence)| {
-                let text = format!(
-                    "broker {id} is kept out of the ISR where others suffice: it {evidence}"
-                );
-                Condition::FollowerExcluded.finding(text)
-            });
-        // The console of a peer cannot ask an unreachable broker, so one other broker speaks for it.
-        let speaker =
-            || image.brokers().find(|it| it.is_active() && demotion(image, it.id).is_none());
-        let unreachable =
-            with(Cause::Unreachable).filter(|_| speaker().is_some_and(|it| it.id == me));
-        let demoted = [me].into_iter().chain(unreachable).filter_map(|id| {
-            let evidence = escape::line(demotion(image, id)?);
-            let subject = if id == me { "the broker".to_owned() } else { format!("broker {id}") };
-            Some(Condition::Demoted.finding(format!("{subject} is demoted because {evidence}")))
+pub(super) fn findings(shared: &Shared) -> Vec<Finding> {
+    let (image, me) = (&shared.controller.image(), shared.node_id());
+    let (observed, slowness) = (shared.peers().observed(image), lock(&shared.laggards.slowness));
+    let with = |cause| observed.iter().filter(move |it| it.2 == cause).map(|it| it.0);
+    let silent = with(Cause::Silent).map(|id| (id, "has stopped fetching from this broker"));
+    let excluded =
+        silent.chain(slowness.verdict().filter(|it| it.0 != me)).map(|(id, evidence)| {
+            let text =
+                format!("broker {id} is kept out of the ISR where others suffice: it {evidence}");
+            Condition::FollowerExcluded.finding(text)
         });
-        excluded.chain(demoted).collect()
-    }
+    // The console of a peer cannot ask an unreachable broker, so one other broker speaks for it.
+    let speaker = image.brokers().find(|it| it.is_active() && demotion(image, it.id).is_none());
+    let unreachable = with(Cause::Unreachable).filter(|_| speaker.is_some_and(|it| it.id == me));
+    let demoted = [me].into_iter().chain(unreachable).filter_map(|id| {
+        let evidence = escape::line(demotion(image, id)?);
+        let subject = if id == me { "the broker".to_owned() } else { format!("broker {id}") };
+        Some(Condition::Demoted.finding(format!("{subject} is demoted because {evidence}")))
+    });
+    excluded.chain(demoted).collect()
 }

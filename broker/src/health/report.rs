@@ -90,11 +90,7 @@ fn warnings(shared: &Shared) -> Vec<Finding> {
     lines.extend(super::disks::saturated(shared));
     lines.extend(shared.rejoin.warning());
     lines.extend(shared.dead_letters.findings());
-    lines.extend(shared.laggards.findings(
-        shared.peers(),
-        &shared.controller.image(),
-        shared.node_id(),
-    ));
+    lines.extend(super::laggards::findings(shared));
     if shared.remote_storage.as_ref().is_some_and(|storage| storage.is_locked_out()) {
         lines.push(Condition::StoreLockedOut.into());
     }

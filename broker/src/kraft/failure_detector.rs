@@ -1,8 +1,7 @@
-//! Finds out early that a broker is gone: long before its session ends, and without taking one for gone that lives.
+//! Fences a broker whose process has ended, long before its session would.
 //!
-//! A process that ends breaks its connections, and the system that it ran on refuses new ones. Only where the controller could connect
-//! before does that say anything: the addresses of brokers are for their clients, and may mean something else here. A controller that has
-//! just begun to lead does not know; but all who live send heartbeats then at once.
+//! Such a broker's connections break, and its host refuses new ones. That is evidence only at an
+//! address which this controller has reached before, because advertised addresses are meant for clients.
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -19,107 +18,68 @@ use crate::net::dial;
 use crate::runtime::resolver::Resolver;
 use crate::runtime::tasks::{self, Task};
 
-/// How long brokers may take to be heard of by a controller that has just begun to lead.
+/// The time in which every running broker sends a heartbeat to a new controller.
 const GRACE: Duration = Duration::from_millis(50);
-/// How long one without a name may take, which is two heartbeats.
+/// The time of two heartbeats. A container's name ends with it, but DNS may also be down.
 const NAMELESS_GRACE: Duration = Duration::from_millis(500);
-/// The longest wait between two looks at a port.
-const PAUSE_MAX: Duration = Duration::from_millis(200);
-/// How long a connection may take: on a network where it takes longer sessions tell who is gone.
+/// The pauses between probes, in milliseconds. A killed process closes its sockets one by one.
+const PAUSES_MS: [u64; 7] = [0, 5, 10, 20, 40, 80, 160];
+/// The limit of a probe, and the time between two attempts to reach new brokers.
 const CONNECT: Duration = Duration::from_millis(500);
-/// How often a controller looks whether there are brokers that it has not tried to reach.
-const ROUND: Duration = Duration::from_millis(500);
 
-/// What came of a connection to a broker.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Port {
-    Open,
-    /// Nobody listens.
-    Closed,
-    /// Its name is unknown: a container that is gone takes it along. Or names cannot be asked for.
-    Nameless,
-    /// The network tells nothing.
-    Unclear,
-}
-
-/// The connection by which a broker has sent its heartbeats has ended.
+/// The connection that carried a broker's heartbeats has ended.
 pub(crate) async fn cut(links: Links, id: BrokerId, epoch: BrokerEpoch) {
     let Some(controller) = links.controller().cloned() else { return };
     controller.broker_cut(id).await;
-    look(links, id, epoch, Duration::ZERO).await;
+    check(links, id, epoch, Duration::ZERO).await;
 }
 
-/// Looks at all brokers whenever this node begins to lead: the one that has led may have been a broker, too.
-pub(super) async fn watch(links: Links) {
-    let controller = loop {
-        // It is attached a moment after the thread has begun.
-        match links.controller() {
-            Some(controller) => break controller.clone(),
-            None => sleep(Duration::from_millis(1)).await,
+/// Notes the address of each broker, and checks all whenever this node becomes the active controller.
+pub(super) async fn watch(links: Links, controller: ControllerHandle) {
+    let note_addresses = async {
+        loop {
+            for broker in controller.image().brokers().filter(|broker| !broker.fenced) {
+                if reached_at(&links, broker).is_none()
+                    && let Some(address) = open_address(&Resolver::system(), broker).await
+                {
+                    lock(&links.shared.reached).insert(broker.id, (broker.epoch, address));
+                }
+            }
+            sleep(CONNECT).await;
         }
     };
-    tokio::select! {
-        () = reach(links.clone(), controller.clone()) => {}
-        () = look_after_elections(&links, &controller) => tasks::retire(),
-    }
-}
-
-/// Returns when the controller stops.
-async fn look_after_elections(links: &Links, controller: &ControllerHandle) {
-    let own = links.shared.speaker.id;
-    let mut leadership = controller.leadership();
-    let mut led = None;
-    loop {
-        let now = *leadership.borrow_and_update();
-        if now.leader == Some(own) && now.is_current && led != Some(now.epoch) {
-            led = Some(now.epoch);
+    let (own, mut leadership, mut led) = (links.shared.speaker.id, controller.leadership(), None);
+    let check_after_elections = async {
+        while let Ok(epoch) = leadership
+            .wait_for(|it| it.leader == Some(own) && it.is_current && led != Some(it.epoch))
+            .await
+            .map(|it| it.epoch)
+        {
+            led = Some(epoch);
             for broker in controller.image().brokers().filter(|broker| broker.id != own) {
-                tasks::spawn_send(Task::Step, look(links.clone(), broker.id, broker.epoch, GRACE));
+                tasks::spawn_send(Task::Step, check(links.clone(), broker.id, broker.epoch, GRACE));
             }
         }
-        if leadership.changed().await.is_err() {
-            return;
-        }
-    }
+    };
+    tokio::select! { biased; () = check_after_elections => tasks::retire(), () = note_addresses => {} }
 }
 
-/// Notes the brokers that can be connected to, for as long as the thread of the connections lives.
-async fn reach(links: Links, controller: ControllerHandle) {
-    loop {
-        let image = controller.image();
-        for broker in image.brokers().filter(|broker| !broker.fenced) {
-            if reached_at(&links, broker).is_none()
-                && let Some(address) = open_address(&Resolver::system(), broker).await
-            {
-                lock(&links.shared.reached).insert(broker.id, (broker.epoch, address));
-            }
-        }
-        sleep(ROUND).await;
-    }
-}
-
-/// Looks whether a broker is gone that could be reached before.
-async fn look(links: Links, id: BrokerId, epoch: BrokerEpoch, grace: Duration) {
+/// Fences a broker that could be reached before, if it is gone and sends no heartbeat within `grace`.
+async fn check(links: Links, id: BrokerId, epoch: BrokerEpoch, grace: Duration) {
     let Some(controller) = links.controller() else { return };
     let image = controller.image();
-    let broker = image.broker(id).filter(|broker| !broker.fenced && broker.epoch == epoch);
-    let Some((broker, address)) = broker.zip(broker.and_then(|it| reached_at(&links, it))) else {
+    let Some(broker) = image.broker(id).filter(|it| !it.fenced && it.epoch == epoch) else {
         return;
     };
-    // A process that is killed gives up its sockets one after the other.
-    let mut pause = Duration::from_millis(5);
-    let grace = loop {
-        match port(&Resolver::system(), broker, address).await {
-            Port::Closed => break grace,
-            Port::Nameless => break grace.max(NAMELESS_GRACE),
-            Port::Open | Port::Unclear if pause > PAUSE_MAX => return,
-            Port::Open | Port::Unclear => sleep(pause).await,
+    let Some(address) = reached_at(&links, broker) else { return };
+    for pause_ms in PAUSES_MS {
+        sleep(Duration::from_millis(pause_ms)).await;
+        let Some(least) = absence(&Resolver::system(), broker, address).await else { continue };
+        sleep(grace.max(least)).await;
+        if controller.broker_gone(id, epoch.0).await {
+            tracing::warn!(broker = %id, "detected broker failure (no heartbeat, port closed): fencing the broker");
         }
-        pause *= 2;
-    };
-    sleep(grace).await;
-    if controller.broker_gone(id, epoch.0).await {
-        tracing::warn!(broker = %id, "detected broker failure (no heartbeat, port closed): fencing the broker");
+        return;
     }
 }
 
@@ -139,23 +99,20 @@ async fn open_address(resolver: &Arc<Resolver>, broker: &BrokerRegistration) -> 
     None
 }
 
-/// Probes the address that was open, because a wrong DNS answer says nothing about the process.
-async fn port(resolver: &Arc<Resolver>, broker: &BrokerRegistration, address: SocketAddr) -> Port {
-    match dial::probe(&[address], CONNECT).await {
-        Ok(_) => return Port::Open,
+/// If a broker seems gone, the time in which a heartbeat may still refute that. This probes the
+/// address that was open, because a wrong DNS answer says nothing about the process.
+async fn absence(
+    dns: &Arc<Resolver>,
+    broker: &BrokerRegistration,
+    at: SocketAddr,
+) -> Option<Duration> {
+    if dial::probe(&[at], CONNECT).await.err()? == ErrorKind::ConnectionRefused {
         // A dynamic config may have removed that listener.
-        Err(ErrorKind::ConnectionRefused) if broker.endpoints.len() > 1 => {
-            return open_address(resolver, broker).await.map_or(Port::Closed, |_| Port::Open);
-        }
-        Err(ErrorKind::ConnectionRefused) => return Port::Closed,
-        Err(_) => {}
+        let has_other = broker.endpoints.len() > 1 && open_address(dns, broker).await.is_some();
+        return (!has_other).then_some(Duration::ZERO);
     }
-    for endpoint in broker.endpoints.iter().filter(|it| it.port == address.port()) {
-        if resolver.resolve(&endpoint.host, endpoint.port).await.error.is_some() {
-            return Port::Nameless;
-        }
-    }
-    Port::Unclear
+    let endpoint = broker.endpoints.iter().find(|it| it.port == at.port())?;
+    dns.resolve(&endpoint.host, endpoint.port).await.error.map(|_| NAMELESS_GRACE)
 }
 
 #[cfg(test)]
@@ -193,12 +150,14 @@ mod tests {
         assert_eq!(open_address(&answering(1), &broker).await, Some(address));
         // The wrong address refuses connections, as the host of a crashed broker does.
         assert_eq!(open_address(&answering(2), &broker).await, None);
-        assert_eq!(port(&answering(2), &broker, address).await, Port::Open);
+        assert_eq!(absence(&answering(2), &broker, address).await, None);
         let missing = Resolver::new(|_| Err(ErrorKind::NotFound.into()));
-        assert_eq!(port(&missing, &broker, address).await, Port::Open);
+        assert_eq!(absence(&missing, &broker, address).await, None);
         drop(socket);
         // A child process of another test holds a copy of the socket until it calls exec.
-        let closed = async { while port(&answering(2), &broker, address).await != Port::Closed {} };
+        let closed = async {
+            while absence(&answering(2), &broker, address).await != Some(Duration::ZERO) {}
+        };
         tokio::time::timeout(Duration::from_secs(60), closed).await.expect("a closed port");
     }
 }

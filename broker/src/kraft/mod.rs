@@ -231,12 +231,6 @@ impl Links {
         }
         let carried = links.clone();
         let thread = runtime.start("quorum-net", move || async move {
-            if !listeners.is_empty() {
-                let links = carried.clone();
-                tasks::spawn_loop(Task::FailureDetector, move || {
-                    failure_detector::watch(links.clone())
-                });
-            }
             for (name, listener) in listeners {
                 let carried = carried.clone();
                 tasks::spawn_send(Task::Step, async move {
@@ -256,6 +250,10 @@ impl Links {
         // The first one stays.
         let is_first = self.shared.controller.set(controller.clone()).is_ok();
         if is_first && self.shared.config.roles.controller {
+            let (links, handle) = (self.clone(), controller.clone());
+            let watch = move || failure_detector::watch(links.clone(), handle.clone());
+            let watch = tasks::supervise(Task::FailureDetector, watch);
+            tasks::spawn_on(&self.shared.requests.runtime, Task::Step, watch);
             let links = self.clone();
             let balance = tasks::supervise(Task::Balancer, move || {
                 balancer::run(links.clone(), controller.clone())

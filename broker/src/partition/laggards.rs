@@ -14,7 +14,8 @@ use storage::mutation::Safeguard;
 use self::silence::{Outlook, Silences};
 use super::Partition;
 use crate::core::Core;
-use crate::health::laggards::{RENEWED_WITHIN, Samples};
+use crate::health::laggards::RENEWED_WITHIN;
+use crate::health::laggards::slowness::Timing;
 use crate::replica::Replica;
 use crate::replica::isr::Isr;
 
@@ -26,7 +27,7 @@ const COPY_BYTES_MIN: u32 = 64 << 10;
 pub(crate) struct Laggards {
     silences: RefCell<Silences>,
     /// The evidence since the last step, and the followers that have got a part of a copy.
-    samples: RefCell<Samples>,
+    samples: RefCell<Vec<(BrokerId, Timing)>>,
     copying: RefCell<BTreeSet<BrokerId>>,
     /// The table as of the last step. It is empty while no follower could be excluded.
     facts: RefCell<Facts>,
@@ -51,9 +52,7 @@ impl Laggards {
     /// Call when a replica of a partition with followers has advanced, if this broker leads it.
     #[inline]
     pub(super) fn observe<T>(&self, core: &Core, partition: &Partition, replica: &mut Replica<T>) {
-        for (id, timing) in replica.observe_delays(core.now()).into_iter().flatten() {
-            self.samples.borrow_mut().add(id, timing);
-        }
+        self.samples.borrow_mut().extend(replica.observe_delays(core.now()).into_iter().flatten());
         let Some(isr) = replica.isr() else { return };
         let mut silences = self.silences.borrow_mut();
         for id in isr.behind(replica.log().written()) {
@@ -74,17 +73,11 @@ impl Laggards {
         shared.laggards.note(self.samples.take(), core.now());
         let mut facts = shared.peers().facts(&image, me);
         let is_enabled = shared.laggards.is_enabled();
-        let outlook = |id| match image.broker(id) {
-            Some(it)
-                if !it.is_active() || !is_enabled || Safeguard::SilentFollowers.is_disabled() =>
-            {
-                Outlook::Ignored
-            }
-            Some(_) if facts.0.contains(&(id, Cause::Unreachable, Scope::SeenBy(me))) => {
-                Outlook::Unreachable
-            }
-            Some(_) => Outlook::InService,
-            None => Outlook::Ignored,
+        let acts = is_enabled && !Safeguard::SilentFollowers.is_disabled();
+        let outlook = |id| match facts.0.contains(&(id, Cause::Unreachable, Scope::SeenBy(me))) {
+            _ if !acts || !image.broker(id).is_some_and(|it| it.is_active()) => Outlook::Ignored,
+            true => Outlook::Unreachable,
+            false => Outlook::InService,
         };
         let is_missed = |id, holds: bool| {
             let misses = |replica: &Replica<_>| {
@@ -100,7 +93,7 @@ impl Laggards {
         silences.step(outlook, is_missed);
         silences.doubted().for_each(|id| shared.peers().doubt(id));
         // Each core has its own connections, so only its own verdicts of silence count here.
-        facts.0.retain(|it| it.1 != Cause::Silent && it.1 != Cause::CatchingUp);
+        facts.0.retain(|it| ![Cause::Silent, Cause::CatchingUp, Cause::Missed].contains(&it.1));
         for id in silences.silent() {
             facts.0.push((id, Cause::Silent, Scope::SeenBy(me)));
             if observe(id, Cause::Silent) {

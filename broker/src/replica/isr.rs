@@ -15,7 +15,7 @@ use controller::ranking::{Rank, Ranking};
 use protocol_compat::ids::{BrokerEpoch, BrokerId, Offset};
 
 use super::laggard::{Holder, Latency, Party};
-use crate::health::laggards::timing::Timing;
+use crate::health::laggards::slowness::Timing;
 
 /// A follower that catches up is waited for before it counts, or it would never get there while others write. Not for longer.
 const JOINING: Duration = Duration::from_secs(1);
@@ -405,7 +405,7 @@ impl Isr {
         let quickest = self.followers.iter().filter_map(|it| Some((it.end?, it.id))).max();
         let acknowledged = quickest.map_or(ends.high_watermark, |it| it.0);
         let measured = latency.observe(acknowledged, ends.log_end, now);
-        let latency = latency.last();
+        let latency = latency.last;
         let followers = self.followers.iter().filter_map(|it| {
             let lag = now.saturating_duration_since(it.caught_up).max(latency);
             let is_watched = Some(it.id) == slow && it.end.is_some() && lag < CATCHING_UP;

@@ -4,7 +4,10 @@ use std::time::{Duration, Instant};
 
 use protocol_compat::ids::{BrokerId, Offset};
 
-use crate::health::laggards::timing::{DELAY_MIN, LAG_FACTOR, Timing};
+use crate::health::laggards::slowness::{LAG_FACTOR, Timing};
+
+/// A shorter delay is no evidence.
+const DELAY_MIN: Duration = Duration::from_millis(75);
 
 /// A replica that acknowledges records.
 #[derive(Clone, Copy, Debug)]
@@ -29,14 +32,10 @@ struct Wait {
 pub(super) struct Latency {
     /// When the leader's log reached an offset that no follower has yet.
     pending: Option<(Instant, Offset)>,
-    last: Duration,
+    pub(super) last: Duration,
 }
 
 impl Latency {
-    pub(super) fn last(&self) -> Duration {
-        self.last
-    }
-
     /// Takes the highest offset of any follower. Returns a measurement that has ended, if it can
     /// excuse a delay.
     #[inline]
@@ -88,12 +87,8 @@ impl Holder {
         let (count, lag) =
             ahead.fold((0, Duration::ZERO), |(count, lag), it| (count + 1, lag.max(it.lag)));
         let delay_min = DELAY_MIN.max(lag.saturating_mul(LAG_FACTOR));
-        (count > 1 && 2 * count >= parties.count()).then_some(Wait {
-            id: last.id,
-            since: now,
-            end,
-            delay_min,
-        })
+        let wait = Wait { id: last.id, since: now, end, delay_min };
+        (count > 1 && 2 * count >= parties.count()).then_some(wait)
     }
 }
 

@@ -31,7 +31,7 @@ use storage::log::{
 };
 use storage::mutation::Safeguard;
 
-use crate::health::laggards::timing::Timing;
+use crate::health::laggards::slowness::Timing;
 use crate::replica::copies::Copies;
 use crate::replica::divergence::diverging_epoch;
 use crate::replica::isr::{Assignment, Ends, Isr, NewIsr, Outcome};

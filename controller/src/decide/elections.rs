@@ -28,11 +28,10 @@ pub(crate) fn elect(
     reports: &Reports,
     request: &ElectLeadersRequest,
 ) -> Decision<ElectLeadersResponse> {
-    let election = match request.election_type {
-        PREFERRED => Election::Preferred,
-        UNCLEAN => Election::Unclean,
-        other => return Decision::answer(unknown_type(request, other)),
-    };
+    let election = request.election_type;
+    if ![PREFERRED, UNCLEAN].contains(&election) {
+        return Decision::answer(unknown_type(request, election));
+    }
     let mut records = Vec::new();
     let mut elect = |topic: &str, index: i32| {
         let decided = elect_one(context, reports, topic, PartitionIndex(index), election);
@@ -71,11 +70,10 @@ const LOW_SPACE_DELAY_MS: u64 = 1_000;
 /// Gives brokers back what they should lead, as the first of its replicas.
 pub(crate) fn balance(context: &Context<'_>) -> Vec<MetadataRecord> {
     let elected = context.image.topics().displaced().filter_map(|(topic, index, partition)| {
-        let goal =
-            preferred_leader(context, &Rules::of(context, topic).ranking(partition), partition)?;
+        let goal = goal(context, &Rules::of(context, topic).ranking(partition), partition)?;
         let is_due =
             partition.isr.contains(&goal) && !context.reported.has(goal, Cause::Reconnecting);
-        is_due.then(|| change_of(context, topic, index, Election::Preferred))?
+        is_due.then(|| change_of(context, topic, index, Election::Preferred(goal)))?
     });
     elected.take(BALANCED_MAX).collect()
 }
@@ -100,8 +98,9 @@ pub(super) fn move_leaders(
         led.filter_map(move |(index, partition)| {
             let rules = *rules.get_or_insert_with(|| Rules::of(context, topic));
             let ranking = rules.ranking(partition);
-            if ranking.yields_to(preferred_leader(context, &ranking, partition)?)
-                && let Some(record) = change_of(context, topic, index, Election::Preferred)
+            let goal = goal(context, &ranking, partition)?;
+            if ranking.yields_to(goal)
+                && let Some(record) = change_of(context, topic, index, Election::Preferred(goal))
             {
                 return Some(record);
             }
@@ -129,11 +128,7 @@ pub(super) fn move_leaders(
     moved
 }
 
-fn preferred_leader(
-    context: &Context<'_>,
-    ranking: &Ranking,
-    partition: &PartitionImage,
-) -> Option<BrokerId> {
+fn goal(context: &Context<'_>, ranking: &Ranking, partition: &PartitionImage) -> Option<BrokerId> {
     ranking.preferred_leader(|id| partition.isr.contains(&id) && may_lead(context, partition, id))
 }
 
@@ -189,64 +184,41 @@ fn elect_one(
     reports: &Reports,
     name: &str,
     index: PartitionIndex,
-    election: Election,
+    election: i8,
 ) -> Result<MetadataRecord, RequestError> {
-    let refuse = |code, message: String| Err(RequestError::new(code, message));
+    let refuse = |code, message: &str| Err(RequestError::new(code, message.to_owned()));
     let unknown = ErrorCode::UnknownTopicOrPartition;
     let Some(topic) = context.image.topics().by_name(name) else {
-        return refuse(unknown, format!("No such topic as {name}"));
+        return refuse(unknown, &format!("No such topic as {name}"));
     };
     let Some(partition) = topic.partition(index) else {
-        return refuse(unknown, format!("No such partition as {name}-{index}"));
+        return refuse(unknown, &format!("No such partition as {name}-{index}"));
     };
-    let is_fine = match election {
-        Election::Preferred => {
-            partition.leader
-                == preferred_leader(
-                    context,
-                    &Rules::of(context, topic).ranking(partition),
-                    partition,
-                )
-        }
-        Election::Unclean | Election::Online => partition.leader.is_some(),
-    };
-    if is_fine {
-        return refuse(
-            ErrorCode::ElectionNotNeeded,
-            "Leader election not needed for topic partition.".to_owned(),
-        );
-    }
-    let change = match election {
-        Election::Unclean => recovery::force(context, reports, (topic.id(), index)),
-        Election::Preferred | Election::Online => change_of(context, topic, index, election),
-    };
-    match change {
-        Some(record) => Ok(record),
-        None if election == Election::Preferred => refuse(
-            ErrorCode::PreferredLeaderNotAvailable,
-            "The preferred leader was not available.".to_owned(),
-        ),
-        None => refuse(
-            ErrorCode::EligibleLeadersNotAvailable,
-            "Eligible topic partition leaders are not available.".to_owned(),
-        ),
+    let goal = goal(context, &Rules::of(context, topic).ranking(partition), partition);
+    if partition.leader.is_some_and(|id| election == UNCLEAN || Some(id) == goal) {
+        let message = "Leader election not needed for topic partition.";
+        refuse(ErrorCode::ElectionNotNeeded, message)
+    } else if election == UNCLEAN {
+        let message = "Eligible topic partition leaders are not available.";
+        let change = recovery::force(context, reports, (topic.id(), index));
+        change.map_or_else(|| refuse(ErrorCode::EligibleLeadersNotAvailable, message), Ok)
+    } else {
+        let message = "The preferred leader was not available.";
+        let change = goal.and_then(|id| change_of(context, topic, index, Election::Preferred(id)));
+        change.map_or_else(|| refuse(ErrorCode::PreferredLeaderNotAvailable, message), Ok)
     }
 }
 
-pub(super) fn change_of(
+fn change_of(
     context: &Context<'_>,
     topic: &TopicImage,
     index: PartitionIndex,
     election: Election,
 ) -> Option<MetadataRecord> {
-    let partition = topic.partition(index)?;
-    let rules = Rules::of(context, topic);
-    let mut change = PartitionChange::new(topic.id(), (index, partition), rules, |id| {
-        may_lead(context, partition, id)
-    });
-    change.election = election;
-    change.preferred = preferred_leader(context, &rules.ranking(partition), partition);
-    change.build().map(MetadataRecord::PartitionChange)
+    let (partition, rules) = (topic.partition(index)?, Rules::of(context, topic));
+    let may_lead = |id| may_lead(context, partition, id);
+    let change = PartitionChange::new(topic.id(), (index, partition), rules, may_lead);
+    PartitionChange { election, ..change }.build().map(MetadataRecord::PartitionChange)
 }
 
 #[cfg(test)]

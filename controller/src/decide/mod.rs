@@ -40,7 +40,7 @@ use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::facts::Facts;
+use crate::facts::{Cause, Facts};
 use crate::records::metadata::MetadataRecord;
 use kafka_protocol::protocol::StrBytes;
 use protocol_compat::ErrorCode;
@@ -119,8 +119,10 @@ pub(crate) struct Context<'a> {
 }
 
 impl Context<'_> {
+    /// Only a failover avoids a broker that has just started. Otherwise the assignment's order holds.
     pub(crate) fn facts(&self) -> &Facts {
-        self.facts.get_or_init(|| self.reported.clone().with_metadata(self.image))
+        let lasting = self.reported.0.iter().filter(|it| it.1 != Cause::Reconnecting);
+        self.facts.get_or_init(|| Facts(lasting.copied().collect()).with_metadata(self.image))
     }
 
     /// Counts partitions that are created or deleted.

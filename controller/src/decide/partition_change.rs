@@ -69,8 +69,8 @@ impl<'a> Rules<'a> {
 pub(crate) enum Election {
     /// Any eligible replica, where the leader cannot go on.
     Online,
-    /// The first replica, where it is eligible.
-    Preferred,
+    /// This replica, if it is eligible.
+    Preferred(BrokerId),
     /// Any living replica, where nobody eligible is left.
     Unclean,
 }
@@ -147,15 +147,11 @@ pub(crate) struct PartitionChange<'a, F: Fn(BrokerId) -> bool> {
     pub(crate) remembers_unclean: bool,
     /// Who is looked for.
     pub(crate) election: Election,
-    /// The goal of a preferred election, if it is not the first replica.
-    pub(crate) preferred: Option<BrokerId>,
     /// The replicas that it shall have; `None` leaves them.
     pub(crate) replicas: Option<Replicas>,
     /// Log directory of a replica that is new.
     pub(crate) new_directory: &'a dyn Fn(BrokerId) -> DirectoryId,
     pub(crate) rules: Rules<'a>,
-    /// A broker is fenced, stops or returns.
-    pub(crate) is_failover: bool,
 }
 
 impl<'a, F: Fn(BrokerId) -> bool> PartitionChange<'a, F> {
@@ -177,11 +173,9 @@ impl<'a, F: Fn(BrokerId) -> bool> PartitionChange<'a, F> {
             unclean_shutdown: None,
             remembers_unclean: false,
             election: Election::Online,
-            preferred: None,
             replicas: None,
             new_directory: &|_| DIRECTORY_UNASSIGNED,
             rules,
-            is_failover: false,
         }
     }
 
@@ -326,15 +320,13 @@ impl<'a, F: Fn(BrokerId) -> bool> PartitionChange<'a, F> {
         let clean = |id: BrokerId| {
             (isr.contains(&id) || (isr.is_empty() && elr.contains(&id))) && (self.acceptable)(id)
         };
-        let preferred = self.preferred.as_ref().or_else(|| replicas.first());
-        let preferred = preferred.filter(|_| self.election == Election::Preferred);
-        let mut first = preferred.copied().into_iter().chain(self.partition.leader);
-        let best = |is_candidate: &dyn Fn(BrokerId) -> bool, is_failover| {
+        let preferred = if let Election::Preferred(id) = self.election { Some(id) } else { None };
+        let mut first = preferred.into_iter().chain(self.partition.leader);
+        let best = |is_candidate: &dyn Fn(BrokerId) -> bool| {
             let candidates = replicas.iter().copied().filter(|id| is_candidate(*id));
-            self.rules.ranking(self.partition).successor(candidates, is_failover)
+            self.rules.ranking(self.partition).successor(candidates)
         };
-        if let Some(leader) = first.find(|&id| clean(id)).or_else(|| best(&clean, self.is_failover))
-        {
+        if let Some(leader) = first.find(|&id| clean(id)).or_else(|| best(&clean)) {
             return (Some(leader), false);
         }
         // Nobody eligible is left at all, but the last leader came back.
@@ -347,7 +339,7 @@ impl<'a, F: Fn(BrokerId) -> bool> PartitionChange<'a, F> {
             return (Some(last), true);
         }
         if (self.rules.unclean_election || self.election == Election::Unclean)
-            && let Some(leader) = best(&self.acceptable, false)
+            && let Some(leader) = best(&self.acceptable)
         {
             return (Some(leader), true);
         }
@@ -545,8 +537,10 @@ mod tests {
     #[test]
     fn the_preferred_replica_leads_where_it_can() {
         let partition = partition(&[2, 1], &[1, 2], 1);
-        let preferred =
-            |alive| PartitionChange { election: Election::Preferred, ..change(&partition, alive) };
+        let preferred = |alive| PartitionChange {
+            election: Election::Preferred(partition.replicas[0]),
+            ..change(&partition, alive)
+        };
         assert_eq!(preferred(&[1, 2]).build().expect("a change").leader, 2);
         assert!(preferred(&[1]).build().is_none(), "the other goes on");
         assert!(change(&partition, &[1, 2]).build().is_none(), "nobody asked for it");

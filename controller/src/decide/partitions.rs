@@ -343,6 +343,7 @@ pub(crate) fn broker_changes(
     event: BrokerEvent<'_>,
     records: &mut Vec<MetadataRecord>,
 ) {
+    let facts = &context.reported.clone().with_metadata(context.image);
     for topic in context.image.topics().iter() {
         // Looked up once a topic and only where a partition of it is touched.
         let mut rules = None;
@@ -358,13 +359,12 @@ pub(crate) fn broker_changes(
             if !touched {
                 continue;
             }
-            let rules = *rules.get_or_insert_with(|| Rules::of(context, topic));
+            let rules = *rules.get_or_insert_with(|| Rules { facts, ..Rules::of(context, topic) });
             let mut change = PartitionChange::new(topic.id(), (index, partition), rules, |id| {
                 acceptable(context, event, partition, id)
             });
             change.isr =
                 Some(partition.isr.iter().copied().filter(|id| !event.removes(*id)).collect());
-            change.is_failover = true;
             change.unclean_shutdown = disqualified;
             change.remembers_unclean =
                 disqualified.is_some_and(|id| is_compared(context, partition, id));

@@ -106,7 +106,8 @@ impl Session {
     fn reconnected_ms(&self) -> Option<u64> {
         let reported = match self.returning {
             Some(Return::Reconnecting(left_ms)) => Some(self.heard_ms + u64::from(left_ms)),
-            Some(Return::Unreached) | None => None,
+            Some(Return::Unreached) => Some(u64::MAX),
+            None => None,
         };
         reported.max(self.in_service_ms.map(|since| since + RECONNECT_MS))
     }
@@ -221,15 +222,15 @@ impl Sessions {
     /// What the brokers in service have reported, and which brokers have just returned. Of those,
     /// the one that clients can reach soonest comes first.
     pub(crate) fn facts(&self, image: &MetadataImage, now_ms: u64) -> Facts {
-        let returned = self.sessions.iter().filter_map(|(id, session)| match session.returning {
-            Some(Return::Unreached) => Some((u64::MAX, *id, Cause::Unreachable)),
-            _ => Some((
-                session.reconnected_ms().filter(|it| now_ms < *it)?,
+        let mut returned = Vec::from_iter(self.sessions.iter().filter_map(|(id, session)| {
+            let until_ms = session.reconnected_ms().filter(|it| now_ms < *it)?;
+            let is_unreached = session.returning == Some(Return::Unreached);
+            Some((
+                until_ms,
                 *id,
-                Cause::Reconnecting,
-            )),
-        });
-        let mut returned = Vec::from_iter(returned);
+                if is_unreached { Cause::Unreachable } else { Cause::Reconnecting },
+            ))
+        }));
         returned.sort_unstable();
         let is_active = |id| image.broker(id).is_some_and(BrokerRegistration::is_active);
         let reported = self.reported.iter().filter(|it| is_active(*it.0)).flat_map(|it| &it.1.0);
@@ -261,8 +262,10 @@ impl Sessions {
         let is_unheard = |id| self.sessions.get(&id).is_some_and(|it| now_ms >= it.deadline_ms());
         let is_needed = |id| {
             context.image.topics().iter().any(|topic| {
-                let mut held = topic.partitions().filter(|(_, it)| it.replicas.contains(&id));
-                held.any(|(_, it)| Rules::of(context, topic).ranking(it).needs(id))
+                let rules = Rules::of(context, topic);
+                topic
+                    .partitions()
+                    .any(|(_, it)| it.replicas.contains(&id) && rules.ranking(it).needs(id))
             })
         };
         let mut stale = context.reported.0.iter().filter(|it| it.1 == Cause::Stale).map(|it| it.0);

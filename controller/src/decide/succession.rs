@@ -2,7 +2,6 @@
 //! (docs/self-healing.md). Behind a lossy link, it would otherwise keep fencing healthy brokers.
 
 use std::collections::BTreeMap;
-use std::fmt;
 
 use protocol_compat::ids::BrokerId;
 
@@ -14,29 +13,14 @@ const LAPSE_WINDOW_MS: u64 = 60_000;
 const SETTLING_MS: u64 = 30_000;
 
 /// Why another voter should be the active controller.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub(crate) enum Reason {
-    /// This node's broker is demoted, and still accused of being slow.
+    #[error("this node's broker is demoted for being slow")]
     Slow,
-    /// The heartbeats of these brokers came too late, although they kept running.
-    Lapses(Vec<BrokerId>),
-    /// A partition needs this broker, which reaches its peers but not this controller.
+    #[error("it has missed heartbeats of brokers {0}, which kept running")]
+    Lapses(String),
+    #[error("partitions need broker {0}, which cannot reach this node")]
     Stale(BrokerId),
-}
-
-impl fmt::Display for Reason {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Slow => write!(f, "this node's broker is demoted for being slow"),
-            Self::Stale(id) => {
-                write!(f, "partitions need broker {id}, which cannot reach this node")
-            }
-            Self::Lapses(ids) => {
-                let names = Vec::from_iter(ids.iter().map(ToString::to_string)).join(", ");
-                write!(f, "it has missed heartbeats of brokers {names}, which kept running")
-            }
-        }
-    }
 }
 
 /// The state of one controller epoch.
@@ -66,7 +50,8 @@ impl Succession {
         if self.slow_since_ms.is_some_and(|since| now_ms >= since + DEMOTED_MS) {
             return Some(Reason::Slow);
         }
-        (self.lapses.len() > 1).then(|| Reason::Lapses(self.lapses.keys().copied().collect()))
+        let names = Vec::from_iter(self.lapses.keys().map(ToString::to_string));
+        (names.len() > 1).then(|| Reason::Lapses(names.join(", ")))
     }
 }
 

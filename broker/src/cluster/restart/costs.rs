@@ -1,6 +1,5 @@
 //! What the stop of a node would cost now, and whether waiting can avoid that.
 
-use std::fmt;
 use std::sync::Arc;
 
 use controller::MetadataImage;
@@ -15,60 +14,30 @@ use protocol_compat::ids::{BrokerId, PartitionIndex};
 /// The partitions that a verdict names.
 const LISTED_MAX: usize = 10;
 
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub(super) enum Cost {
+    #[error("no active controller responds")]
     NoQuorumLeader,
+    #[error("this node's metadata is behind")]
     MetadataBehind,
+    #[error("node {0} is stopping")]
     OtherStop(BrokerId),
-    /// These other voters are down, behind or unreachable.
-    Quorum(Vec<BrokerId>),
+    #[error("the quorum would lose its majority: voters {0:?} are down, behind or unreachable")]
+    Quorum(Vec<i32>),
+    #[error("the quorum needs each of its voters")]
     TooFewVoters,
+    #[error("partition {0}-{1} {2}")]
     Partition(Arc<str>, PartitionIndex, Loss),
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub(super) enum Loss {
-    /// With the first replica that is out of sync or has a fault.
+    #[error("would be below its minimum ISR: broker {0} is out of sync, unreachable or full")]
     MinIsr(BrokerId),
-    /// The partition has no other replica that could lead now.
+    #[error("has no other replica that clients can reach yet")]
     Leader,
-    /// The partition needs this replica even with a full ISR.
+    #[error("has too few replicas to take writes without this one")]
     TooFewReplicas,
-}
-
-impl Cost {
-    fn is_avoidable(&self) -> bool {
-        !matches!(self, Self::TooFewVoters | Self::Partition(.., Loss::TooFewReplicas))
-    }
-}
-
-impl fmt::Display for Cost {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NoQuorumLeader => f.write_str("no active controller responds"),
-            Self::MetadataBehind => f.write_str("this node's metadata is behind"),
-            Self::OtherStop(id) => write!(f, "node {id} is stopping"),
-            Self::Quorum(ids) => write!(
-                f,
-                "the quorum would lose its majority: voters {:?} are down, behind or unreachable",
-                Vec::from_iter(ids.iter().map(|id| id.0))
-            ),
-            Self::TooFewVoters => f.write_str("the quorum needs each of its voters"),
-            Self::Partition(topic, index, loss) => {
-                write!(f, "partition {topic}-{index} ")?;
-                match loss {
-                    Loss::MinIsr(id) => write!(
-                        f,
-                        "would be below its minimum ISR: broker {id} is out of sync, unreachable or full"
-                    ),
-                    Loss::Leader => f.write_str("has no other replica that clients can reach yet"),
-                    Loss::TooFewReplicas => {
-                        f.write_str("has too few replicas to take writes without this one")
-                    }
-                }
-            }
-        }
-    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -80,50 +49,27 @@ pub(crate) enum Verdict {
     Unavoidable,
 }
 
-/// The costs of one stop, with the first few of each kind.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+/// The verdict on one stop, and the first few reasons for it.
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Costs {
-    avoidable: Listed,
-    unavoidable: Listed,
-}
-
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-struct Listed {
-    first: Vec<Cost>,
-    more: usize,
+    pub(crate) verdict: Verdict,
+    pub(crate) reasons: Vec<String>,
 }
 
 impl FromIterator<Cost> for Costs {
     fn from_iter<I: IntoIterator<Item = Cost>>(all: I) -> Self {
-        let mut costs = Self::default();
-        for cost in all {
-            let list =
-                if cost.is_avoidable() { &mut costs.avoidable } else { &mut costs.unavoidable };
-            if list.first.len() < LISTED_MAX {
-                list.first.push(cost);
-            } else {
-                list.more += 1;
-            }
-        }
-        costs
-    }
-}
-
-impl Costs {
-    pub(crate) fn verdict(&self) -> Verdict {
-        match (&self.avoidable.first[..], &self.unavoidable.first[..]) {
-            ([], []) => Verdict::Safe,
-            ([], _) => Verdict::Unavoidable,
-            _ => Verdict::Wait,
-        }
-    }
-
-    /// The reasons for the verdict.
-    pub(crate) fn reasons(&self) -> Vec<String> {
-        let is_wait = self.verdict() == Verdict::Wait;
-        let Listed { first, more } = if is_wait { &self.avoidable } else { &self.unavoidable };
-        let more = (*more > 0).then(|| format!("{more} more partitions are affected"));
-        first.iter().map(ToString::to_string).chain(more).collect()
+        let (unavoidable, avoidable): (Vec<_>, Vec<_>) = all.into_iter().partition(|it| {
+            matches!(it, Cost::TooFewVoters | Cost::Partition(.., Loss::TooFewReplicas))
+        });
+        let (verdict, costs) = match (&avoidable[..], &unavoidable[..]) {
+            ([], []) => (Verdict::Safe, avoidable),
+            ([], _) => (Verdict::Unavoidable, unavoidable),
+            _ => (Verdict::Wait, avoidable),
+        };
+        let more = costs.len().saturating_sub(LISTED_MAX);
+        let more = (more > 0).then(|| format!("{more} more partitions are affected"));
+        let reasons = costs.iter().take(LISTED_MAX).map(ToString::to_string).chain(more).collect();
+        Self { verdict, reasons }
     }
 }
 
@@ -138,7 +84,7 @@ pub(super) fn of_quorum(voters: &[BrokerId], own: BrokerId, fit: &[BrokerId]) ->
         return voters.contains(&own).then_some(Cost::TooFewVoters);
     };
     let unfit = voters.iter().copied().filter(|id| *id != own && !fit.contains(id));
-    (fit.len() < needed).then(|| Cost::Quorum(unfit.collect()))
+    (fit.len() < needed).then(|| Cost::Quorum(unfit.map(|id| id.0).collect()))
 }
 
 pub(super) fn of_partitions<'a>(
@@ -172,14 +118,15 @@ fn loss(
     }
     let possible = Vec::from_iter(replicas.iter().copied().filter(|id| *id != own));
     let remaining = ranking.serving(possible.iter().copied().filter(|id| isr.contains(id)));
-    let successor = ranking.successor(remaining.iter().copied(), true);
+    let successor = ranking.successor(remaining.iter().copied());
     let has_successor = successor.is_some_and(|id| !ranking.has(id, Cause::Reconnecting));
-    if !ranking.suffice(&remaining) && ranking.suffice(&possible) {
+    let suffice = |ids: &[BrokerId]| ranking.minimum.is_met_by(ids.iter().copied());
+    if !suffice(&remaining) && suffice(&possible) {
         possible.into_iter().find(|id| !remaining.contains(id)).map(Loss::MinIsr)
     } else if leader == Some(own) && !possible.is_empty() && !has_successor {
         Some(Loss::Leader)
     } else {
-        (!ranking.suffice(&remaining)).then_some(Loss::TooFewReplicas)
+        (!suffice(&remaining)).then_some(Loss::TooFewReplicas)
     }
 }
 
@@ -263,9 +210,9 @@ mod tests {
             ("1", "", Some(Cost::TooFewVoters)),
             ("12", "2", Some(Cost::TooFewVoters)),
             ("123", "23", None),
-            ("123", "2", Some(Cost::Quorum(ids("3")))),
+            ("123", "2", Some(Cost::Quorum(vec![3]))),
             ("12345", "245", None),
-            ("12345", "24", Some(Cost::Quorum(ids("35")))),
+            ("12345", "24", Some(Cost::Quorum(vec![3, 5]))),
         ] {
             assert_eq!(of_quorum(&ids(voters), BrokerId(1), &ids(fit)), expected, "{voters}");
         }
@@ -274,12 +221,12 @@ mod tests {
     #[test]
     fn a_cost_that_waiting_avoids_decides_however_many_others_precede_it() {
         let single = |index| Cost::Partition("t".into(), PartitionIndex(index), TooFewReplicas);
-        assert_eq!(Costs::default().verdict(), Verdict::Safe);
+        assert_eq!(Costs::from_iter([]).verdict, Verdict::Safe);
         let costs = Costs::from_iter((0..100).map(single));
-        assert_eq!(costs.verdict(), Verdict::Unavoidable);
-        assert_eq!(costs.reasons()[LISTED_MAX..], ["90 more partitions are affected"]);
+        assert_eq!(costs.verdict, Verdict::Unavoidable);
+        assert_eq!(costs.reasons[LISTED_MAX..], ["90 more partitions are affected"]);
         let costs = Costs::from_iter((0..100).map(single).chain([Cost::OtherStop(BrokerId(2))]));
-        assert_eq!(costs.verdict(), Verdict::Wait);
-        assert_eq!(costs.reasons(), ["node 2 is stopping"]);
+        assert_eq!(costs.verdict, Verdict::Wait);
+        assert_eq!(costs.reasons, ["node 2 is stopping"]);
     }
 }

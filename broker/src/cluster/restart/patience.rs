@@ -20,6 +20,8 @@ pub(super) enum Futility {
     NoQuorum,
     #[error("every running node waits to stop, and no node has returned")]
     ClusterStops,
+    #[error("the cluster has fenced this broker, and runs without it")]
+    Fenced,
 }
 
 #[derive(Clone, Copy, Debug)]

@@ -71,23 +71,23 @@ impl Guard {
         let (local, mut logged) = (&self.local, None::<Instant>);
         loop {
             let mut costs = assess(local).await;
-            if costs.verdict() != Verdict::Wait
+            if costs.verdict != Verdict::Wait
                 && let Some(turn) = claim_turn(local).await
             {
                 // The previous holder may have stopped since the first check.
                 costs = assess(local).await;
-                if costs.verdict() == Verdict::Unavoidable {
-                    let reasons = costs.reasons().join("; ");
+                if costs.verdict == Verdict::Unavoidable {
+                    let reasons = costs.reasons.join("; ");
                     tracing::warn!("waiting cannot make this stop safe: {reasons}");
                 }
-                if costs.verdict() != Verdict::Wait {
+                if costs.verdict != Verdict::Wait {
                     return turn;
                 }
             }
             let is_due = logged.is_none_or(|it| it.elapsed() >= LOG_INTERVAL);
-            if costs.verdict() == Verdict::Wait && is_due {
+            if costs.verdict == Verdict::Wait && is_due {
                 logged = Some(Instant::now());
-                let reasons = costs.reasons().join("; ");
+                let reasons = costs.reasons.join("; ");
                 service_manager::status(&format!("stopping: waiting until it is safe: {reasons}"));
                 tracing::warn!(
                     "serving until it is safe to stop, or until a second signal: {reasons}"
@@ -103,6 +103,9 @@ impl Guard {
         let (start, mut patience) = (Instant::now(), Patience::default());
         loop {
             let quorum = ask(&self.local, Claim::Wait).await;
+            if quorum.is_none() && self.local.security.to_brokers.peers.is_reported_fenced() {
+                return Futility::Fenced;
+            }
             // The holder of the turn may only be slow to close its logs.
             let is_stuck = |it: Restarts| it.is_cluster_stopping && it.holder.is_none();
             let observation = Observation {

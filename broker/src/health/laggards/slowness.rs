@@ -1,13 +1,16 @@
 //! Decides which broker is slow, from the seconds in which others have waited for it. It does no IO.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::fmt;
 use std::time::{Duration, Instant};
 
 use protocol_compat::ids::BrokerId;
 
-use super::timing::{LAG_FACTOR, Timing};
-
+/// For how long a follower may hold a high watermark without a Fetch request.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(2);
+/// A delay below this multiple of the other followers' lag or latency is no evidence, as under a
+/// general overload or between distant zones.
+pub(crate) const LAG_FACTOR: u32 = 3;
 const SECOND: Duration = Duration::from_secs(1);
 const WINDOW_SECONDS: u32 = 10;
 const WINDOW: u16 = (1 << WINDOW_SECONDS) - 1;
@@ -22,51 +25,13 @@ const DOUBLINGS_MAX: u32 = 5;
 /// Earlier verdicts are forgotten after this time.
 const FORGET: Duration = Duration::from_secs(3_600);
 
-/// The longest timings of each broker on one core.
-#[derive(Debug, Default)]
-pub(crate) struct Samples(BTreeMap<BrokerId, Sample>);
-
-#[derive(Debug, Default)]
-struct Sample {
-    delay: Duration,
-    latency: Duration,
-}
-
-impl Samples {
-    pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    pub(crate) fn add(&mut self, id: BrokerId, timing: Timing) {
-        let sample = self.0.entry(id).or_default();
-        match timing {
-            Timing::Delay(time) => sample.delay = sample.delay.max(time),
-            Timing::Latency(time) => sample.latency = sample.latency.max(time),
-        }
-    }
-}
-
-/// What has led to a verdict.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Evidence {
-    late_seconds: u32,
-    last_delay: Duration,
-}
-
-impl fmt::Display for Evidence {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (seconds, ms) = (self.late_seconds, self.last_delay.as_millis());
-        write!(
-            f,
-            "acknowledged later than the other replicas in {seconds} of {WINDOW_SECONDS} seconds, last by {ms} ms"
-        )
-    }
-}
-
-#[derive(PartialEq, Eq, Debug)]
-pub(super) enum Change {
-    Slow(BrokerId, Evidence),
-    Recovered(BrokerId),
+/// A measurement that has ended, and is long enough to matter.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Timing {
+    /// A replica has acknowledged records so much later than the others.
+    Delay(Duration),
+    /// The quickest follower has taken this long to acknowledge records.
+    Latency(Duration),
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -94,10 +59,10 @@ fn earlier_seconds(wait: Duration) -> usize {
     wait.as_secs().min(WAIT_SECONDS_MAX - 1) as usize
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 struct Verdict {
     id: BrokerId,
-    evidence: Evidence,
+    evidence: String,
     doublings: u32,
     held_until: Instant,
 }
@@ -111,38 +76,45 @@ pub(super) struct Slowness {
 }
 
 impl Slowness {
-    pub(super) fn verdict(&self) -> Option<(BrokerId, Evidence)> {
-        self.verdict.map(|it| (it.id, it.evidence))
+    /// The slow broker, and the evidence against it.
+    pub(super) fn verdict(&self) -> Option<(BrokerId, &str)> {
+        self.verdict.as_ref().map(|it| (it.id, &*it.evidence))
     }
 
     /// Takes waits that have just ended. A delay is no evidence if another follower takes a similar time
     /// in any partition: huge batches then fill the leader's own link, and the followers get them in turn.
-    pub(super) fn note(&mut self, samples: Samples, now: Instant) {
+    pub(super) fn note(&mut self, mut samples: Vec<(BrokerId, Timing)>, now: Instant) {
         self.advance(now);
-        for (id, Sample { latency, .. }) in &samples.0 {
-            let seconds =
-                &mut self.peers.entry(*id).or_default().latencies[..=earlier_seconds(*latency)];
-            seconds.iter_mut().for_each(|it| *it = *latency.max(it));
-        }
-        for (id, Sample { delay, .. }) in samples.0 {
+        // Only the longest timing of each broker and kind matters, and latencies come first.
+        samples.sort_unstable_by_key(|it| (matches!(it.1, Timing::Delay(_)), Reverse(*it)));
+        samples.dedup_by_key(|it| (it.0, matches!(it.1, Timing::Delay(_))));
+        for (id, timing) in samples {
             let others = self.peers.iter().filter(|(other, _)| **other != id);
             let usual = others.map(|(_, it)| it.usual_latency()).max().unwrap_or_default();
             let peer = self.peers.entry(id).or_default();
-            if delay > usual.saturating_mul(LAG_FACTOR) {
-                peer.late = (peer.late | ((2 << earlier_seconds(delay)) - 1)) & WINDOW;
-                peer.last_delay = delay;
+            match timing {
+                Timing::Latency(latency) => {
+                    let seconds = &mut peer.latencies[..=earlier_seconds(latency)];
+                    seconds.iter_mut().for_each(|it| *it = latency.max(*it));
+                }
+                Timing::Delay(delay) if delay > usual.saturating_mul(LAG_FACTOR) => {
+                    peer.late = (peer.late | ((2 << earlier_seconds(delay)) - 1)) & WINDOW;
+                    peer.last_delay = delay;
+                }
+                Timing::Delay(_) => {}
             }
         }
     }
 
     /// Forgets the delays of a broker, unless it has been found slow before.
     pub(super) fn excuse(&mut self, id: BrokerId) {
-        if self.verdict.is_none_or(|it| it.id != id) {
+        if self.verdict().is_none_or(|it| it.0 != id) {
             self.peers.entry(id).or_default().late = 0;
         }
     }
 
-    pub(super) fn judge(&mut self, now: Instant) -> Option<Change> {
+    /// Returns the broker whose verdict has just begun or ended.
+    pub(super) fn judge(&mut self, now: Instant) -> Option<BrokerId> {
         self.advance(now);
         if let Some(Verdict { id, doublings, held_until, .. }) = self.verdict {
             let is_late = |it: &Peer| it.late.count_ones() >= LATE_SECONDS_MIN;
@@ -153,21 +125,21 @@ impl Slowness {
                 return None;
             }
             (peer.history, self.verdict) = (Some((now, doublings)), None);
-            return Some(Change::Recovered(id));
+            return Some(id);
         }
         let mut late =
             self.peers.iter().filter(|(_, it)| it.late.count_ones() > OTHERS_LATE_SECONDS_MAX);
         let (&id, peer) = late.next().filter(|_| late.next().is_none())?;
-        let evidence =
-            Evidence { late_seconds: peer.late.count_ones(), last_delay: peer.last_delay };
-        if evidence.late_seconds < LATE_SECONDS_MIN {
-            return None;
-        }
+        let seconds = Some(peer.late.count_ones()).filter(|it| *it >= LATE_SECONDS_MIN)?;
+        let evidence = format!(
+            "acknowledged later than the other replicas in {seconds} of {WINDOW_SECONDS} seconds, last by {} ms",
+            peer.last_delay.as_millis()
+        );
         let recent = peer.history.filter(|(ended, _)| now < *ended + FORGET);
         let doublings = recent.map_or(0, |(_, doublings)| DOUBLINGS_MAX.min(doublings + 1));
-        self.verdict =
-            Some(Verdict { id, evidence, doublings, held_until: now + HOLD * (1 << doublings) });
-        Some(Change::Slow(id, evidence))
+        let held_until = now + HOLD * (1 << doublings);
+        self.verdict = Some(Verdict { id, evidence, doublings, held_until });
+        Some(id)
     }
 
     fn advance(&mut self, now: Instant) {
@@ -193,10 +165,8 @@ mod tests {
 
     const DELAY: Duration = Duration::from_millis(200);
 
-    fn samples(timings: impl IntoIterator<Item = (i32, Timing)>) -> Samples {
-        let mut samples = Samples::default();
-        timings.into_iter().for_each(|(id, timing)| samples.add(BrokerId(id), timing));
-        samples
+    fn samples(timings: impl IntoIterator<Item = (i32, Timing)>) -> Vec<(BrokerId, Timing)> {
+        timings.into_iter().map(|(id, timing)| (BrokerId(id), timing)).collect()
     }
 
     /// The seconds at which the verdict changes, if these brokers are late in each second.

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use protocol_compat::ids::BrokerId;
 use storage::journal::STEP;
 
-use crate::health::laggards::timing::PATIENCE;
+use crate::health::laggards::slowness::PATIENCE;
 
 /// A follower also gets the time that its last response takes at this rate.
 const BYTES_PER_SECOND: f64 = 2e6;
@@ -69,10 +69,8 @@ impl Follower {
         }
         // The partition that it lacked records of may have another leader by now.
         self.lacking.take_if(|time| *time > 2 * PATIENCE);
-        [&mut self.lacking, &mut self.holding, &mut self.silent]
-            .into_iter()
-            .flatten()
-            .for_each(|time| *time += STEP);
+        let times = [&mut self.lacking, &mut self.holding, &mut self.silent];
+        times.into_iter().flatten().for_each(|time| *time += STEP);
         self.calm =
             if self.silent.is_some() { Duration::ZERO } else { self.calm.saturating_add(STEP) };
         if self.calm >= FORGET {
@@ -130,10 +128,8 @@ impl Silences {
 
     /// The followers that the broker should probe now.
     pub(super) fn doubted(&self) -> impl Iterator<Item = BrokerId> {
-        self.0
-            .iter()
-            .filter(|it| it.1.silent.is_some() || it.1.lacking == Some(DOUBTED_AFTER))
-            .map(|it| it.0)
+        let lacking = self.0.iter().filter(|it| it.1.lacking == Some(DOUBTED_AFTER));
+        lacking.map(|it| it.0).chain(self.silent())
     }
 
     /// `is_missed` tells whether a follower holds a high watermark or, with `false`, whether it

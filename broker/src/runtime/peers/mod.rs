@@ -6,7 +6,7 @@ mod requests;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use controller::MetadataImage;
 use controller::facts::{Cause, Facts, Observation, Scope};
 use controller::image::BrokerRegistration;
-use protocol_compat::ids::{BrokerEpoch, BrokerId};
+use protocol_compat::ids::BrokerId;
 
 pub(crate) use self::node::{DialError, Node, Route, Unreachable};
 use super::clock::monotonic;
@@ -27,6 +27,8 @@ const RETRY_MAX: Duration = Duration::from_secs(3);
 const LOGGED_EVERY: Duration = Duration::from_secs(60);
 /// The shortest time between two log lines about one node, when the cause changes.
 const LOGGED_EVERY_MIN: Duration = Duration::from_secs(5);
+/// A dead leader is replaced within this time.
+const REPLACED_WITHIN: Duration = Duration::from_secs(2);
 const ENTRIES_MAX: usize = 4_096;
 
 /// Failures without a pause, and what the latest of them said.
@@ -73,14 +75,16 @@ struct State {
     /// By the peer's description and the API, with whether the peer has denied the request.
     requests: BTreeMap<(String, i16), Streak<bool>>,
     failed_requests: u64,
-    /// The brokers to probe until they respond, and when a fetcher began to miss that incarnation.
-    doubted: BTreeMap<BrokerId, Option<(BrokerEpoch, Instant)>>,
+    /// The brokers to probe until they respond.
+    doubted: BTreeSet<BrokerId>,
     /// What this node has observed, and when that expires.
     observed: BTreeMap<Observation, Instant>,
     /// How often an observation of each cause has begun.
     begun: BTreeMap<Cause, u64>,
     /// The active controller's table.
     received: Facts,
+    /// A peer's metadata has fenced this broker since its last heartbeat.
+    is_reported_fenced: bool,
 }
 
 impl State {
@@ -112,19 +116,8 @@ impl State {
 
     fn heard(&mut self, id: BrokerId) {
         self.doubted.remove(&id);
-        self.observed.retain(|it, _| (it.0, it.2) != (id, Cause::Unreachable));
-    }
-
-    /// Returns the length of the streak if it is to be logged now.
-    fn request_failed(
-        &mut self,
-        entry: ((String, i16), bool),
-        times: (Instant, Instant),
-        grace: Duration,
-    ) -> Option<u64> {
-        self.failed_requests += 1;
-        let streak = extend(&mut self.requests, entry, times)?;
-        streak.is_due(times.1, grace, LOGGED_EVERY).then_some(streak.count)
+        self.observed
+            .retain(|it, _| it.0 != id || ![Cause::Unreachable, Cause::Missed].contains(&it.2));
     }
 }
 
@@ -157,6 +150,13 @@ impl Peers {
         state.outages.values().filter(|it| it.until >= now).map(|it| it.latest.clone()).collect()
     }
 
+    /// Whether the port of every broker but `me` refuses connections.
+    pub(crate) fn all_refuse(&self, image: &MetadataImage, me: BrokerId) -> bool {
+        let refusing = self.failing().into_iter().filter(|it| it.cause == DialError::Refused);
+        let refusing = Vec::from_iter(refusing.map(|it| it.node));
+        image.brokers().all(|it| it.id == me || refusing.contains(&Node::Broker(it.id)))
+    }
+
     /// The nodes whose connections have failed for long enough to report them.
     pub(crate) fn unreachable(&self) -> Vec<Unreachable> {
         self.failing().into_iter().filter(|it| it.duration >= OUTAGE_MIN).collect()
@@ -167,12 +167,13 @@ impl Peers {
 impl Peers {
     /// Has the prober check a broker until it responds.
     pub(crate) fn doubt(&self, id: BrokerId) {
-        lock(&self.0).doubted.entry(id).or_default();
+        lock(&self.0).doubted.insert(id);
     }
 
     /// As [`Self::doubt`], for a leader whose connection has broken or whose response is late.
     pub(crate) fn miss(&self, image: &MetadataImage, id: BrokerId) {
-        lock(&self.0).doubted.insert(id, image.broker(id).map(|it| (it.epoch, monotonic())));
+        self.doubt(id);
+        image.broker(id).inspect(|it| _ = self.observe(it, Cause::Missed, REPLACED_WITHIN));
     }
 
     /// A broker has responded.
@@ -181,21 +182,7 @@ impl Peers {
     }
 
     pub(crate) fn is_doubted(&self, id: BrokerId) -> bool {
-        lock(&self.0).doubted.contains_key(&id)
-    }
-
-    /// The registered brokers that a fetcher has missed within this time.
-    pub(crate) fn missed(&self, image: &MetadataImage, within: Duration) -> Vec<BrokerId> {
-        let is_recent = |id, (epoch, at): (BrokerEpoch, Instant)| {
-            monotonic() < at + within && image.broker(id).is_some_and(|it| it.epoch == epoch)
-        };
-        let state = lock(&self.0);
-        state
-            .doubted
-            .iter()
-            .filter(|(id, it)| it.is_some_and(|it| is_recent(**id, it)))
-            .map(|it| *it.0)
-            .collect()
+        lock(&self.0).doubted.contains(&id)
     }
 
     /// Records an observation that lasts for this time. Returns whether it has just begun.
@@ -210,11 +197,6 @@ impl Peers {
         let is_new = state.observed.insert((broker.id, broker.epoch, cause), now + lasts).is_none();
         *state.begun.entry(cause).or_default() += u64::from(is_new);
         is_new
-    }
-
-    /// Ends all observations.
-    pub(crate) fn forget(&self) {
-        lock(&self.0).observed.clear();
     }
 
     /// The current observations of registered incarnations. A fenced broker can only be stale.
@@ -233,9 +215,19 @@ impl Peers {
         lock(&self.0).begun.get(&cause).copied().unwrap_or(0)
     }
 
-    /// Takes the table of a heartbeat's response.
-    pub(crate) fn receive(&self, facts: Facts) {
-        lock(&self.0).received = facts;
+    /// Takes the table of a heartbeat's response, and whether that has the broker fenced.
+    pub(crate) fn receive(&self, facts: Facts, is_fenced: bool) {
+        let mut state = lock(&self.0);
+        (state.received, state.is_reported_fenced) = (facts, state.is_reported_fenced && is_fenced);
+    }
+
+    /// A peer's metadata has fenced this broker. Returns whether that is new.
+    pub(crate) fn report_fenced(&self) -> bool {
+        !std::mem::replace(&mut lock(&self.0).is_reported_fenced, true)
+    }
+
+    pub(crate) fn is_reported_fenced(&self) -> bool {
+        lock(&self.0).is_reported_fenced
     }
 
     /// The controller's table, with the current observations of this broker, `me`.

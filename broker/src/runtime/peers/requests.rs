@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use protocol_compat::{ErrorCode, api_table};
 
-use super::Peers;
+use super::{LOGGED_EVERY, Peers, extend};
 use crate::runtime::clock::monotonic;
 use crate::runtime::lock;
 
@@ -38,9 +38,13 @@ impl Peers {
         took: Duration,
         grace: Duration,
     ) {
-        let (now, entry) = (monotonic(), ((peer.to_owned(), key), is_denied));
+        let (mut state, now) = (lock(&self.0), monotonic());
         let times = (now.checked_sub(took).unwrap_or(now), now);
-        let Some(failures) = lock(&self.0).request_failed(entry, times, grace) else { return };
+        state.failed_requests += 1;
+        let streak = extend(&mut state.requests, ((peer.to_owned(), key), is_denied), times);
+        let due = streak.and_then(|it| it.is_due(now, grace, LOGGED_EVERY).then_some(it.count));
+        let Some(failures) = due else { return };
+        drop(state);
         let request = api_table::find(key).map_or("unknown", |row| row.name);
         tracing::warn!(%peer, %request, failures, "requests to another node keep failing: {cause}");
     }

@@ -36,18 +36,19 @@ fn a_connection_ends_the_outage_despite_a_slower_failure() {
 
 #[test]
 fn only_failed_requests_that_persist_are_logged() {
-    let (mut state, start) = (State::default(), Instant::now());
+    let (mut streaks, start) = (BTreeMap::new(), Instant::now());
     let mut logged = |seconds: std::ops::Range<u64>| -> Vec<u64> {
         let fail = |second: &u64| {
-            let (now, entry) = (start + Duration::from_secs(*second), ("b:9092".to_owned(), 27));
-            state.request_failed((entry, false), (now, now), FAILURES_MIN).is_some()
+            let now = start + Duration::from_secs(*second);
+            let streak = extend(&mut streaks, (27, ()), (now, now)).unwrap();
+            streak.is_due(now, FAILURES_MIN, LOGGED_EVERY)
         };
         seconds.filter(fail).collect()
     };
     assert!(logged(0..9).is_empty());
     assert!(logged(20..29).is_empty(), "a pause ends the streak");
     assert_eq!(logged(40..120), [50, 110]);
-    assert_eq!(state.failed_requests, 98);
+    assert_eq!(streaks[&27].count, 80);
 }
 
 #[test]

@@ -67,12 +67,12 @@ fn rejoined(local: &Local, request: &Request, mut health: Readiness) -> Response
 
 async fn can_stop(local: Local, hidden: Option<Extension<WithoutLogin>>) -> Response {
     let costs = assess(&local).await;
-    let (status, summary) = match costs.verdict() {
+    let (status, summary) = match costs.verdict {
         Verdict::Safe => (StatusCode::OK, "safe to stop"),
         Verdict::Wait => (StatusCode::SERVICE_UNAVAILABLE, "not safe to stop yet"),
         Verdict::Unavoidable => (StatusCode::CONFLICT, "not safe to stop, and waiting cannot help"),
     };
-    let mut reasons = costs.reasons();
+    let mut reasons = costs.reasons;
     if hidden.is_some() && !reasons.is_empty() {
         reasons = vec![Condition::DetailsHidden.summary().to_owned()];
     }
