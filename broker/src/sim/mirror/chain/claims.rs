@@ -3,7 +3,7 @@
 
 use std::rc::Rc;
 
-use controller::mirror::{Cause, GroupHome, Phase};
+use controller::mirror::{self, Cause, GroupHome, Phase};
 use kelda_client::mirror::MirrorStatus;
 
 use super::access::{GROUP, TOPIC};
@@ -72,7 +72,7 @@ impl Chain {
         copy.has_partitions_of(&source)?;
         copy.has_configs_of(&source)?;
         if link.name != REVERSE {
-            self.confirm_access(status, topic)?;
+            self.confirm_access(link, status, topic)?;
             confirm_group_configs(link, status, topic).await?;
         }
         if matches!(command, Command::Verify) {
@@ -92,11 +92,14 @@ impl Chain {
         Ok(())
     }
 
-    fn confirm_access(&self, status: &MirrorStatus, topic: Topic) -> Outcome {
+    fn confirm_access(&self, link: &Link, status: &MirrorStatus, topic: Topic) -> Outcome {
         for (group, _) in GROUPS {
             // Another mirror of the group may not have followed the source yet.
             let is_named = status.differences.contains(&Cause::ExtraAcls.of_group(group));
-            if status.groups.get(group) == Some(&GroupHome::Source) && !is_named {
+            // The mirror may have released a deleted group since the status was read.
+            let home = mirror::home(&link.copy.cluster.metadata.image(), link.name, group);
+            let is_held = status.groups.get(group) == Some(&GroupHome::Source) && home.is_some();
+            if is_held && !is_named {
                 self.access.compare(&self.run, (GROUP, group))?;
             }
         }
