@@ -1,6 +1,7 @@
 //! A small blocking client: one connection, one request at a time, versions as the broker has them.
 
 mod login;
+mod witness;
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -110,6 +111,8 @@ pub struct Client {
     has_failed: bool,
     /// The servers to which a request connects if this connection is stale.
     reconnects_to: Option<String>,
+    /// The other servers, which can tell whether this broker is fenced.
+    witnesses: Option<String>,
 }
 
 impl Client {
@@ -209,6 +212,7 @@ impl Client {
                 is_proven: false,
                 has_failed: false,
                 reconnects_to: None,
+                witnesses: None,
             });
         }
         Err(ClientError::Unreachable { bootstrap: bootstrap.to_owned(), source: failure })
@@ -307,7 +311,9 @@ impl Client {
         max: i16,
     ) -> Result<R::Response, ClientError> {
         if let Some(servers) = self.reconnects_to.as_deref().filter(|_| self.is_stale()) {
-            *self = self.connect_to(servers, self.timeout)?.reconnecting_to(servers);
+            let (witnesses, timeout) = (self.witnesses.as_deref(), self.timeout);
+            let client = Self::connect_beside((servers, witnesses), timeout, &self.security)?;
+            *self = client.named(&self.client_id).reconnecting_to(servers);
         }
         let known = R::VERSIONS;
         let version = self.version(R::KEY, known.min, known.max.min(max))?;
@@ -379,6 +385,7 @@ impl Client {
         version: i16,
     ) -> Result<R::Response, ClientError> {
         let response = self.send(request, version).and_then(|()| {
+            self.await_response()?;
             transport::read_frame(&mut self.stream)
                 .and_then(|frame| transport::decode::<R>(frame, version, self.correlation_id))
                 .map_err(|source| self.broken(source))

@@ -28,7 +28,10 @@ impl Connections {
         Ok(match self.open.entry(address.to_owned()) {
             Entry::Occupied(open) => open.into_mut(),
             Entry::Vacant(slot) => {
-                let client = connect.client_of(address)?;
+                let addresses = (address, Some(&*connect.bootstrap_server));
+                let client =
+                    Client::connect_beside(addresses, connect.timeout(), &connect.security)?;
+                let client = client.named(&connect.client_id);
                 slot.insert(if self.reconnects { client.reconnecting_to(address) } else { client })
             }
         })

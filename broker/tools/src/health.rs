@@ -34,7 +34,7 @@ pub(super) struct Health {
     /// For container health checks: wait until the broker is ready; later calls watch it for 30 s.
     #[arg(long, conflicts_with_all = ["wait", "rejoined", "can_stop"])]
     watch: bool,
-    /// Check that the node has fully rejoined since its start: peers reach it, and it is in every ISR.
+    /// Check that the node has fully rejoined since its start: peers reach it, and it has entered every ISR.
     #[arg(long, conflicts_with = "can_stop")]
     rejoined: bool,
     /// Check that the node can stop without costing the quorum or a minimum ISR.

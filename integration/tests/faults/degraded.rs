@@ -15,7 +15,7 @@ use kafka_protocol::ResponseError::{NotEnoughReplicas, OutOfOrderSequenceNumber,
 use kafka_protocol::messages::{FindCoordinatorRequest, InitProducerIdRequest, TransactionalId};
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::support::{start, until, write};
+use super::support::{execute, start, until, write};
 
 const LIMIT: Duration = Duration::from_secs(60);
 
@@ -94,6 +94,21 @@ fn the_batch_behind_a_rejected_one_gets_the_same_retriable_error() {
     assert_eq!([send(1, 1), send(2, 1)], [0, 0]);
     let gaps = [send(9, 1), send(9, 1)];
     assert_eq!(gaps[1], OutOfOrderSequenceNumber.code(), "a real gap is still reported");
+}
+
+#[test]
+fn a_command_leaves_a_leader_that_hangs_once_it_is_fenced() -> Result<()> {
+    let (mut cluster, router) = start(3, &[("broker.session.timeout.ms", "4000")]);
+    let controller = cluster.controller();
+    let [leader, third] = [0, 1].map(|step| (controller + step) % 3 + 1);
+    router.create("t", &[&[leader, controller, third]], &[])?;
+    write(&router, "t", 0, "record", 1)?;
+    let address = cluster.node(controller).address();
+    cluster.node(leader).freeze();
+    // Without the other broker's report, the first request would take all of this time.
+    let arguments = ["consume", "t", "-e", "--timeout", "20min", "-b", &address];
+    assert_eq!(execute(Command::new(build_kelda()).args(arguments))?.trim(), "record-0");
+    Ok(())
 }
 
 #[test]

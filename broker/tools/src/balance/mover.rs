@@ -283,7 +283,10 @@ fn measure(admin: &mut Cluster, execution: &Execution) -> (u64, BTreeSet<i32>) {
     let (mut sizes, mut awaited) = (BTreeMap::new(), BTreeSet::new());
     for planned in execution.running() {
         sizes.extend(planned.added().map(|id| ((id, &planned.place), planned.size)));
-        awaited.extend(planned.to.iter().filter(is_down).copied());
+        // A replica that stays is awaited only if the replication factor falls.
+        let is_awaited =
+            |id: &&i32| planned.to.len() < planned.from.len() || !planned.from.contains(id);
+        awaited.extend(planned.to.iter().filter(is_down).filter(is_awaited));
         if planned.from.iter().all(|id| is_down(&id)) {
             awaited.extend(planned.from.iter().copied());
         }
