@@ -102,8 +102,8 @@ pub(crate) struct Core {
     /// The due snapshot waits for an image that reaches this offset.
     snapshot_target: Option<Offset>,
     last_balance_ms: u64,
-    /// When this node last gave up the role because of a fault.
-    resigned_ms: Option<u64>,
+    /// When this node last gave up the role because of a fault, and the pause after that.
+    resigned: Option<(u64, u64)>,
     /// Who has led, and may be cut off.
     last_leader: Option<BrokerId>,
     leaderless_since: Option<Instant>,
@@ -152,7 +152,7 @@ impl Core {
             snapshot_after_ms: 0,
             snapshot_target: None,
             last_balance_ms: 0,
-            resigned_ms: None,
+            resigned: None,
             last_leader: None,
             leaderless_since: None,
             unclean_is_due: false,

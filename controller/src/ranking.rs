@@ -94,8 +94,8 @@ struct Standing {
     /// Too few replicas can connect to it.
     is_stranded: bool,
     rejects_writes: bool,
-    /// Because of a dead link, a stop or a reassignment could not end under it.
-    blocks_change: bool,
+    /// Because of a dead link, it has no follower, or a stop or a reassignment could not end under it.
+    is_hindered: bool,
     rank: Rank,
 }
 
@@ -242,12 +242,13 @@ impl Ranking {
         let all = members.clone().map(|it| it.0);
         let staying = members.filter(|it| !it.1.is_leaving()).map(|it| it.0);
         let is_missed = has_dead_link && !own.missed_by.is_empty();
-        let is_stranded = self.has(id, Unreachable)
-            || is_missed && (all.clone().count() < 2 || !self.minimum.is_met_by(all));
+        let is_stranded =
+            self.has(id, Unreachable) || is_missed && !self.minimum.is_met_by(all.clone());
         let is_missed_by_awaited = own.missed_by.iter().any(|it| self.get(*it).is_awaited);
-        let blocks_change = has_dead_link
-            && (own.is_leaving() || is_missed_by_awaited || !self.minimum.is_met_by(staying));
-        Standing { is_stranded, rejects_writes: rank == Rank::Cannot, blocks_change, rank }
+        let blocks_change =
+            own.is_leaving() || is_missed_by_awaited || !self.minimum.is_met_by(staying);
+        let is_hindered = has_dead_link && blocks_change || is_missed && all.count() < 2;
+        Standing { is_stranded, rejects_writes: rank == Rank::Cannot, is_hindered, rank }
     }
 
     /// The most severe cause that two replicas do not share decides between equal standings.

@@ -74,6 +74,19 @@ fn a_leader_yields_only_to_a_replica_that_stands_better() {
 }
 
 #[test]
+fn a_leader_without_followers_yields_only_to_a_replica_that_takes_writes() {
+    for (cause, expected) in [(Slow, true), (LowSpace, false)] {
+        let [one, two] = [1, 2].map(BrokerId);
+        let facts =
+            Facts(vec![(one, Unreachable, Scope::SeenBy(two)), (two, cause, Scope::Broker)]);
+        let minimum = Minimum { replicas: 1, ..Minimum::default() };
+        let ranking =
+            Ranking::new(&facts, [(one, None), (two, None)].into_iter(), Some(one), minimum);
+        assert_eq!(ranking.yields_to(two), expected, "{cause:?}");
+    }
+}
+
+#[test]
 fn the_mildest_cause_and_then_the_earliest_fact_chooses_a_successor() {
     for (causes, expected) in [
         (&[][..], 2),

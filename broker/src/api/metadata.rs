@@ -120,7 +120,7 @@ fn brokers(
             && partitions.any(|partition| partition.replica_nodes.contains(&BrokerId(id.0)))
     };
     // Whoever is cut off sends its clients to the others, but for what nobody else has.
-    let is_left_out = core.shared.is_cut_off() && !is_named;
+    let is_left_out = core.shared.is_cut_off() && !is_named && !core.shared.is_last();
     let describe = |broker: &BrokerRegistration| {
         let address = addresses::of_broker(core, broker, &context.peer)?;
         Some(

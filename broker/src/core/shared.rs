@@ -352,7 +352,20 @@ impl Shared {
 
     /// Whether a client had better ask another broker, because that one may lead this broker's partitions.
     pub(crate) fn is_cut_off(&self) -> bool {
-        self.may_be_replaced() && !self.peers().all_refuse(&self.controller.image(), self.node_id())
+        // A firewall may refuse connections too, so even the last broker first has its clients try the others.
+        let is_recent = || {
+            self.contact.age_ms(&self.contact.controller_ms)
+                < Some(self.session_timeout_ms() + 3_000)
+        };
+        self.may_be_replaced() && (is_recent() || !self.is_last())
+    }
+
+    /// Whether the port of every other broker refuses connections.
+    pub(crate) fn is_last(&self) -> bool {
+        self.controller
+            .image()
+            .brokers()
+            .all(|it| it.id == self.node_id() || self.peers().refuses(it.id))
     }
 
     /// Whether this broker has lost the controller, and either its peers or its own service too.

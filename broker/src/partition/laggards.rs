@@ -36,8 +36,8 @@ pub(crate) struct Laggards {
 impl Laggards {
     /// A follower has sent a Fetch request for a partition of this core.
     #[inline]
-    pub(crate) fn fetched(&self, id: BrokerId) {
-        self.silences.borrow_mut().heard(id);
+    pub(crate) fn fetched(&self, id: BrokerId, is_copy: bool) {
+        self.silences.borrow_mut().heard(id, is_copy);
     }
 
     /// A follower is about to get so many bytes of a partition.
@@ -58,7 +58,7 @@ impl Laggards {
         for id in isr.behind(replica.log().written()) {
             silences.lacks_records(id, isr.holder() == Some(id));
         }
-        if !self.facts.borrow().0.is_empty() && !isr.is_ranked() {
+        if !self.facts.borrow().0.is_empty() && isr.ranking.is_none() {
             replica.rank(ranking(core, partition, &self.facts.borrow()));
         }
     }

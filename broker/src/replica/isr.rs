@@ -15,7 +15,7 @@ use controller::ranking::{Rank, Ranking};
 use protocol_compat::ids::{BrokerEpoch, BrokerId, Offset};
 
 use super::laggard::{Holder, Latency, Party};
-use crate::health::laggards::slowness::Timing;
+use crate::health::laggards::slowness::{PATIENCE, Timing};
 
 /// A follower that catches up is waited for before it counts, or it would never get there while others write. Not for longer.
 const JOINING: Duration = Duration::from_secs(1);
@@ -115,7 +115,7 @@ pub(crate) struct Isr {
     /// Only a partition with followers has these.
     delays: Option<Box<(Holder, Latency)>>,
     /// Only a broker that has a slow, silent or full follower ranks its replicas.
-    ranking: Option<Box<Ranking>>,
+    pub(crate) ranking: Option<Box<Ranking>>,
     /// The latest time that it was told.
     now: Instant,
 }
@@ -363,12 +363,8 @@ impl Isr {
         self.ranking.as_ref().is_some_and(|it| it.excludes(id, members))
     }
 
-    fn is_slow(&self, id: BrokerId) -> bool {
-        self.ranking.as_ref().is_some_and(|it| it.has(id, Cause::Slow))
-    }
-
-    pub(crate) fn is_ranked(&self) -> bool {
-        self.ranking.is_some()
+    fn has(&self, id: BrokerId, cause: Cause) -> bool {
+        self.ranking.as_ref().is_some_and(|it| it.has(id, cause))
     }
 
     /// A member leaves only once the partition waits for it, so the ISR of an idle partition stays whole.
@@ -378,7 +374,7 @@ impl Isr {
 
     /// Whether a follower is outside the ISR for another reason than slowness, such as a reassignment.
     pub(crate) fn is_copying(&self, id: BrokerId) -> bool {
-        !self.members.contains(&id) && !self.is_slow(id)
+        !self.members.contains(&id) && !self.has(id, Cause::Slow)
     }
 
     /// The members that lack records below `log_end`.
@@ -400,7 +396,7 @@ impl Isr {
         ends: Ends,
         now: Instant,
     ) -> [Option<(BrokerId, Timing)>; 2] {
-        let slow = self.followers.iter().map(|it| it.id).find(|id| self.is_slow(*id));
+        let slow = self.followers.iter().map(|it| it.id).find(|id| self.has(*id, Cause::Slow));
         let (holder, latency) = &mut **self.delays.get_or_insert_default();
         let quickest = self.followers.iter().filter_map(|it| Some((it.end?, it.id))).max();
         let acknowledged = quickest.map_or(ends.high_watermark, |it| it.0);
@@ -462,6 +458,8 @@ impl Isr {
             Proposal::Unclear(..) | Proposal::None => {}
         }
         let is_in_sync = |follower: &Follower| {
+            // Writes that wait for a full follower would hold up their connections' other partitions.
+            let lag_max = if self.has(follower.id, Cause::Full) { PATIENCE } else { lag_max };
             if self.members.contains(&follower.id) {
                 return !self.lags(follower, ends.log_end, lag_max);
             }

@@ -218,6 +218,27 @@ fn a_run_that_is_gone_says_nothing_any_more() {
 }
 
 #[test]
+fn a_full_follower_that_lags_leaves_even_below_the_minimum() {
+    let (mut bed, ids) = (Bed::new(&[1, 3]), [1, 2, 3].map(BrokerId));
+    let facts =
+        controller::facts::Facts(vec![(ids[2], Cause::Full, controller::facts::Scope::Broker)]);
+    let minimum = controller::ranking::Minimum { replicas: 2, ..<_>::default() };
+    bed.isr.rank(Some(Ranking::new(
+        &facts,
+        ids.into_iter().map(|id| (id, None)),
+        Some(ids[0]),
+        minimum,
+    )));
+    bed.fetch(3, 0, 0);
+    bed.own = 10;
+    for (seconds, expected) in [(1, None), (3, Some(vec![1]))] {
+        bed.fetch(2, 0, seconds);
+        bed.isr.judge(|id, _| id != ids[1]);
+        assert_eq!(bed.propose(), expected);
+    }
+}
+
+#[test]
 fn an_excluded_follower_leaves_once_it_holds_a_record_and_returns_once_it_is_needed() {
     let (mut bed, ids) = (Bed::new(&[1, 2, 3]), [1, 2, 3].map(BrokerId));
     let facts =

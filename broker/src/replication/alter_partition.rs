@@ -50,8 +50,8 @@ pub(crate) fn fetched(
             });
         }
         core.shared.contact.replicated(core.now());
+        core.partitions.laggards.fetched(id, replica.isr().is_some_and(|it| it.is_copying(id)));
     }
-    core.partitions.laggards.fetched(id);
     partition::progress(core, partition);
     look(core, partition);
     Ok(())

@@ -9,6 +9,7 @@ use crate::raft::quorum::Event;
 
 /// A voter that has fetched within this time can take part in an election.
 const PRESENT_MS: u64 = 2_000;
+/// Between two resignations for a stale broker. The pause doubles while they follow each other.
 const RESIGN_PAUSE_MS: u64 = 60_000;
 
 impl Core {
@@ -39,15 +40,14 @@ impl Core {
         let present = others.filter(|it| now < it.fetched_at + PRESENT_MS).count();
         let cause =
             self.with_context(|context, sessions, now| sessions.cause_to_resign(context, now));
+        let (since, pause) = self.resigned.map_or((u64::MAX, 0), |it| (now - it.0, it.1));
         let may_resign = |cause: &Reason| match cause {
             // This node still votes. A broker that reaches no controller must not keep the role moving.
-            Reason::Stale(_) => {
-                present > 0 && self.resigned_ms.is_none_or(|it| now >= it + RESIGN_PAUSE_MS)
-            }
+            Reason::Stale(_) => present > 0 && since >= pause,
             Reason::Slow | Reason::Lapses(_) => 2 * present > self.node.voter_count(),
         };
         let Some(cause) = cause.filter(may_resign) else { return Ok(()) };
-        self.resigned_ms = Some(now);
+        self.resigned = Some((now, if since < 2 * pause { 2 * pause } else { RESIGN_PAUSE_MS }));
         tracing::warn!("active controller resigned: {cause}");
         self.feed(Event::Resign)
     }

@@ -9,12 +9,10 @@ use protocol_compat::ids::BrokerId;
 
 use super::Context;
 use crate::facts::Cause;
-use crate::image::ConfigResource;
-use crate::image::configs::ConfigResourceKind;
+use crate::image::configs::{ConfigResource, ConfigResourceKind};
 use crate::maintenance::{DEMOTED, demotion};
 use crate::racks::Zone;
-use crate::records::MetadataRecord;
-use crate::records::metadata::ConfigRecord;
+use crate::records::metadata::{ConfigRecord, MetadataRecord};
 
 /// A demotion ends once nobody has accused the broker for this long. The time doubles with each
 /// further demotion, at most so many times.

@@ -54,7 +54,7 @@ pub(super) enum Claimant {
 }
 
 /// What the controller knows of a broker besides its registration.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Session {
     pub(super) epoch: i64,
     /// Monotonic milliseconds at its last heartbeat, or at the answer where that was held back.
@@ -85,21 +85,8 @@ pub(crate) struct Session {
 
 impl Session {
     fn new(epoch: i64, caught_up_at: i64, now_ms: u64, timeout_ms: u64) -> Self {
-        Self {
-            epoch,
-            heard_ms: now_ms,
-            timeout_ms,
-            pause_ms: 0,
-            caught_up_at,
-            metadata_offset: -1,
-            shutdown_offset: i64::MAX,
-            in_service_ms: None,
-            is_heard: false,
-            held_until: None,
-            gone_ms: None,
-            returning: None,
-            low_since_ms: None,
-        }
+        let new = Self { metadata_offset: -1, shutdown_offset: i64::MAX, ..Self::default() };
+        Self { epoch, heard_ms: now_ms, timeout_ms, caught_up_at, ..new }
     }
 
     /// When clients have connected again, by the broker's report or by its unfencing.

@@ -4,36 +4,28 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::health::rejoin::Reach;
+use crate::net::probe::Outcome;
 use crate::runtime::peers::Node;
 
 /// Twice the time for which Kubernetes' DNS keeps an address. What lasts longer is a fault of the
 /// network, and a broken link to a few peers must not keep a node out for ever.
 pub(super) const PATIENCE: Duration = Duration::from_secs(60);
 
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Report {
-    Reached,
-    Unreached(String),
-    /// The peer runs, but has given no result.
-    Awaited,
-    /// The peer may be down.
-    Absent,
-}
-
-pub(super) fn judge(reports: &BTreeMap<Node, Report>, since_start: Duration) -> Reach {
+/// `reports` lacks the peers that may be down. A silent one runs, but has given no result.
+pub(super) fn judge(reports: &BTreeMap<Node, Outcome>, since_start: Duration) -> Reach {
     let count = |wanted| reports.values().filter(|it| **it == wanted).count();
     let failures = BTreeMap::from_iter(reports.iter().filter_map(|(peer, report)| match report {
-        Report::Unreached(reason) => Some((peer.clone(), reason.clone())),
+        Outcome::Unreached(reason) => Some((peer.clone(), reason.clone())),
         _ => None,
     }));
     let is_reached = if since_start < PATIENCE {
-        failures.is_empty() && count(Report::Awaited) == 0
+        failures.is_empty() && count(Outcome::Silent) == 0
     } else {
         // Each listener is judged by itself, and the node counts as reaching its own.
         [true, false].into_iter().all(|of_brokers| {
             let own = reports.iter().filter(|it| matches!(it.0, Node::Broker(_)) == of_brokers);
             let failed = own.clone().filter(|it| failures.contains_key(it.0)).count();
-            failed <= own.filter(|it| *it.1 == Report::Reached).count()
+            failed <= own.filter(|it| *it.1 == Outcome::Reached).count()
         })
     };
     match (is_reached, failures.is_empty()) {
@@ -55,10 +47,10 @@ mod tests {
             BTreeMap::from_iter((0..).map(BrokerId).zip(reports.chars()).map(|(id, it)| {
                 let peer = if it.is_uppercase() { Node::Controller(id) } else { Node::Broker(id) };
                 match it.to_ascii_lowercase() {
-                    'y' => (peer, Report::Reached),
-                    'n' => (peer, Report::Unreached("timed out".to_owned())),
-                    'w' => (peer, Report::Awaited),
-                    _ => (peer, Report::Absent),
+                    'y' => (peer, Outcome::Reached),
+                    'n' => (peer, Outcome::Unreached("timed out".to_owned())),
+                    'w' => (peer, Outcome::Silent),
+                    _ => (peer, Outcome::UnknownNode),
                 }
             }));
         let letter = |since_start| match judge(&reports, since_start) {

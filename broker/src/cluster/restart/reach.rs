@@ -9,7 +9,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::peers::{self, PATIENCE, Report};
+use super::peers::{self, PATIENCE};
 use super::{Local, name};
 use crate::core::shared::Shared;
 use crate::health::rejoin::{self, Reach};
@@ -33,7 +33,7 @@ const CLIENT_BACKOFF: Duration = Duration::from_secs(10);
 /// which is 30 s in librdkafka.
 const CLIENT_CONNECT: Duration = Duration::from_secs(32);
 
-type Reports = BTreeMap<Node, Report>;
+type Reports = BTreeMap<Node, Outcome>;
 
 /// The peer's side: probes another broker.
 pub(crate) async fn respond(shared: &Shared, probe: Request) -> Bytes {
@@ -54,11 +54,8 @@ pub(crate) async fn respond(shared: &Shared, probe: Request) -> Bytes {
 pub(crate) async fn check_before_unfencing(local: &Local, is_restart: bool) {
     if is_restart {
         let may_have_moved = name::in_dns(&local.config).is_some();
-        local.rejoin.set_reconnect_time(if may_have_moved {
-            CLIENT_CONNECT
-        } else {
-            CLIENT_BACKOFF
-        });
+        let time = if may_have_moved { CLIENT_CONNECT } else { CLIENT_BACKOFF };
+        local.rejoin.set_reconnect_time(time);
     }
     let mut reports = Reports::new();
     let _ = timeout(BEFORE_UNFENCING, round(local, brokers(local), false, &mut reports)).await;
@@ -82,7 +79,7 @@ async fn confirm(local: &Local) {
             peers.extend(others.map(|(id, to)| (Node::Controller(id), to)));
         }
         reports.retain(|peer, _| peers.contains_key(peer));
-        peers.retain(|peer, _| reports.get(peer) != Some(&Report::Reached));
+        peers.retain(|peer, _| reports.get(peer) != Some(&Outcome::Reached));
         round(local, peers, true, &mut reports).await;
         match peers::judge(&reports, start.elapsed()) {
             Reach::Reached => return publish(local, Reach::Reached),
@@ -124,13 +121,16 @@ async fn round(
         probes.push(async move { (ask(local, &peer, to, is_serving).await, peer) });
     }
     while let Some((report, peer)) = probes.next().await {
-        if report != Report::Awaited || !reports.contains_key(&peer) {
-            reports.insert(peer, report);
+        match report {
+            None => drop(reports.remove(&peer)),
+            Some(Outcome::Silent) => _ = reports.entry(peer).or_insert(Outcome::Silent),
+            Some(outcome) => drop(reports.insert(peer, outcome)),
         }
     }
 }
 
-async fn ask(local: &Local, peer: &Node, to: Destination, is_serving: bool) -> Report {
+/// `None` if the peer may be down.
+async fn ask(local: &Local, peer: &Node, to: Destination, is_serving: bool) -> Option<Outcome> {
     let (target, is_broker) = (local.config.node_id, matches!(peer, Node::Broker(_)));
     let metadata_offset = local.controller.image().broker(target).map_or(-1, |it| it.epoch.0);
     let security = &local.security;
@@ -141,13 +141,13 @@ async fn ask(local: &Local, peer: &Node, to: Destination, is_serving: bool) -> R
         local.rejoin.note_older_peer();
     }
     match outcome {
-        Outcome::Reached => Report::Reached,
-        Outcome::Unreached(reason) => Report::Unreached(reason),
-        Outcome::Unsupported if is_serving && name::is_published(local).await => Report::Reached,
-        Outcome::Unsupported if is_serving => Report::Awaited,
-        Outcome::Silent if is_broker || is_leader => Report::Awaited,
-        Outcome::UnknownNode if is_broker => Report::Awaited,
+        Outcome::Unsupported if is_serving && name::is_published(local).await => {
+            Some(Outcome::Reached)
+        }
+        Outcome::Unsupported => is_serving.then_some(Outcome::Silent),
+        Outcome::Silent => (is_broker || is_leader).then_some(Outcome::Silent),
         // The voters have no address for a controller that is not one of them.
-        Outcome::Silent | Outcome::UnknownNode | Outcome::Unsupported => Report::Absent,
+        Outcome::UnknownNode => is_broker.then_some(Outcome::Silent),
+        result => Some(result),
     }
 }

@@ -98,9 +98,13 @@ impl Silences {
         &mut self.0[at].1
     }
 
+    /// A copy has its own connection, so it proves nothing of a follower that holds a high watermark.
     #[inline]
-    pub(super) fn heard(&mut self, id: BrokerId) {
-        self.of(id).hear();
+    pub(super) fn heard(&mut self, id: BrokerId, is_copy: bool) {
+        let follower = self.of(id);
+        if !is_copy || follower.holding.is_none() || follower.silent.is_some() {
+            follower.hear();
+        }
     }
 
     #[inline]
@@ -170,9 +174,21 @@ mod tests {
             (0..2).for_each(|_| silences.sent(ID, bytes, now));
             silences.lacks_records(ID, true);
             assert_eq!(seconds(&mut silences, InService, true), Some(expected));
-            silences.heard(ID);
+            silences.heard(ID, false);
             assert_eq!(silences.silent().count(), 0);
         }
+    }
+
+    #[test]
+    fn the_requests_for_a_copy_do_not_hide_a_silence() {
+        let mut silences = Silences::default();
+        silences.lacks_records(ID, true);
+        let is_found = (0..100).any(|_| {
+            silences.heard(ID, true);
+            silences.step(|_| InService, |_, _| true);
+            silences.silent().count() == 1
+        });
+        assert!(is_found);
     }
 
     #[test]
@@ -183,7 +199,7 @@ mod tests {
         {
             silences.lacks_records(ID, true);
             assert_eq!(seconds(&mut silences, outlook, true), Some(expected));
-            silences.heard(ID);
+            silences.heard(ID, false);
         }
     }
 

@@ -150,11 +150,10 @@ impl Peers {
         state.outages.values().filter(|it| it.until >= now).map(|it| it.latest.clone()).collect()
     }
 
-    /// Whether the port of every broker but `me` refuses connections.
-    pub(crate) fn all_refuse(&self, image: &MetadataImage, me: BrokerId) -> bool {
-        let refusing = self.failing().into_iter().filter(|it| it.cause == DialError::Refused);
-        let refusing = Vec::from_iter(refusing.map(|it| it.node));
-        image.brokers().all(|it| it.id == me || refusing.contains(&Node::Broker(it.id)))
+    /// Whether a broker's port has just refused a connection.
+    pub(crate) fn refuses(&self, id: BrokerId) -> bool {
+        let is_refused = |it: &Streak<Unreachable>| it.latest.cause == DialError::Refused;
+        lock(&self.0).outages.get(&Node::Broker(id)).is_some_and(is_refused)
     }
 
     /// The nodes whose connections have failed for long enough to report them.
@@ -201,12 +200,14 @@ impl Peers {
 
     /// The current observations of registered incarnations. A fenced broker can only be stale.
     pub(crate) fn observed(&self, image: &MetadataImage) -> Vec<Observation> {
-        let (state, now) = (lock(&self.0), monotonic());
+        let (mut state, now) = (lock(&self.0), monotonic());
         let holds = |&(id, epoch, cause): &Observation| {
             image
                 .broker(id)
                 .is_some_and(|it| it.epoch == epoch && it.is_active() != (cause == Cause::Stale))
         };
+        // Otherwise a broker that has returned and then died would count as stale again.
+        state.observed.retain(|it, _| it.2 != Cause::Stale || holds(it));
         state.observed.iter().filter(|it| now < *it.1).map(|it| *it.0).filter(holds).collect()
     }
 

@@ -62,6 +62,8 @@ pub(in crate::sim) struct Conditions {
     /// A thread that changes a file blocks.
     pub blocking_writes: Condition,
     pub slow_disk: Condition,
+    /// As slow on average, but without chance, so that two runs can be compared.
+    pub evenly_slow_disk: Condition,
     /// The IO that the disk counts takes time in proportion to its size.
     pub large_replica: Condition,
     /// No socket can be opened or accepted.
@@ -131,7 +133,8 @@ impl Machine {
             false if random::one_in(16) => 30,
             false => 3,
         };
-        random::pause(0..limit).await;
+        let is_even = self.conditions.evenly_slow_disk.is_held();
+        random::pause(if is_even { 200..201 } else { 0..limit }).await;
         self.conditions.hung_disk.released().await;
     }
 }

@@ -132,7 +132,7 @@ impl Run {
         let machine = |role: usize| &self.nodes[role].machine;
         let lasting: Box<dyn Any> = match fault {
             Fault::SlowLink(role) => Box::new(Delay::new(machine(role).id, 2 * STEP)),
-            Fault::SlowDisk(role) => Box::new(machine(role).conditions.slow_disk.hold()),
+            Fault::SlowDisk(role) => Box::new(machine(role).conditions.evenly_slow_disk.hold()),
             Fault::FullDisk(role) => {
                 return full_disks::leave(&self.nodes[role], random::within(20_000..700_000));
             }
