@@ -53,7 +53,7 @@ pub enum Cause {
 }
 
 /// The causes that messages carry. The position of each is its number, so new ones go last.
-const REPORTED: [Cause; 7] = [Unreachable, Slow, Full, Stopping, Stale, LowSpace, Dead];
+const REPORTED: [Cause; 8] = [Unreachable, Slow, Full, Stopping, Stale, LowSpace, Dead, Demoted];
 
 fn number(cause: Cause) -> u8 {
     (0..).zip(REPORTED).find(|it| it.1 == cause).map_or(u8::MAX, |it| it.0)

@@ -121,11 +121,13 @@ impl Ranking {
             let directory = directory.filter(|it| is_directory(*it));
             let mut replica = Replica::default();
             for &(_, cause, scope) in facts.0.iter().filter(|it| it.0 == id) {
+                // A demotion confirms a slowness for all leaders.
+                let is_confirmed = cause == Slow && facts.has(id, Demoted);
                 match scope {
                     Scope::SeenBy(witness) if cause == Unreachable => {
                         replica.missed_by.extend(is_replica(witness).then_some(witness));
                     }
-                    Scope::SeenBy(witness) if Some(witness) != leader => {}
+                    Scope::SeenBy(witness) if Some(witness) != leader && !is_confirmed => {}
                     Scope::Directory(other) if directory.is_some_and(|it| it != other) => {}
                     _ => _ = replica.causes.insert(cause),
                 }

@@ -29,6 +29,17 @@ fn a_slow_follower_is_excluded_only_while_the_others_can_serve_and_stay() {
 }
 
 #[test]
+fn the_slowness_that_another_leader_sees_counts_only_after_a_demotion() {
+    let (all, minimum) = (ids(&[1, 2, 3]), Minimum { replicas: 2, ..Minimum::default() });
+    let facts = [(all[2], Slow, Scope::SeenBy(all[1])), (all[2], Demoted, Scope::Broker)];
+    for (count, expected) in [(1, false), (2, true)] {
+        let (facts, replicas) = (Facts(facts[..count].to_vec()), all.iter().map(|id| (*id, None)));
+        let ranking = Ranking::new(&facts, replicas, Some(all[0]), minimum.clone());
+        assert_eq!(ranking.excludes(all[2], &all), expected);
+    }
+}
+
+#[test]
 fn a_follower_that_cannot_serve_is_excluded_wherever_the_minimum_remains() {
     for (min_isr, causes, links, in_sync, expected) in [
         (2, &[(3, Full), (2, Slow)][..], &[][..], &[1, 2, 3][..], true),

@@ -100,12 +100,8 @@ impl Laggards {
                 tracing::warn!(broker = %id, "a follower holds the high watermark, and has stopped fetching: removing it where the ISR allows");
             }
         }
-        let may_exclude = |&(id, cause, scope): &_| {
-            id != me
-                && (cause == Cause::Full
-                    || [Cause::Slow, Cause::Silent].contains(&cause) && scope == Scope::SeenBy(me))
-        };
-        let is_needed = is_enabled && facts.0.iter().any(may_exclude);
+        let causes = [Cause::Full, Cause::Slow, Cause::Silent];
+        let is_needed = is_enabled && facts.0.iter().any(|it| it.0 != me && causes.contains(&it.1));
         let facts = if is_needed { facts.with_metadata(&image) } else { Facts::default() };
         self.facts.replace(facts) != *self.facts.borrow()
     }

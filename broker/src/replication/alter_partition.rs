@@ -142,13 +142,19 @@ fn led(core: &Core, (topic, index): Key) -> Option<Rc<Partition>> {
 }
 
 async fn propose(core: &Rc<Core>, changed: BTreeSet<Key>) {
-    let lag_max = core.config().replica_lag_time_max;
-    let mut topics: Vec<TopicData> = Vec::new();
-    let mut asked = Vec::new();
+    let (lag_max, image) = (core.config().replica_lag_time_max, core.image());
+    let (mut topics, mut asked) = (Vec::<TopicData>::new(), Vec::new());
     for key in changed {
         let Some(partition) = led(core, key) else { continue };
         let mut replica = partition.replica.borrow_mut();
-        let Some(new) = replica.propose_isr(lag_max) else { continue };
+        // One offline replica would have the controller refuse all that the proposal adds.
+        let state = image.topics().partition(key.0, key.1);
+        let is_admitted = |id| state.zip(image.broker(id)).is_some_and(|it| it.0.admits(it.1));
+        replica.judge_followers(|id, epoch| is_active(&image, id, epoch) && is_admitted(id));
+        let new = replica.propose_isr(lag_max);
+        // The partition stays active until that replica is back or lags.
+        replica.judge_followers(|id, epoch| is_active(&image, id, epoch));
+        let Some(new) = new else { continue };
         let own = (core.shared.node_id(), BrokerEpoch(core.shared.broker_epoch()));
         let data = proposal(own, key.1, replica.leader_epoch(), &new);
         let before = replica.isr().map_or_else(Vec::new, |isr| isr.members().to_vec());

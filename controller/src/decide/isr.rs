@@ -10,7 +10,6 @@ use super::partition_change::{PartitionChange, Rules};
 use super::partitions::is_available;
 use super::{Context, Decision, brokers};
 use crate::image::replay::changed_partition;
-use crate::image::topics::DIRECTORY_LOST;
 use crate::image::topics::LeaderRecoveryState;
 use crate::image::{PartitionImage, TopicImage};
 use crate::records::MetadataRecord;
@@ -124,11 +123,9 @@ fn check(
             .broker(*id)
             .is_some_and(|broker| broker.is_active() && (*epoch == -1 || *epoch == broker.epoch.0))
     };
-    // A Kafka controller leaves a lost replica in the ELR; that replica stays lost until it is in sync.
     let is_online = |(id, _): &(BrokerId, i64)| {
         partition.isr.contains(id)
-            || is_available(context, partition, *id)
-            || partition.elr.contains(id) && partition.directory(*id) == Some(DIRECTORY_LOST)
+            || context.image.broker(*id).is_some_and(|it| partition.admits(it))
     };
     if isr.iter().all(is_eligible) && isr.iter().all(is_online) {
         Ok(())

@@ -86,6 +86,14 @@ impl PartitionImage {
         }
     }
 
+    /// Whether a replica's directory lets it join the ISR. A Kafka controller leaves a lost replica
+    /// in the ELR, and that replica stays lost until it is in sync.
+    #[must_use]
+    pub fn admits(&self, broker: &super::BrokerRegistration) -> bool {
+        self.is_directory_online(broker)
+            || self.elr.contains(&broker.id) && self.directory(broker.id) == Some(DIRECTORY_LOST)
+    }
+
     /// Whether a reassignment is under way.
     #[must_use]
     pub fn is_reassigning(&self) -> bool {

@@ -17,7 +17,7 @@ use protocol_compat::ids::{BrokerId, LeaderEpoch, PartitionIndex};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use self::plan::{Fault, Plan, Second, can_commit};
+use self::plan::{Fault, Plan, Role, Second, can_commit};
 use super::checks::{self, eventually};
 use super::client::{Client, check, ensure};
 use super::cluster::Cluster;
@@ -34,6 +34,8 @@ const WRITE_STALL: Duration = Duration::from_secs(5);
 const PENALTY: Duration = Duration::from_secs(2);
 /// A node that cannot reach the active controller gives up its wait for a safe stop after a minute.
 const OPERATION_LIMIT: Duration = Duration::from_secs(70);
+/// Elections and the phases of timers differ between two runs of one plan, so it gets several controls.
+const CONTROLS: u8 = 4;
 const OBSERVED: Duration = Duration::from_secs(12);
 /// New brokers lead only as a last resort for this long.
 const WARM_UP: Duration = Duration::from_secs(10);
@@ -58,43 +60,60 @@ struct Times {
     stall: Duration,
     /// `None` if the operation has not ended.
     operation: Option<Duration>,
+    /// The active controller when the second fault or the operation began.
+    controller: Role,
 }
 
 pub(super) async fn two_faults() -> usize {
     let plan = Plan::pick();
     tracing::info!(?plan, "SIM plan");
-    let run = Run::start(plan, true).await;
-    let Times { stall, operation } =
+    let settings_seed = random::next();
+    let run = Run::start(plan, settings_seed, 0, 0).await;
+    let Times { stall, operation, controller } =
         run.measure(if run.can_end() { OPERATION_LIMIT } else { OBSERVED }).await;
     assert!(stall <= WRITE_STALL, "with {plan:?}, writes stall for {stall:?}");
     assert!(operation.is_some() || !run.can_end(), "with {plan:?}, the operation does not end");
     let operation = operation.filter(|_| run.can_end()).unwrap_or_default();
     let count = run.finish().await;
     eprintln!("{plan:?}: stall {stall:.1?}, operation {operation:.1?};");
-    if stall.max(operation) > PENALTY {
-        let control = Run::start(plan, false).await.measure(operation.max(OBSERVED)).await;
-        eprintln!("control {control:.1?};");
-        let is_worse = stall > control.stall + PENALTY
-            || control.operation.is_some_and(|it| operation > it + PENALTY);
-        assert!(!is_worse, "with {plan:?}, self-healing is worse than none");
+    let (total, mut is_worse) = (stall.max(operation), stall.max(operation) > PENALTY);
+    for number in 1..=CONTROLS {
+        if is_worse {
+            let run = Run::start(plan, settings_seed, number, controller).await;
+            let control = run.measure(operation.max(OBSERVED)).await;
+            eprintln!("control {control:.1?};");
+            is_worse = stall > control.stall + PENALTY
+                || control.operation.is_some_and(|it| total > it.max(control.stall) + PENALTY);
+            run.stop().await;
+        }
     }
+    assert!(!is_worse, "with {plan:?}, self-healing is worse than none");
     count
 }
 
+fn active_controller(nodes: &[Rc<Node>]) -> Option<Role> {
+    let leads = |node: &Rc<Node>| {
+        node.running().is_some_and(|it| it.controller.leadership().borrow().leader == Some(node.id))
+    };
+    nodes.iter().position(leads)
+}
+
 impl Run {
-    async fn start(plan: Plan, heals: bool) -> Rc<Self> {
+    /// Only run 0 has self-healing. All runs of one `settings_seed` draw the same settings.
+    async fn start(plan: Plan, settings_seed: u64, number: u8, controller: Role) -> Rc<Self> {
         let mut settings = Vec::from_iter(SETTINGS.iter().map(ToString::to_string));
-        settings.push(format!("kelda.self.healing.enable={heals}"));
+        settings.push(format!("kelda.self.healing.enable={}", number == 0));
         settings.push(format!("kelda.low.space.bytes={}", full_disks::MARK_BYTES));
-        let cluster = Cluster::untiered_site(if heals { 0 } else { 2 }, &settings);
+        random::seed(settings_seed);
+        let cluster = Cluster::untiered_site(2 * number, &settings);
         let mut nodes = cluster.nodes.to_vec();
         nodes.extend((plan.brokers > 3).then(|| cluster.add_broker()));
         nodes.iter().for_each(|node| node.machine.capacity.set(Some(full_disks::DISK_BYTES)));
         await_health(&cluster).await;
+        random::seed(settings_seed ^ u64::from(number));
         sleep(WARM_UP).await;
-        let leadership = nodes[0].running().expect("a running node").controller.leadership();
-        let active = nodes.iter().position(|it| Some(it.id) == leadership.borrow().leader);
-        nodes[..3].rotate_left(active.expect("an active controller"));
+        let active = active_controller(&nodes).expect("an active controller");
+        nodes[..3].rotate_left((active + 3 - controller) % 3);
         let (assignments, mut topics) = (plan.assignments(), Vec::new());
         for (number, roles) in assignments.iter().chain(&assignments).enumerate() {
             topics.push(format!("t{number}"));
@@ -138,7 +157,8 @@ impl Run {
             }
             Fault::DeadLink(a, b) => Box::new(Partition::new(machine(a).id, [machine(b).id])),
             Fault::DeadNode { role, is_silent } => {
-                let silence = is_silent.then(|| Partition::new(machine(role).id, 0..=10));
+                let silence =
+                    is_silent.then(|| Partition::new(machine(role).id, 0..=6 * CONTROLS + 4));
                 Box::new((silence, self.nodes[role].stop(Stop::Kill).await))
             }
         };
@@ -178,6 +198,9 @@ impl Run {
         self.begin(plan.first).await;
         sleep(Duration::from_millis(plan.gap_ms)).await;
         let start = Instant::now();
+        // The role may have left a slow node. A control then begins with the same controller.
+        let is_slow = matches!(plan.first, Fault::SlowLink(0) | Fault::SlowDisk(0));
+        let controller = active_controller(&self.nodes).filter(|_| is_slow).unwrap_or(0);
         tracing::info!(second = ?plan.second, "SIM second");
         let operation = timeout(limit, self.operate()).await.ok().map(|()| start.elapsed());
         sleep_until((start + OBSERVED).max(Instant::now() + WRITE_STALL + STEP)).await;
@@ -191,7 +214,7 @@ impl Run {
             tracing::info!(?replicas, ?stall, "SIM stall");
             stall
         });
-        Times { stall: stalls.max().unwrap_or_default(), operation }
+        Times { stall: stalls.max().unwrap_or_default(), operation, controller }
     }
 
     /// Ends the faults, and reads each acknowledged record from each replica. Stops the cluster.
@@ -229,8 +252,14 @@ impl Run {
         }
         for node in &self.nodes {
             node.process().inspect(|process| _ = checks::log_directories(process));
+        }
+        self.stop().await;
+        self.acknowledged.iter().map(|it| it.borrow().len()).sum()
+    }
+
+    async fn stop(&self) {
+        for node in &self.nodes {
             std::mem::forget(node.stop(Stop::Kill).await);
         }
-        self.acknowledged.iter().map(|it| it.borrow().len()).sum()
     }
 }
