@@ -84,7 +84,9 @@ impl Plan {
         };
         // Most second faults meet a cluster that has healed the first.
         let gap_ms = random::within(if random::one_in(4) { 0..4_000 } else { 12_000..16_000 });
-        Self { brokers, first, second, gap_ms }
+        // A broker reads its free space once a second. No check before that can keep a stop safe.
+        let is_blind = matches!((first, second), (Fault::FullDisk(_), Second::SafeStop(_)));
+        Self { brokers, first, second, gap_ms: if is_blind { gap_ms.max(1_100) } else { gap_ms } }
     }
 
     /// The replicas of each partition. A rebalance gets an empty broker, and a second fault also
