@@ -36,7 +36,10 @@ impl Chain {
         if cut.is_none() {
             let command = random::pick(&[Command::Wait, Command::Verify]);
             let exit = self.attempt(link, &command, false).await;
-            assert!(exit.result.is_err(), "{command:?} succeeds on a paused mirror");
+            // After a failover, nothing is left to wait for.
+            let is_idle =
+                exit.status.has_failed_over && link.topics_in(Phase::is_copying).is_empty();
+            assert!(exit.result.is_err() || is_idle, "{command:?} succeeds on a paused mirror");
         }
         if !random::one_in(4) {
             self.outlast_retentions().await;
