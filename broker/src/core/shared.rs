@@ -352,11 +352,10 @@ impl Shared {
 
     /// Whether a client had better ask another broker, because that one may lead this broker's partitions.
     pub(crate) fn is_cut_off(&self) -> bool {
-        // A firewall may refuse connections too, so even the last broker first has its clients try the others.
-        let is_recent = || {
-            self.contact.age_ms(&self.contact.controller_ms)
-                < Some(self.session_timeout_ms() + 3_000)
-        };
+        /// A firewall may refuse connections too, so even the last broker has its clients try the others first.
+        const SEARCH_MS: u64 = 3_000;
+        let age_ms = || self.contact.age_ms(&self.contact.controller_ms);
+        let is_recent = || age_ms() < Some(self.session_timeout_ms() + SEARCH_MS);
         self.may_be_replaced() && (is_recent() || !self.is_last())
     }
 
