@@ -78,9 +78,13 @@ fn a_cluster_degrades_and_loses_its_quorum() -> Result<()> {
         ensure!(cluster.node(1).has_logged("cut off from the cluster"));
         Ok(())
     })?;
-    let run = kelda(&format!("cluster status --json --wait 5 -b {first}"))?;
+    // If this node is the active controller, it keeps that role for a further moment.
+    let run = eventually(|| {
+        let run = kelda(&format!("cluster status --json --wait 5 -b {first}"))?;
+        ensure!(run.code == 6 && run.json()?["quorum"]["state"] == "lost", "{run:?}");
+        Ok(run)
+    })?;
     let status = run.json()?;
-    assert_eq!((run.code, &status["quorum"]["state"]), (6, &json!("lost")), "{run:?}");
     assert!(!run.out.contains("NOT_CONTROLLER"), "the command waited for the broker's timeout");
     assert_eq!(status["problems"][0]["area"], "quorum");
     assert_eq!(status["brokers"][0]["state"], "active");
