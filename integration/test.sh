@@ -10,6 +10,7 @@
 #
 # KELDA_TEST_JOBS is a regular expression that selects from all jobs by name, such as '^protocol/'.
 # Only with it does this script install system packages.
+# KELDA_TEST_OMIT is a regular expression for the jobs to leave out of any selection.
 # KELDA_TEST_REPEAT is a number of seconds for which each job then repeats its short tests.
 # KELDA_TEST_TIMEOUT is the number of seconds that a job may run without output.
 # KELDA_TEST_BESIDE is a command that gets the CPU time that the jobs leave idle, and must succeed.

@@ -30,6 +30,7 @@ declare -A remedies=()
 select_job() {
   local row=0 marks
   [[ $1 =~ ${KELDA_TEST_JOBS:-.} || ${1%:*} =~ ${KELDA_TEST_JOBS:-.} ]] || return 1
+  [[ -z ${KELDA_TEST_OMIT:-} || ! $1 =~ $KELDA_TEST_OMIT ]] || return 1
   until [[ $1 =~ ${patterns[row]} ]]; do row=$((row + 1)); done
   queue=${queues[row]} marks=${all_needs[row]}
   needs=${marks%time} needs=${needs%default}

@@ -125,7 +125,9 @@ fn run_two_jobs(variables: &[(&str, &str)]) -> Result<(bool, String)> {
     let directory = tempfile::tempdir()?;
     let mut command = Command::new("sh");
     command.args(["-ec", TWO_JOBS]).arg(repository()).current_dir(&directory);
-    for name in ["CI", "KELDA_TEST_JOBS", "KELDA_TEST_BESIDE", "KELDA_TEST_REPEAT"] {
+    for name in
+        ["CI", "KELDA_TEST_JOBS", "KELDA_TEST_OMIT", "KELDA_TEST_BESIDE", "KELDA_TEST_REPEAT"]
+    {
         command.env_remove(name);
     }
     let output =
